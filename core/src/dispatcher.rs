@@ -6,6 +6,7 @@
 
 mod assignment;
 mod batch;
+mod opening;
 mod reach;
 pub mod report;
 mod sessions;
@@ -14,6 +15,7 @@ mod tables;
 mod tests;
 
 pub use assignment::{Assignments, Position, TaskAssignment, contents};
+pub use opening::Opening;
 pub use reach::tables_for;
 pub use report::TaskReport;
 pub use sessions::Sessions;

@@ -11,6 +11,9 @@ mod large;
 #[path = "planning/properties.rs"]
 mod properties;
 #[cfg(test)]
+#[path = "planning/resuming.rs"]
+mod resuming;
+#[cfg(test)]
 #[path = "planning/scenarios.rs"]
 mod scenarios;
 #[cfg(test)]

@@ -399,24 +399,16 @@ impl Driver {
             }
             Output::Events(events) => self.publish(events),
             Output::Resync => self.events.restart(self.machine.view(), self.machine.digest()),
+            Output::Opening { node, opening } => self.sessions.send(&node, SessionMessage::Opening(opening)),
             Output::Assignments { node, assignments } => {
                 crash::reached("manager.assign.1-made");
-                if self
-                    .sessions
-                    .send(&node, SessionMessage::Assignments(assignments))
-                {
-                    return None;
-                }
-                tracing::warn!(%node, "a session that does not keep up is closed");
+                self.sessions
+                    .send(&node, SessionMessage::Assignments(assignments));
             }
             Output::ReportsTaken { node, sequence } => {
                 crash::reached("manager.report.1-durable");
-                if !self
-                    .sessions
-                    .send(&node, SessionMessage::ReportsTaken { sequence })
-                {
-                    tracing::warn!(%node, "a session that does not keep up is closed");
-                }
+                self.sessions
+                    .send(&node, SessionMessage::ReportsTaken { sequence });
             }
             Output::Dropped { index, reason } => {
                 tracing::warn!(index, ?reason, "a committed entry had no effect");

@@ -19,7 +19,7 @@ use shoal_api::call::Connection;
 use shoal_core::dispatcher::{NetworkTables, TablesDiff};
 use shoal_core::model::NodeDescription;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 use tokio::sync::{mpsc, oneshot, watch};
 
@@ -41,6 +41,9 @@ pub(crate) struct SessionParts {
     pub(crate) leaving: watch::Receiver<Leaving>,
     /// The managers know that this daemon has started.
     pub(crate) start_is_known: Arc<AtomicBool>,
+    /// The model version of the manager whose assignments are in force, for `Hello`. It is 0 while the next session must
+    /// bring everything: a daemon that has just started compares the full set with the containers it finds.
+    pub(crate) resume_version: Arc<AtomicU32>,
 }
 
 /// How far a node is that leaves its cluster for good.
@@ -107,6 +110,7 @@ pub(crate) async fn keep_open(parts: SessionParts, link: watch::Sender<Link>) {
 
 /// What the node ran is the cluster's, which has replaced it.
 async fn dismiss(parts: &SessionParts, reason: String) {
+    parts.resume_version.store(0, Ordering::Relaxed);
     parts.membership.send_replace(Membership::Removed { reason });
     let (answer, held) = oneshot::channel();
     if parts.supervisor.send(Message::Position(answer)).await.is_err() {

@@ -165,6 +165,7 @@ impl Worker {
             membership,
             leaving: leaving.subscribe(),
             start_is_known: Arc::default(),
+            resume_version: Arc::default(),
         };
         Ok(Self {
             view,

@@ -83,6 +83,7 @@ pub(super) fn table_network(network: &Network) -> TableNetwork {
         ingress: network.spec.ingress,
         ipv6_names: network.spec.without_ipv4 || network.spec.ipv6_names.unwrap_or(true),
         encrypted: network.spec.is_encrypted(),
+        local: network.spec.is_local(),
     }
 }
 
@@ -223,10 +224,16 @@ impl Needs {
                 .iter()
                 .for_each(|network| less(&mut self.networks, network));
         }
-        let here = |task: &&std::sync::Arc<Task>| task.node.as_ref() == Some(node) && needs_networks(task);
-        let Some(task) = view.task(id).filter(here) else {
+        if let Some(task) = view.task(id) {
+            self.add(view, node, task);
+        }
+    }
+
+    /// Counts a task that is not counted yet, if it needs networks on the node.
+    pub(super) fn add(&mut self, view: &StoreView, node: &NodeId, task: &Task) {
+        if task.node.as_ref() != Some(node) || !needs_networks(task) {
             return;
-        };
+        }
         let ingress = view.network_by_name(INGRESS).map(|network| &network.id);
         let networks = task.attachments.iter().map(|place| &place.network);
         let networks: Vec<_> = networks.filter(|id| Some(*id) != ingress).cloned().collect();
@@ -234,7 +241,8 @@ impl Needs {
             *self.networks.entry(network.clone()).or_default() += 1;
         }
         *self.services.entry(task.service.clone()).or_default() += 1;
-        self.tasks.insert(id.clone(), (task.service.clone(), networks));
+        self.tasks
+            .insert(task.id.clone(), (task.service.clone(), networks));
     }
 
     pub(super) fn scope(&self) -> Scope {

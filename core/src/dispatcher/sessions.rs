@@ -7,9 +7,10 @@
 use super::{
     assignment::{Assignments, Position, build, concerns_node, tasks_for},
     batch::Batch,
+    opening::Opening,
     reach::{
         Needs, Scope, home, is_published, is_reached_from, is_up, pools, table_endpoint, table_network,
-        table_node, table_place, table_service, tables_for, tasks_in,
+        table_node, table_place, table_service, tasks_in,
     },
     tables::{TableEndpoint, TablesDiff},
 };
@@ -83,33 +84,53 @@ impl Sessions {
 
     /// Opens a node's session, or starts it over where the worker asks for everything again. An older
     /// session of the node is forgotten: only the last one is served. `view` is the one that `handle` has come to.
-    pub fn open(&mut self, view: &StoreView, node: &NodeId) -> Assignments {
+    pub fn open(&mut self, view: &StoreView, node: &NodeId) -> Opening {
         self.close(node);
-        let position = Position::of(view);
-        let tasks: Vec<&Task> = tasks_for(view, node).collect();
-        let sent = tasks
-            .iter()
-            .map(|task| (task.id.clone(), Sent::of(view, task)))
-            .collect();
-        let assignments = Assignments {
-            prev: None,
-            position,
-            tasks: tasks
-                .into_iter()
-                .filter_map(|task| build(view, task, view.now()))
-                .collect(),
-            removed: Vec::new(),
-            tables: TablesDiff::full(tables_for(view, node)),
-        };
-        let needs = Needs::of(view, node);
-        self.index(node, &Scope::default(), &needs.scope());
+        let sent = tasks_for(view, node).map(|task| (task.id.clone(), Sent::of(view, task)));
         let session = Session {
-            position,
-            sent,
-            needs,
+            position: Position::of(view),
+            sent: sent.collect(),
+            needs: Needs::of(view, node),
         };
+        self.insert(node, session);
+        Opening {
+            view: view.clone(),
+            node: node.clone(),
+        }
+    }
+
+    /// The diff that a session would have been sent for `batch`, had it been open at `held`.
+    pub(super) fn replay(
+        view: &StoreView,
+        node: &NodeId,
+        held: Position,
+        batch: &Batch,
+    ) -> Option<Assignments> {
+        let mut session = Session {
+            position: held,
+            sent: BTreeMap::new(),
+            needs: Needs::default(),
+        };
+        let current = view.tasks_on_node(node).map(|task| &task.id);
+        let ids = current.chain(batch.tasks().map(|(id, _)| id));
+        let earlier = ids.filter_map(|id| batch.task(view, id));
+        for task in earlier.filter(|task| task.node.as_ref() == Some(node) && concerns_node(task)) {
+            if session
+                .sent
+                .insert(task.id.clone(), Sent::of(view, task))
+                .is_none()
+            {
+                session.needs.add(view, node, task);
+            }
+        }
+        let mut sessions = Self::new();
+        sessions.insert(node, session);
+        sessions.diffs(view, batch).pop().map(|(_, diff)| diff)
+    }
+
+    fn insert(&mut self, node: &NodeId, session: Session) {
+        self.index(node, &Scope::default(), &session.needs.scope());
         self.nodes.insert(node.clone(), session);
-        assignments
     }
 
     pub fn close(&mut self, node: &NodeId) {
@@ -129,12 +150,15 @@ impl Sessions {
     /// What to send after `view` was reached by `events`, which are all since this was last called. Costs what the
     /// events touch. Several entries may be applied before one call; only the latest state of an object is sent.
     pub fn handle(&mut self, view: &StoreView, events: &[Event]) -> Vec<(NodeId, Assignments)> {
-        let batch = Batch::of(events);
+        self.diffs(view, &Batch::of(events))
+    }
+
+    fn diffs(&mut self, view: &StoreView, batch: &Batch) -> Vec<(NodeId, Assignments)> {
         let mut touched: BTreeMap<NodeId, Touched> = BTreeMap::new();
-        self.spread_tasks(view, &batch, &mut touched);
-        self.spread_services(view, &batch, &mut touched);
-        self.spread_networks(view, &batch, &mut touched);
-        self.spread_nodes(view, &batch, &mut touched);
+        self.spread_tasks(view, batch, &mut touched);
+        self.spread_services(view, batch, &mut touched);
+        self.spread_networks(view, batch, &mut touched);
+        self.spread_nodes(view, batch, &mut touched);
         if batch.pools {
             for node in self.nodes.keys() {
                 touched.entry(node.clone()).or_default();
@@ -150,7 +174,7 @@ impl Sessions {
                 session.needs.task(view, &node, task);
             }
             let scopes = (before, session.needs.scope());
-            if let Some(assignments) = session.diff(view, &node, touched, &batch, &scopes) {
+            if let Some(assignments) = session.diff(view, &node, touched, batch, &scopes) {
                 sent.push((node.clone(), assignments));
             }
             self.index(&node, &scopes.0, &scopes.1);

@@ -67,6 +67,9 @@ pub struct TableNetwork {
     /// What members send to other nodes is encrypted.
     #[serde(default)]
     pub encrypted: bool,
+    /// Members reach only those on their own node.
+    #[serde(default)]
+    pub local: bool,
     /// Members are on a link of their host. Then the network has no ranges above: a worker that does not know of this must not
     /// take over what is the hosts' own subnet.
     #[serde(default)]

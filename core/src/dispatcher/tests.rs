@@ -108,7 +108,7 @@ fn status(state: TaskState, attempt: u32) -> TaskStatus {
 #[test]
 fn a_session_starts_complete_and_goes_on_by_diffs() {
     let mut world = World::new();
-    let full = world.sessions.open(&world.store.snapshot(), &world.node);
+    let full = world.sessions.open(&world.store.snapshot(), &world.node).full();
     assert_eq!((full.prev, full.position.index), (None, 1));
     assert_eq!(full.tasks.len(), 1);
     assert_eq!(full.tasks[0].hold, std::time::Duration::from_nanos(5));

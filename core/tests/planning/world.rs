@@ -41,6 +41,7 @@ pub(crate) struct World {
     /// So many entries are applied before the sessions hear of any.
     pub(crate) held_up: u8,
     unheard: Vec<Event>,
+    absence: crate::resuming::Absence,
     /// Reports that no applied plan has taken, by ticket: their workers send them again.
     unanswered: BTreeMap<u64, (NodeId, Vec<TaskReport>)>,
     /// When an address was last given back by somebody that a node knew.
@@ -88,6 +89,7 @@ impl World {
             lose_next: false,
             held_up: 0,
             unheard: Vec::new(),
+            absence: Default::default(),
             unanswered: BTreeMap::new(),
             given_back: BTreeMap::new(),
             ticket: 0,
@@ -172,6 +174,7 @@ impl World {
     /// Lets the sessions hear of everything.
     pub(crate) fn deliver(&mut self) {
         let view = self.store.snapshot();
+        self.absence.record(&view, &self.unheard);
         for (node, assignments) in self.sessions.handle(&view, &std::mem::take(&mut self.unheard)) {
             self.workers.get_mut(&node).unwrap().take(assignments);
         }
@@ -303,7 +306,7 @@ impl World {
         };
         self.planner.handle(&view, input, self.now).unwrap();
         self.deliver();
-        let assignments = self.sessions.open(&view, id);
+        let assignments = self.sessions.open(&view, id).full();
         let worker = self.workers.entry(id.clone()).or_default();
         worker.silent = false;
         worker.take(assignments);

@@ -9,7 +9,7 @@ use super::{
 };
 use crate::machine::{Input, MemberChange, MemberProgress, ProposeError, ReadError};
 use shoal_core::{
-    dispatcher::{Assignments, Position, TaskReport},
+    dispatcher::{Assignments, Opening, Position, TaskReport},
     model::{NodeDescription, NodeId, RequestId, Timestamp, WallTime},
     request::{Request, Response},
     store::StoreView,
@@ -49,6 +49,7 @@ pub struct LeaderState {
 /// From the manager to a worker's session.
 #[derive(Debug)]
 pub enum SessionMessage {
+    Opening(Box<Opening>),
     Assignments(Box<Assignments>),
     /// Reports up to this one are durable or known.
     ReportsTaken {
@@ -234,8 +235,7 @@ impl Handle {
         self.leader.clone()
     }
 
-    /// Takes the place of the node's earlier session, if there is one. Its first message is everything
-    /// that the node is assigned.
+    /// Takes the place of the node's earlier session, if there is one. Its first message is an `Opening`.
     pub async fn open_session(
         &self,
         node: NodeId,

@@ -2,7 +2,7 @@
 //!
 //! A node that opens a second session (its first connection is dead and nobody has noticed) takes the
 //! place of its first; the first one's end then closes nothing. A session that does not read is closed
-//! and comes back for everything.
+//! and reconnects.
 
 use super::handle::SessionMessage;
 use shoal_core::model::NodeId;
@@ -37,13 +37,15 @@ impl Sessions {
         present
     }
 
-    /// False if the session took no more and was dropped, which ends its stream.
-    pub(super) fn send(&mut self, node: &NodeId, message: SessionMessage) -> bool {
-        let Some(open) = self.0.get(node) else { return true };
-        let sent = open.messages.try_send(message).is_ok();
-        if !sent {
+    /// A session whose queue is full is dropped, which ends its stream.
+    pub(super) fn send(&mut self, node: &NodeId, message: SessionMessage) {
+        if self
+            .0
+            .get(node)
+            .is_some_and(|open| open.messages.try_send(message).is_err())
+        {
+            tracing::warn!(%node, "a session that does not keep up is closed");
             self.0.remove(node);
         }
-        sent
     }
 }

@@ -213,7 +213,9 @@ async fn a_session_is_told_what_to_run_and_its_reports_are_taken() {
     loop {
         match timeout(PATIENCE, feed.next()).await.unwrap().unwrap() {
             SessionMessage::ReportsTaken { sequence: 1 } => break,
-            SessionMessage::ReportsTaken { .. } | SessionMessage::Assignments(_) => {}
+            SessionMessage::ReportsTaken { .. }
+            | SessionMessage::Assignments(_)
+            | SessionMessage::Opening(_) => {}
         }
     }
     let view = handle.view();

@@ -9,7 +9,7 @@ use super::{
 };
 use raft::eraftpb::{ConfState, Entry as RaftEntry, HardState, Message, Snapshot};
 use shoal_core::{
-    dispatcher::{Assignments, TaskReport},
+    dispatcher::{Assignments, Opening, TaskReport},
     model::{NodeDescription, NodeId, RequestId, WallTime},
     refusal::Refusal,
     request::{Request, Response},
@@ -64,7 +64,7 @@ pub enum Input {
         request: Box<Request>,
         id: Option<RequestId>,
     },
-    /// A worker's session opened on this manager. Answered by full `Assignments`.
+    /// A worker's session opened on this manager. Answered by `Opening`.
     SessionOpened {
         node: NodeId,
         description: Box<NodeDescription>,
@@ -160,6 +160,11 @@ pub enum Output {
     Events(Vec<Event>),
     /// The state was replaced by a snapshot: watchers must begin anew.
     Resync,
+    /// A worker's session begins, or begins again: the caller computes its first assignments.
+    Opening {
+        node: NodeId,
+        opening: Box<Opening>,
+    },
     /// To a worker's session.
     Assignments {
         node: NodeId,

@@ -69,8 +69,7 @@ impl Machine {
         self.sessions
             .descriptions
             .insert(node.clone(), description.clone());
-        let assignments = self.sessions.assigned.open(self.store.view(), &node);
-        self.send_assignments(node.clone(), assignments);
+        self.send_opening(&node);
         self.tell_of_session(node, description, now);
     }
 
@@ -98,8 +97,7 @@ impl Machine {
 
     pub(super) fn resync_session(&mut self, node: &NodeId) {
         if self.sessions.assigned.is_open(node) {
-            let assignments = self.sessions.assigned.open(self.store.view(), node);
-            self.send_assignments(node.clone(), assignments);
+            self.send_opening(node);
         }
     }
 
@@ -217,6 +215,12 @@ impl Machine {
         };
         let cluster_now = leading.cluster_time(now);
         self.planning.handle(&leading.overlay, input, cluster_now).is_ok()
+    }
+
+    fn send_opening(&mut self, node: &NodeId) {
+        let opening = Box::new(self.sessions.assigned.open(self.store.view(), node));
+        let node = node.clone();
+        self.outputs.push(Output::Opening { node, opening });
     }
 
     fn send_assignments(&mut self, node: NodeId, mut assignments: Assignments) {

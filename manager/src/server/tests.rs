@@ -64,6 +64,7 @@ async fn a_session_ends_with_its_certificate() {
         .unwrap();
     let (up, messages) = mpsc::channel(4);
     let hello = v1::Hello {
+        resume_version: 0,
         api_version: 1,
         description: Some(v1::NodeDescription::default()),
         held: None,

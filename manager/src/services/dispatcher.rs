@@ -4,6 +4,7 @@
 //! is assigned and what its reports change; this file passes both on and adds the streams that the
 //! broker wants dialled back.
 
+mod openings;
 mod roster;
 
 pub(crate) use roster::{Roster, keep_roster};
@@ -13,6 +14,7 @@ use crate::{
     driver::{Handle, LeaderState, SessionFeed, SessionMessage, WriteError},
     streams::{Broker, CallerNode},
 };
+use openings::{Openings, PendingOpening, computed};
 use shoal_api::{
     convert::{Details, Malformed, assignments_parts, reports_from_wire, status},
     limits::{API_VERSION, MIN_API_VERSION},
@@ -25,7 +27,7 @@ use shoal_core::{
     dispatcher::{Position, TaskReport},
     liveness,
     model::{NodeDescription, NodeId},
-    store::StoreView,
+    store::{ENTRY_VERSION, StoreView},
     validate,
 };
 use std::time::Duration;
@@ -52,6 +54,7 @@ pub struct DispatcherService {
     broker: Broker,
     caller: CallerNode,
     roster: watch::Receiver<Roster>,
+    openings: Openings,
     shutdown: CancellationToken,
 }
 
@@ -68,6 +71,7 @@ impl DispatcherService {
             broker,
             caller,
             roster,
+            openings: Openings::default(),
             shutdown,
         }
     }
@@ -109,7 +113,7 @@ impl Dispatcher for DispatcherService {
         let node = (self.caller)(request.extensions())
             .ok_or_else(|| status(Details::of(ErrorCode::Forbidden, "only a node opens a session")))?;
         let mut up = request.into_inner();
-        let (description, held) = hello(&mut up).await?;
+        let (description, held, resumes) = hello(&mut up).await?;
         let view = self.catch_up_with(held).await?;
         if view.node(&node).is_none() {
             return Err(status(
@@ -133,6 +137,9 @@ impl Dispatcher for DispatcherService {
             down,
             roster: self.roster.clone(),
             said: None,
+            openings: self.openings.clone(),
+            resume_from: resumes.then_some(held),
+            opening: None,
         };
         tokio::spawn(session.run(up, self.shutdown.clone()));
         Ok(Response::new(ReceiverStream::new(received)))
@@ -143,14 +150,15 @@ fn unavailable(error: WriteError) -> Status {
     status(Details::of(ErrorCode::Unavailable, error.to_string()))
 }
 
-/// The node's first words.
-async fn hello(up: &mut Streaming<SessionUp>) -> Result<(NodeDescription, Position), Status> {
+/// The node's first message: its description, the position it holds, and whether a diff from there will do.
+async fn hello(up: &mut Streaming<SessionUp>) -> Result<(NodeDescription, Position, bool), Status> {
     let Some(SessionUp {
         up:
             Some(Up::Hello(Hello {
                 api_version,
                 description,
                 held,
+                resume_version,
             })),
     }) = up.message().await?
     else {
@@ -171,7 +179,11 @@ async fn hello(up: &mut Streaming<SessionUp>) -> Result<(NodeDescription, Positi
     })?;
     let description = checked(description)
         .map_err(|reason| status(Details::of(ErrorCode::Invalid, reason).with_field("hello.description")))?;
-    Ok((description, held.unwrap_or_default().into()))
+    Ok((
+        description,
+        held.unwrap_or_default().into(),
+        resume_version == ENTRY_VERSION,
+    ))
 }
 
 /// Returns once there has been no leader for too long.
@@ -217,6 +229,11 @@ struct Session {
     roster: watch::Receiver<Roster>,
     /// The node's role and the managers, as it was told last.
     said: Option<Membership>,
+    openings: Openings,
+    /// Used once: a later opening answers a worker that asked for everything, or follows a snapshot.
+    resume_from: Option<Position>,
+    /// Diffs wait for it; heartbeats and reports do not.
+    opening: Option<PendingOpening>,
 }
 
 /// What ends a session.
@@ -259,6 +276,7 @@ impl Session {
                 .unwrap_or_default(),
             api_version: API_VERSION,
             now: view.now().0,
+            model_version: ENTRY_VERSION,
         }))
         .await?;
         self.tell_membership().await?;
@@ -275,7 +293,8 @@ impl Session {
                     return Err(End::Said { reason: "this manager has no leader".to_owned(), reconnect: true });
                 }
                 Ok(()) = self.roster.changed() => self.tell_membership().await?,
-                message = self.feed.next() => match message {
+                parts = computed(&mut self.opening) => self.assign(parts.or(Err(End::Lost))?).await?,
+                message = self.feed.next(), if self.opening.is_none() => match message {
                     Some(message) => self.pass_down(message).await?,
                     None => return Err(End::Said { reason: "another session took its place".to_owned(), reconnect: true }),
                 },
@@ -309,17 +328,24 @@ impl Session {
 
     async fn pass_down(&mut self, message: SessionMessage) -> Result<(), End> {
         match message {
-            SessionMessage::Assignments(assignments) => {
-                self.still_a_member()?;
-                for part in assignments_parts(*assignments) {
-                    self.say(Down::Assignments(part)).await?;
-                }
+            SessionMessage::Opening(opening) => {
+                let held = self.resume_from.take();
+                self.opening = Some(self.openings.compute(&self.handle, opening, held));
                 Ok(())
             }
+            SessionMessage::Assignments(assignments) => self.assign(assignments_parts(*assignments)).await,
             SessionMessage::ReportsTaken { sequence } => {
                 self.say(Down::ReportsTaken(ReportsTaken { sequence })).await
             }
         }
+    }
+
+    async fn assign(&self, parts: Vec<v1::Assignments>) -> Result<(), End> {
+        self.still_a_member()?;
+        for part in parts {
+            self.say(Down::Assignments(part)).await?;
+        }
+        Ok(())
     }
 
     async fn pass_up(&mut self, message: Up) -> Result<(), End> {

@@ -87,12 +87,17 @@ impl Session {
     }
 
     async fn try_open(channel: Channel, description: v1::NodeDescription) -> Result<Self, tonic::Status> {
-        let (up, sent) = mpsc::channel(16);
         let hello = v1::Hello {
+            resume_version: 0,
             api_version: 1,
             description: Some(description),
             held: None,
         };
+        Self::greet(channel, hello).await
+    }
+
+    async fn greet(channel: Channel, hello: v1::Hello) -> Result<Self, tonic::Status> {
+        let (up, sent) = mpsc::channel(16);
         up.send(v1::SessionUp {
             up: Some(Up::Hello(hello)),
         })

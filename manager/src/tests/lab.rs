@@ -391,6 +391,7 @@ impl Lab {
             Output::Dropped { index, reason } => panic!("entry {index} had no effect: {reason}"),
             Output::Events(_)
             | Output::Resync
+            | Output::Opening { .. }
             | Output::Assignments { .. }
             | Output::ReportsTaken { .. }
             | Output::Leader { .. } => {}

@@ -81,6 +81,7 @@ pub(super) struct Conversation<'a> {
     up: mpsc::Sender<v1::SessionUp>,
     down: Streaming<v1::SessionDown>,
     heartbeat: Interval,
+    model_version: u32,
     said: Option<Said>,
     sequence: u64,
     joiner: AssignmentsJoiner,
@@ -101,6 +102,7 @@ impl<'a> Conversation<'a> {
             api_version: API_VERSION,
             description: Some(description.into()),
             held: Some(position_to_wire(held(parts).await)),
+            resume_version: parts.resume_version.load(Ordering::Relaxed),
         };
         send(&up, Up::Hello(hello)).await?;
         let opened = tokio::time::timeout(WELCOME_TIMEOUT, async {
@@ -113,8 +115,8 @@ impl<'a> Conversation<'a> {
             Ok(Err(status)) => return Err(refused(&status)),
             Err(_) => return Err(Fate::Broken("the manager did not answer in time".to_owned())),
         };
-        let period = match first.and_then(|first| first.down) {
-            Some(Down::Welcome(welcome)) => period(welcome.heartbeat_period_ns),
+        let welcome = match first.and_then(|first| first.down) {
+            Some(Down::Welcome(welcome)) => welcome,
             Some(Down::End(end)) => return Err(ended(end)),
             Some(_) | None => return Err(Fate::Broken("the manager did not welcome this node".to_owned())),
         };
@@ -124,7 +126,8 @@ impl<'a> Conversation<'a> {
             address: address.to_owned(),
             up,
             down,
-            heartbeat: interval(period),
+            heartbeat: interval(period(welcome.heartbeat_period_ns)),
+            model_version: welcome.model_version,
             said: None,
             sequence: 0,
             joiner: AssignmentsJoiner::default(),
@@ -261,6 +264,8 @@ impl<'a> Conversation<'a> {
             Ok(None) => return Ok(()),
             Err(malformed) => return Err(Fate::Broken(format!("assignments: {malformed}"))),
         };
+        // Until it is known to be in force.
+        self.parts.resume_version.store(0, Ordering::Relaxed);
         let (answer, applying) = oneshot::channel();
         let message = Message::Update(Box::new(wire::update(whole)), answer);
         let sent = self.parts.supervisor.send(message).await;
@@ -272,7 +277,12 @@ impl<'a> Conversation<'a> {
     fn applied(&mut self, result: Result<(), Refused>) -> Result<(), Fate> {
         let now = Instant::now();
         self.resync = match result {
-            Ok(()) => None,
+            Ok(()) => {
+                self.parts
+                    .resume_version
+                    .store(self.model_version, Ordering::Relaxed);
+                None
+            }
             Err(Refused::Order(refusal @ UpdateRefusal::Older { .. })) => {
                 // This manager lags behind the one before: another one, or the same a moment later.
                 return Err(Fate::Broken(refusal.to_string()));

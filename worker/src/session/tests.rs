@@ -113,6 +113,7 @@ async fn rig() -> Rig {
         membership: watch::Sender::default(),
         leaving: watch::Sender::default().subscribe(),
         start_is_known: Arc::default(),
+        resume_version: Arc::default(),
     };
     tokio::spawn(keep_open(parts, link));
     Rig {
@@ -131,6 +132,7 @@ impl Rig {
         };
         held.tell(Down::Welcome(v1::Welcome {
             heartbeat_period_ns: 100_000_000,
+            model_version: 7,
             ..v1::Welcome::default()
         }))
         .await;
@@ -234,6 +236,25 @@ async fn parts_are_joined_and_a_gap_asks_for_everything() {
     held.tell(part(None, 3, &[], true)).await;
     let (_held, hello) = rig.accept().await;
     assert_eq!(hello.held, Some(v1::Position { epoch: 1, index: 7 }));
+    assert_eq!(
+        hello.resume_version, 0,
+        "after a refused update everything is needed"
+    );
+}
+
+#[tokio::test]
+async fn only_the_first_session_asks_for_everything() {
+    let mut rig = rig().await;
+    let (held, hello) = rig.accept().await;
+    assert_eq!(hello.resume_version, 0);
+    held.tell(part(None, 5, &[], true)).await;
+    let end = v1::SessionEnd {
+        reason: "the manager stops".to_owned(),
+        reconnect: true,
+    };
+    held.tell(Down::End(end)).await;
+    let (_held, hello) = rig.accept().await;
+    assert_eq!((hello.held.unwrap().index, hello.resume_version), (5, 7));
 }
 
 #[tokio::test]

@@ -77,7 +77,7 @@ impl World {
         let id = NodeId::mint(&mut self.ids);
         self.apply(vec![node(&id, "", NodeState::Ready).into()]);
         let node = id;
-        let full = self.sessions.open(&self.store.snapshot(), &node);
+        let full = self.sessions.open(&self.store.snapshot(), &node).full();
         let mut tables = NetworkTables::default();
         tables.apply(&full.tables);
         self.held.insert(node.clone(), (full.position, tables));

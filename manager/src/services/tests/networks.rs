@@ -337,3 +337,45 @@ async fn a_worker_is_sent_its_tables_with_its_tasks() {
         .await;
     manager.stop().await;
 }
+
+async fn first_assignments(mut session: Session) -> v1::Assignments {
+    loop {
+        if let Down::Assignments(assignments) = session.next().await {
+            return assignments;
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_worker_that_reconnects_is_sent_only_what_it_missed() {
+    let state = tempfile::tempdir().unwrap();
+    let manager = TestManager::found(state.path()).await;
+    let mut control = ControlClient::new(admin(&manager, state.path()).await);
+    let own = manager.client(&manager.credentials).await.unwrap();
+    let mut session = Session::open(own.clone()).await;
+    control.create_service(joining("early", &[])).await.unwrap();
+    session.task().await;
+    let held = first_assignments(Session::open(own.clone()).await).await.position;
+    let mut session = Session::open(own.clone()).await;
+    control.create_service(joining("late", &[])).await.unwrap();
+    Told::default()
+        .hear_until(&mut session, |told| told.tables.services.len() == 2)
+        .await;
+
+    let ours = shoal_core::store::ENTRY_VERSION;
+    for (resume_version, prev, services) in [(ours, held, 1), (ours - 1, None, 2), (0, None, 2)] {
+        let hello = v1::Hello {
+            api_version: 1,
+            description: Some(description("one")),
+            held,
+            resume_version,
+        };
+        let sent = first_assignments(Session::greet(own.clone(), hello).await.unwrap()).await;
+        assert_eq!((sent.prev, sent.full), (prev, prev.is_none()));
+        assert_eq!(
+            (sent.tasks.len(), sent.tables.unwrap().services.len()),
+            (2, services)
+        );
+    }
+    manager.stop().await;
+}

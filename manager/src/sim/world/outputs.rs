@@ -54,6 +54,9 @@ impl World {
             }
             Output::Read { token, result } => self.read_answered(index, token, &result),
             Output::Resync => self.counters.fault(Fault::SnapshotInstalled),
+            Output::Opening { node, opening } => {
+                self.send_down(index, &node, Down::Assignments(Box::new(opening.full())));
+            }
             Output::Assignments { node, assignments } => {
                 self.send_down(index, &node, Down::Assignments(assignments));
             }

@@ -21,6 +21,7 @@ impl Worker {
         let channel = cluster.managers[with].client(credentials).await.unwrap();
         let (up, sent) = mpsc::channel(16);
         let hello = v1::Hello {
+            resume_version: 0,
             api_version: 1,
             description: Some(v1::NodeDescription {
                 hostname: format!("host-{node}"),
