@@ -8,6 +8,7 @@
 
 mod cluster;
 mod crash_points;
+mod datagrams;
 mod dice;
 mod dns;
 mod hammer;
@@ -27,6 +28,7 @@ mod wait;
 
 pub use cluster::{cluster, cluster_with, finish, join, leader, named, nodes, wait_nodes};
 pub use crash_points::CRASH_POINTS;
+pub use datagrams::{DatagramCount, Datagrams};
 pub use dice::Dice;
 pub use dns::question;
 pub use hammer::{Hammer, Hammers};

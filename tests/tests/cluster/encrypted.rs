@@ -56,14 +56,14 @@ fn task_on_each(hosts: &[Host], service: &str) -> Result<Vec<Netns>> {
 }
 
 /// Both a global service on a network and the pages that its name leads to.
-fn create(hosts: &[Host], network: &str) -> Result<Vec<Netns>> {
+pub(super) fn create(hosts: &[Host], network: &str) -> Result<Vec<Netns>> {
     let flags = ["--mode", "global", "--network", network];
     hosts[0].create_web(&format!("web-{network}"), &flags)?;
     task_on_each(hosts, &format!("web-{network}"))
 }
 
 /// Every task reaches all tasks under the service's name.
-fn all_meet(nets: &[Netns], service: &str) -> Result<()> {
+pub(super) fn all_meet(nets: &[Netns], service: &str) -> Result<()> {
     for net in nets {
         until(&format!("all pages of {service}"), PATIENCE, || {
             let vip = net.lookup(service)?;

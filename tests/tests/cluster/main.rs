@@ -3,7 +3,9 @@
 //! One file for each part of a cluster's life.
 
 mod certificates;
+mod churn;
 mod encrypted;
+mod faults;
 mod images;
 mod joining;
 mod managers;

@@ -1,0 +1,86 @@
+//! Numbered UDP datagrams from one container to another, and a count of those that did not arrive.
+//!
+//! TCP would hide a lost packet by sending it again.
+
+use crate::{ANSWER, Netns, PATIENCE, until};
+use anyhow::{Context, Result};
+use rustix::net::sockopt::set_socket_recv_buffer_size_force;
+use std::{
+    collections::BTreeSet,
+    net::{IpAddr, UdpSocket},
+    sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel},
+    thread::{self, JoinHandle},
+    time::Duration,
+};
+
+const PERIOD: Duration = Duration::from_millis(2);
+
+/// Room for the datagrams of many seconds, in case they arrive in a burst.
+const BUFFER_BYTES: usize = 8 << 20;
+
+#[derive(Debug)]
+pub struct Datagrams {
+    /// Dropped to end the thread.
+    running: Sender<()>,
+    thread: JoinHandle<Result<DatagramCount>>,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+pub struct DatagramCount {
+    pub sent: u32,
+    pub lost: u32,
+    /// Arrived while an earlier one was still missing.
+    pub early: u32,
+}
+
+impl Datagrams {
+    /// Begins counting once a first datagram has arrived.
+    pub fn start(from: &Netns, to: &Netns) -> Result<Self> {
+        let address = to.addresses()?.into_iter().find(IpAddr::is_ipv4);
+        let address = address.context("no IPv4 address")?;
+        let receiver = to.inside(|| UdpSocket::bind((address, 0)))??;
+        set_socket_recv_buffer_size_force(&receiver, BUFFER_BYTES)?;
+        receiver.set_nonblocking(true)?;
+        let sender = from.inside(|| UdpSocket::bind("0.0.0.0:0"))??;
+        sender.connect(receiver.local_addr()?)?;
+        until("a first datagram", PATIENCE, || {
+            sender.send(&u32::MAX.to_be_bytes())?;
+            Ok(receiver.recv(&mut [0; 4])?)
+        })?;
+        let (running, stop) = channel();
+        let thread = thread::spawn(move || count(&sender, &receiver, &stop));
+        Ok(Self { running, thread })
+    }
+
+    pub fn finish(self) -> Result<DatagramCount> {
+        drop(self.running);
+        self.thread.join().ok().context("the sending thread panicked")?
+    }
+}
+
+fn count(sender: &UdpSocket, receiver: &UdpSocket, stop: &Receiver<()>) -> Result<DatagramCount> {
+    let (mut count, mut missing) = (DatagramCount::default(), BTreeSet::new());
+    while stop.recv_timeout(PERIOD) == Err(RecvTimeoutError::Timeout) {
+        sender.send(&count.sent.to_be_bytes())?;
+        missing.insert(count.sent);
+        count.sent += 1;
+        count.early += receive(receiver, &mut missing);
+    }
+    receiver.set_nonblocking(false)?;
+    receiver.set_read_timeout(Some(ANSWER))?;
+    count.early += receive(receiver, &mut missing);
+    count.lost = missing.len().try_into()?;
+    Ok(count)
+}
+
+/// Takes what has arrived out of `missing`, and says how many of them overtook another.
+fn receive(receiver: &UdpSocket, missing: &mut BTreeSet<u32>) -> u32 {
+    let (mut bytes, mut early) = ([0; 4], 0);
+    while !missing.is_empty() && receiver.recv(&mut bytes).is_ok() {
+        let number = u32::from_be_bytes(bytes);
+        if missing.remove(&number) && missing.first().is_some_and(|first| *first < number) {
+            early += 1;
+        }
+    }
+    early
+}
