@@ -22,7 +22,7 @@ mod world;
 pub use bugs::PlantedBug;
 pub use codec::PostcardCodec;
 pub use counters::{Counters, Fault};
-pub use placements::Placements;
+pub use placements::{Fleet, Placements};
 pub use world::Trial;
 
 use network::MS;

@@ -23,6 +23,8 @@ mod docker;
 mod hosts;
 mod memory;
 mod network;
+mod output;
+mod programs;
 mod pulls;
 mod report;
 mod services;
@@ -54,7 +56,10 @@ enum Part {
     Tables,
     Memory,
     Start,
+    Output,
     Placements,
+    Sessions,
+    Churn,
     Hosts,
     Encryption,
     Writes,
@@ -104,6 +109,9 @@ impl Part {
             Self::Memory => memory::measure(dist, report).context("memory"),
             Self::Start => cluster::measure_start(dist, report).context("start"),
             Self::Placements => simulated::measure(report).context("placements"),
+            Self::Sessions => simulated::measure_sessions(report).context("sessions"),
+            Self::Output => output::measure(dist, report).context("output"),
+            Self::Churn => hosts::measure_churn(dist, report).context("churn"),
             Self::Hosts => hosts::measure(dist, report).context("three hosts"),
             Self::Encryption => hosts::measure_encryption(dist, report).context("an encrypted network"),
             Self::Writes => hosts::measure_writes(dist, report).context("writes to three hosts"),

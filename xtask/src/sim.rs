@@ -4,7 +4,7 @@
 //! own reproduction.
 
 use crate::{
-    build::{PRODUCT, TEST_FEATURES},
+    build::TEST_FEATURES,
     command::{cargo, root, run as run_command},
 };
 use anyhow::Result;
@@ -56,14 +56,4 @@ fn build_for_tests() -> Result<PathBuf> {
     }
     run_command(command)?;
     Ok(root().join("target/debug/shoal-sim"))
-}
-
-/// Builds it as users have the product, to be measured. Named together with the packages of the product, so that the crates
-/// below it have the same features as there, and are compiled once for both.
-pub(crate) fn build_for_users() -> Result<PathBuf> {
-    let mut command = cargo(["build", "--release", "--bin", "shoal-sim"]);
-    command.args(["--package", "shoal-manager", "--features", "shoal-manager/sim"]);
-    command.args(PRODUCT);
-    run_command(command)?;
-    Ok(root().join("target/release/shoal-sim"))
 }

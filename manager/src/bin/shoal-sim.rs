@@ -1,10 +1,12 @@
 //! Runs simulated clusters, one a seed, on all cores, and prints the seeds that failed.
 //!
 //! `--seeds N --start S` run the product as it is; `--bug NAME` with a planted bug; `--planted` looks for
-//! every planted bug within as many seeds; `--placements` prints placements a second, one line a sample.
+//! every planted bug within as many seeds; `--placements` prints placements a second, one line a sample;
+//! `--sessions` prints the milliseconds that many workers' sessions cost, a word and a sample on each line.
 //! Exit code 1 means that something was found that should not be there, or not found that should.
 
-use shoal_manager::sim::{Counters, Options, Outcome, Placements, PlantedBug, run};
+use shoal_core::model::TaskId;
+use shoal_manager::sim::{Counters, Fleet, Options, Outcome, Placements, PlantedBug, run};
 use std::{
     io::{self, Write as _},
     num::NonZero,
@@ -14,7 +16,7 @@ use std::{
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
     thread,
-    time::Instant,
+    time::{Duration, Instant},
 };
 
 /// From so many seeds on, every fault must have struck and every wait code must have been seen.
@@ -24,6 +26,12 @@ const SEEDS_THAT_PROVE: u64 = 100;
 const NODES: usize = 5_000;
 const TASKS: u32 = 20_000;
 const SAMPLES: usize = 5;
+
+/// Sessions are measured with so many published endpoints.
+const ENDPOINTS: u32 = 10_000;
+
+/// Sessions that are timed together: more than the driver takes between two ticks.
+const SESSIONS_TOGETHER: usize = 100;
 
 #[derive(Clone, Copy)]
 struct Arguments {
@@ -38,6 +46,7 @@ enum Mode {
     Seeds,
     Planted,
     Placements,
+    Sessions,
 }
 
 fn main() -> ExitCode {
@@ -54,6 +63,9 @@ fn main() -> ExitCode {
         Mode::Seeds => run_seeds(&arguments),
         Mode::Planted => find_planted(&arguments),
         Mode::Placements => measure_placements(),
+        Mode::Sessions => measure_changes()
+            .and_then(|()| measure_reconnects())
+            .map(|()| true),
     };
     match result {
         Ok(true) => ExitCode::SUCCESS,
@@ -83,6 +95,7 @@ fn parse(mut arguments: impl Iterator<Item = String>) -> Result<Arguments, Strin
             "--start" => parsed.start = number("--start")?,
             "--planted" => parsed.mode = Mode::Planted,
             "--placements" => parsed.mode = Mode::Placements,
+            "--sessions" => parsed.mode = Mode::Sessions,
             "--bug" => {
                 let name = arguments.next().unwrap_or_default();
                 let names = || {
@@ -230,4 +243,52 @@ fn measure_placements() -> io::Result<bool> {
         writeln!(out, "{:.0}", placed as f64 / time)?;
     }
     Ok(true)
+}
+
+/// From a worker's report until each of 100 nodes has the diff.
+fn measure_changes() -> io::Result<()> {
+    let nodes = 100;
+    let mut fleet = Fleet::prepare(nodes, ENDPOINTS).map_err(io::Error::other)?;
+    fleet.connect(0..nodes);
+    for node in 0..20 {
+        let begun = Instant::now();
+        let ended = fleet.fail_task(node).map_err(io::Error::other)?;
+        deliver_to_all(&mut fleet, &ended, nodes)?;
+        print_time("change", begun.elapsed())?;
+    }
+    Ok(())
+}
+
+/// 1,000 nodes come back, and have missed a change.
+fn measure_reconnects() -> io::Result<()> {
+    let nodes = 1_000;
+    let mut fleet = Fleet::prepare(nodes, ENDPOINTS).map_err(io::Error::other)?;
+    for node in 0..SAMPLES {
+        fleet.connect(node..node + 1);
+        let ended = fleet.fail_task(node).map_err(io::Error::other)?;
+        let (begun, mut longest) = (Instant::now(), Duration::ZERO);
+        for first in (0..nodes).step_by(SESSIONS_TOGETHER) {
+            let step = Instant::now();
+            fleet.connect(first..first + SESSIONS_TOGETHER);
+            longest = longest.max(step.elapsed());
+        }
+        deliver_to_all(&mut fleet, &ended, nodes)?;
+        print_time("reconnect", begun.elapsed())?;
+        print_time("step", longest)?;
+        fleet.disconnect(0..nodes);
+    }
+    Ok(())
+}
+
+fn deliver_to_all(fleet: &mut Fleet, ended: &TaskId, nodes: usize) -> io::Result<()> {
+    match fleet.deliver(ended).map_err(io::Error::other)? {
+        informed if informed == nodes => Ok(()),
+        informed => Err(io::Error::other(format!(
+            "only {informed} of {nodes} nodes got the change"
+        ))),
+    }
+}
+
+fn print_time(word: &str, time: Duration) -> io::Result<()> {
+    writeln!(io::stdout(), "{word} {:.3}", time.as_secs_f64() * 1000.0)
 }

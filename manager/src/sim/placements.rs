@@ -3,6 +3,10 @@
 //! The machines are the product's, with the product's planner; messages are handed over at once and a
 //! write counts as synced when it was asked for. Time is measured by the caller.
 
+mod fleet;
+
+pub use fleet::Fleet;
+
 use super::{
     client::{added, node},
     codec::PostcardCodec,
@@ -14,8 +18,8 @@ use crate::machine::{
 use shoal_core::{
     model::{
         Bytes, Cluster, ClusterId, ClusterSpec, ClusterStatus, ContainerSpec, CpuNanos, IdGen, Labels, Meta,
-        Mode, NodeDescription, NodeEncryption, NodeId, PublicKey, Resources, Role, ServiceSpec, TaskSpec,
-        TaskState, WallTime,
+        Mode, NodeDescription, NodeEncryption, NodeId, PublicKey, PublishedPort, Resources, Role,
+        ServiceSpec, TaskSpec, TaskState, WallTime,
     },
     request::Request,
 };
@@ -29,6 +33,8 @@ pub struct Placements {
     now: u64,
     asked: u64,
     ids: IdGen,
+    /// The leader's outputs for sessions and watchers, if the caller collects them.
+    collected: Option<Vec<Output>>,
     /// Why the last write that failed did.
     pub refused: Option<ProposeError>,
 }
@@ -56,6 +62,7 @@ impl Placements {
             asked: 0,
             ids: IdGen::from_number(99),
             refused: None,
+            collected: None,
         };
         while cluster.leader().is_none() {
             cluster.tick();
@@ -66,6 +73,10 @@ impl Placements {
 
     /// Creates a service of so many replicas; gives back how many of its tasks every member has placed.
     pub fn place(&mut self, name: &str, replicas: u32) -> usize {
+        self.place_with_ports(name, replicas, Vec::new())
+    }
+
+    fn place_with_ports(&mut self, name: &str, replicas: u32, ports: Vec<PublishedPort>) -> usize {
         let container = ContainerSpec {
             image: "busybox:1".to_owned(),
             ..ContainerSpec::default()
@@ -83,7 +94,7 @@ impl Placements {
                 reservations,
                 ..TaskSpec::default()
             },
-            ports: Vec::new(),
+            ports,
             ..ServiceSpec::default()
         };
         self.ask(Request::CreateService { spec });
@@ -208,7 +219,13 @@ impl Placements {
             Output::Reply {
                 result: Err(error), ..
             } => self.refused = Some(error),
-            _ => {}
+            other => {
+                if let Some(collected) = &mut self.collected
+                    && self.machines[index].is_established()
+                {
+                    collected.push(other);
+                }
+            }
         }
     }
 }

@@ -4,7 +4,7 @@
 //! create`, `start`, waiting for the exit and `delete` on an overlay of the same layers with the same confinement.
 
 use super::report::{Better, Figure, Report};
-use crate::command::{cargo, root};
+use crate::command::root;
 use anyhow::{Context, Result, bail};
 use std::{
     path::Path,
@@ -19,15 +19,7 @@ struct Run {
 }
 
 pub(crate) fn measure(dist: &Path, report: &mut Report) -> Result<()> {
-    let mut command = cargo([
-        "run",
-        "--release",
-        "--package",
-        "shoal-agent-runtime",
-        "--example",
-        "run_and_remove",
-        "--",
-    ]);
+    let mut command = Command::new(super::programs::built("examples/run_and_remove")?);
     command
         .arg("--programs")
         .arg(dist)

@@ -5,6 +5,7 @@
 //! `SHOAL_BENCH_SWARM` names a program that runs a command on one of its three managers (`PROGRAM 1 docker node ls`) and
 //! `SHOAL_BENCH_SWARM_IMAGE` an image that they have, with `sleep` in it. etcd comes from Debian's package.
 
+mod churn;
 mod encryption;
 mod loss;
 mod scaling;
@@ -41,6 +42,12 @@ pub(crate) fn measure(dist: &Path, report: &mut Report) -> Result<()> {
 pub(crate) fn measure_encryption(dist: &Path, report: &mut Report) -> Result<()> {
     let cluster = Cluster::new(dist)?;
     encryption::measure(&cluster, report)?;
+    cluster.finish()
+}
+
+pub(crate) fn measure_churn(dist: &Path, report: &mut Report) -> Result<()> {
+    let cluster = Cluster::new(dist)?;
+    churn::measure(&cluster, report)?;
     cluster.finish()
 }
 

@@ -1,24 +1,15 @@
-//! Placements a second over 5,000 simulated nodes, through the machine that managers run.
+//! Placements and workers' sessions in large simulated clusters, through the machine that managers run.
 //!
-//! The simulator measures itself; this hands its figure on.
+//! The simulator measures itself; this hands its figures on.
 
-use super::report::{Better, Figure, Report};
-use crate::sim;
-use anyhow::{Context, Result, bail};
-use std::process::Command;
+use super::{
+    programs::Lines,
+    report::{Better, Figure, Report},
+};
+use anyhow::Result;
 
 pub(crate) fn measure(report: &mut Report) -> Result<()> {
-    let mut command = Command::new(sim::build_for_users()?);
-    let output = command.arg("--placements").output();
-    let output = output.context("cannot run the simulator")?;
-    if !output.status.success() {
-        bail!("shoal-sim: {}", String::from_utf8_lossy(&output.stderr));
-    }
-    // One line a run: placements a second.
-    let samples: Vec<f64> = String::from_utf8(output.stdout)?
-        .lines()
-        .filter_map(|line| line.trim().parse().ok())
-        .collect();
+    let samples = Lines::of("shoal-sim", "--placements")?.samples("");
     report.add(Figure {
         name: "simulated placements a second, 5,000 nodes, three members",
         unit: "/s",
@@ -26,5 +17,28 @@ pub(crate) fn measure(report: &mut Report) -> Result<()> {
         better: Better::More,
         samples,
         remark: "no network and no disk: what the machine itself allows".to_owned(),
+    })
+}
+
+pub(crate) fn measure_sessions(report: &mut Report) -> Result<()> {
+    let lines = Lines::of("shoal-sim", "--sessions")?;
+    report.add(Figure {
+        name: "one endpoint's change among 10,000, from its report until 100 simulated nodes have it",
+        unit: "ms",
+        goal: 200.0,
+        better: Better::Less,
+        samples: lines.samples("change "),
+        remark: "three managers and all nodes on one thread; no network, disk or kernel".to_owned(),
+    })?;
+    report.add(Figure {
+        name: "the longest step of a manager's loop while 1,000 simulated nodes reconnect, with 10,000 published endpoints",
+        unit: "ms",
+        goal: 100.0,
+        better: Better::Less,
+        samples: lines.samples("step "),
+        remark: format!(
+            "100 sessions count as one step; all nodes had what they had missed after {:.0} ms",
+            lines.median("reconnect ")?
+        ),
     })
 }

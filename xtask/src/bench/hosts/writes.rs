@@ -3,10 +3,7 @@
 //! The clients are the measuring program of the `api` crate: 64 at a time, spread over the three members of either side.
 
 use super::{Cluster, NAMES};
-use crate::{
-    bench::report::{Better, Figure, Report},
-    command::{cargo, root, run as run_command},
-};
+use crate::bench::report::{Better, Figure, Report};
 use anyhow::{Context, Result, bail, ensure};
 use shoal_tests::{PATIENCE, until};
 use std::{
@@ -34,15 +31,7 @@ pub(crate) fn need_peer() -> Result<()> {
 
 /// The program of the clients, made before anything is measured.
 pub(super) fn build() -> Result<PathBuf> {
-    run_command(cargo([
-        "build",
-        "--release",
-        "--package",
-        "shoal-api",
-        "--example",
-        "writes",
-    ]))?;
-    Ok(root().join("target/release/examples/writes"))
+    crate::bench::programs::built("examples/writes")
 }
 
 pub(super) fn measure(cluster: &Cluster, program: &Path, report: &mut Report) -> Result<()> {

@@ -1,0 +1,54 @@
+//! Many short lines through `run`, which also writes each of them to the container's log, beside `exec`, which does not.
+//!
+//! The two take turns, and both are read through a pipe.
+
+use super::{
+    cluster::Cluster,
+    docker::timed,
+    report::{Better, Figure, Report},
+};
+use crate::command::root;
+use anyhow::Result;
+use std::path::Path;
+
+const RUNS: usize = 9;
+const IMAGE: &str = "shoal-example/web:1";
+
+/// Prints 20 MB.
+const LINES: [&str; 3] = ["seq", "1", "2700000"];
+
+pub(super) fn measure(dist: &Path, report: &mut Report) -> Result<()> {
+    let cluster = Cluster::with_image(dist)?;
+    let archive = root().join("target/dist/web.tar");
+    cluster.run(&["image", "load", "--input", &archive.display().to_string()])?;
+    cluster.run(&[
+        "run",
+        "-d",
+        "--name",
+        "idle",
+        "--stop-signal",
+        "KILL",
+        IMAGE,
+        "sleep",
+        "100000",
+    ])?;
+    let (mut samples, mut times) = (Vec::new(), Vec::new());
+    for _ in 0..RUNS {
+        let run = timed(cluster.shoal(&["run", "--rm", IMAGE]).args(LINES))?;
+        let exec = timed(cluster.shoal(&["exec", "idle"]).args(LINES))?;
+        samples.push(run / exec);
+        times.push(exec);
+    }
+    times.sort_by(f64::total_cmp);
+    report.add(Figure {
+        name: "20 MB of short lines through `run`, as a part of the time through `exec`",
+        unit: "",
+        goal: 1.0,
+        better: Better::Less,
+        samples,
+        remark: format!(
+            "`run` also makes and removes a container and logs 2.7 million lines; `exec` took {:.0} ms",
+            times[RUNS / 2]
+        ),
+    })
+}
