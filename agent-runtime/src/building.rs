@@ -4,6 +4,7 @@
 //! Called by the builder, which decides what is built. Images between the steps of a build are images like any other,
 //! without names; a key finds them again.
 
+mod adopt;
 mod archive;
 mod compress;
 mod download;

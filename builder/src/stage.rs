@@ -137,6 +137,7 @@ impl StageBuilder<'_> {
         let kept = self.builder.runtime.images().keep(Layered {
             below: Some(self.built.image.clone()),
             changes: Some(container.id().clone()),
+            consume: true,
             mounted,
             created: self.builder.epoch(),
             clamp: true,

@@ -17,7 +17,7 @@ use rustix::fs::OFlags;
 use rustix::io::Errno;
 use tar::{Builder, EntryType, Header};
 
-use super::BuildingError;
+use super::{BuildingError, adopt::attribute_names};
 use crate::content::disk::{DiskError, DiskResult};
 use crate::content::tree::{names, open_directory};
 use crate::files::pack::open_again;
@@ -198,14 +198,9 @@ impl<W: Write> Writer<'_, W> {
 
     /// Attributes that belong to the file: capabilities, and what users wrote.
     fn attributes(&mut self, place: &Path) -> Result<(), BuildingError> {
-        let mut list = vec![0; MAX_VALUE_BYTES];
-        let length = match rustix::fs::llistxattr(place, &mut list[..]) {
-            Ok(length) => length,
-            Err(Errno::OPNOTSUPP) => 0,
-            Err(errno) => return Err(DiskError::new("read the attributes of", place, errno).into()),
-        };
+        let list = attribute_names(place).on("read the attributes of", place)?;
         let mut found = Vec::new();
-        for name in list[..length].split(|byte| *byte == 0) {
+        for name in list.split(|byte| *byte == 0) {
             let kept = name == b"security.capability" || name.starts_with(b"user.");
             if let (true, Ok(name)) = (kept, std::str::from_utf8(name))
                 && let Some(value) = attribute(place, name)?

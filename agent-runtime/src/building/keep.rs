@@ -3,27 +3,37 @@
 //! The layer is written as an archive like one that was pulled, so that saving the image and giving it to other nodes
 //! need nothing new.
 
-use std::path::PathBuf;
+use std::fs::File;
+use std::io::BufWriter;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use super::{BuildingError, archive};
+use super::{BuildingError, FINISHED, adopt::StepFiles, archive};
 use crate::container::id::ContainerId;
 use crate::content::disk::{DiskError, DiskResult};
 use crate::image::config::{ConfigBlob, ContainerConfig, HistoryBlob, ImageConfig, RootfsBlob};
 use crate::image::manifest::{Compression, build_manifest};
-use crate::image::records::{Changes, ImageRecord};
-use crate::image::staging::{LayerPlan, NewImage, Staging, plan_layers};
+use crate::image::records::Changes;
+use crate::image::staging::{NewImage, Staging, plan_layers};
 use crate::image::store::ImageStore;
 use crate::image::{Digest, Reference, find, platform};
 use crate::snapshot::SnapshotError;
+
+/// Written to a layer's archive at once; the tar writer's own pieces are 8 KiB and less.
+const WRITE_BYTES: usize = 256 << 10;
+
+/// From this size on, a step's files go to the disk while their archive is hashed. Below it a second sync costs more.
+const EARLY_SYNC_BYTES: u64 = 32 << 20;
 
 /// What an image is made of.
 #[derive(Debug, Clone, Default)]
 pub struct Layered {
     /// The image whose layers lie below; none for an image from nothing.
     pub below: Option<Digest>,
-    /// The container whose changes become a layer. It must have ended.
+    /// The container whose changes become a layer.
     pub changes: Option<ContainerId>,
+    /// That container has ended and is about to be removed: its files are moved into the layer, not copied.
+    pub consume: bool,
     /// Where something was mounted in it, without a slash in front.
     pub mounted: Vec<PathBuf>,
     pub config: ImageConfig,
@@ -82,30 +92,49 @@ pub(super) fn keep(store: &Arc<ImageStore>, mut layered: Layered) -> Result<Kept
     }
     let key = layered.key.clone();
     let image = describe(store, &staging, layered, layers)?;
-    let mut records = staging.commit(std::slice::from_ref(&image))?;
-    let config = records
-        .pop()
-        .map_or(image.config, |record: ImageRecord| record.config);
+    // A step that changed nothing describes the image below it again, and a commit would sync the disk for nothing.
+    if !image.names.is_empty() || !reuse(store, &image.manifest)? {
+        staging.commit(std::slice::from_ref(&image))?;
+    }
     if let Some(key) = key {
-        let _guard = store.commit_lock();
-        let mut changes = Changes::default();
-        // Steps whose images were removed are of no more use.
-        for (old, of) in store.records.steps()? {
-            if store.records.image(&of)?.is_none() {
-                changes.remove_step(&old);
-            }
-        }
-        changes.put_step(&key, &image.manifest)?;
-        store.records.apply(changes)?;
+        record_step(store, &key, &image.manifest)?;
     }
     Ok(Kept {
-        id: config,
+        id: image.config,
         digest: image.manifest,
         layer: new,
     })
 }
 
-/// Writes and unpacks the layer of the changes, if there are any.
+/// Whether the store has the image. It counts as used then, so that a prune that is under way leaves it.
+fn reuse(store: &ImageStore, manifest: &Digest) -> Result<bool, BuildingError> {
+    let _guard = store.commit_lock();
+    let is_stored = store.records.image(manifest)?.is_some();
+    if is_stored {
+        store.note_use(manifest);
+    }
+    Ok(is_stored)
+}
+
+fn record_step(store: &ImageStore, key: &str, manifest: &Digest) -> Result<(), BuildingError> {
+    let _guard = store.commit_lock();
+    if store.records.step(key)?.as_ref() == Some(manifest) {
+        return Ok(());
+    }
+    let mut changes = Changes::default();
+    // Once in a build, the steps whose images were removed are forgotten.
+    if key.starts_with(FINISHED) {
+        for (old, of) in store.records.steps()? {
+            if store.records.image(&of)?.is_none() {
+                changes.remove_step(&old);
+            }
+        }
+    }
+    changes.put_step(key, manifest)?;
+    Ok(store.records.apply(changes)?)
+}
+
+/// Stages the archive and the files of the changes, if there are any.
 fn add_layer(
     store: &ImageStore,
     staging: &Staging,
@@ -116,9 +145,35 @@ fn add_layer(
         return Ok(false);
     };
     let upper = store.containers_dir().join(container.as_str()).join("upper");
+    let below = plan_layers(layers).into_iter().rev();
+    let lowers: Vec<PathBuf> = below.map(|plan| store.layer_dir(&plan.chain_id)).collect();
+    let files = StepFiles {
+        upper: &upper,
+        lowers: &lowers,
+        mounted: &layered.mounted,
+        latest: layered.created.filter(|_| layered.clamp),
+    };
+    let layer = staging.dir().fresh();
+    let moved = layered.consume.then(|| files.move_to(&layer)).transpose()?;
+    let source = if moved.is_some() { &layer } else { &upper };
     let mut writer = staging.dir().blob_writer()?;
-    let latest = layered.created.filter(|_| layered.clamp);
-    if !archive::write(&upper, &layered.mounted, latest, &mut writer)? {
+    let has_changes = std::thread::scope(|scope| {
+        let is_large = moved
+            .as_ref()
+            .is_some_and(|moved| moved.bytes >= EARLY_SYNC_BYTES);
+        let syncing =
+            is_large.then(|| std::thread::Builder::new().spawn_scoped(scope, || sync_file_system(source)));
+        let buffered = BufWriter::with_capacity(WRITE_BYTES, &mut writer);
+        let written = archive::write(source, files.mounted, files.latest, buffered);
+        // The commit syncs again, but the kernel reports a failed write only once.
+        if let Some(Ok(thread)) = syncing {
+            thread
+                .join()
+                .unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
+        }
+        written
+    })?;
+    if !has_changes {
         return Ok(false);
     }
     let blob = writer.finish();
@@ -127,10 +182,16 @@ fn add_layer(
     if let Some(plan) = plan_layers(layers).pop()
         && !staging.has_layer(&plan.chain_id)
     {
-        let plan: LayerPlan = plan;
-        staging.unpack_blob(&plan)?;
+        match moved {
+            Some(moved) => staging.add_layer(plan.chain_id, layer, moved),
+            None => staging.unpack_blob(&plan)?,
+        }
     }
     Ok(true)
+}
+
+fn sync_file_system(path: &Path) -> Result<(), DiskError> {
+    rustix::fs::syncfs(File::open(path).on("open", path)?).on("sync", path)
 }
 
 /// Stages configuration and manifest.

@@ -287,6 +287,7 @@ impl Staging {
                 return Err(missing(digest));
             }
         }
+        let sizes = self.store.layer_sizes()?;
         let mut layers = Vec::new();
         for LayerPlan {
             blob,
@@ -296,7 +297,7 @@ impl Staging {
         {
             let bytes = match gathered.layers.get(&chain_id) {
                 Some(staged) => staged.unpacked.bytes,
-                None if self.store.has_layer(&chain_id) => self.store.layer_bytes(&chain_id)?.unwrap_or(0),
+                None if self.store.has_layer(&chain_id) => sizes.get(&chain_id).copied().unwrap_or(0),
                 None => return Err(missing(&chain_id)),
             };
             layers.push(LayerRecord {

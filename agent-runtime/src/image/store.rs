@@ -102,13 +102,10 @@ impl ImageStore {
             .find(|image| image.indexes.contains(digest)))
     }
 
-    /// Bytes of the files in a layer, if an image with it is known.
-    pub(crate) fn layer_bytes(&self, chain_id: &Digest) -> Result<Option<u64>, RecordError> {
-        let images = self.records.images()?;
-        let mut layers = images.iter().flat_map(|image| &image.layers);
-        Ok(layers
-            .find(|layer| layer.chain_id == *chain_id)
-            .map(|layer| layer.bytes))
+    /// Bytes of the files in each layer of a known image, by chain id.
+    pub(crate) fn layer_sizes(&self) -> Result<HashMap<Digest, u64>, RecordError> {
+        let layers = self.records.images()?.into_iter().flat_map(|image| image.layers);
+        Ok(layers.map(|layer| (layer.chain_id, layer.bytes)).collect())
     }
 
     /// Keeps `digests` from being collected until the guard goes.
