@@ -4,6 +4,7 @@
 use std::io;
 use std::mem::MaybeUninit;
 use std::path::Path;
+use std::sync::Arc;
 
 use rustix::fd::OwnedFd;
 use rustix::fs::inotify;
@@ -16,7 +17,22 @@ const BUFFER: usize = 4096;
 /// Changes since it was made are not missed: it is made before anything is read.
 #[derive(Debug)]
 pub(super) struct Watch {
-    events: AsyncFd<OwnedFd>,
+    events: AsyncFd<Arc<OwnedFd>>,
+    /// Dropped after `events`, so it holds the last reference.
+    _close: BackgroundClose,
+}
+
+/// Closing an inotify descriptor waits several milliseconds for the kernel, which must not block the event loop.
+#[derive(Debug)]
+struct BackgroundClose(Option<Arc<OwnedFd>>);
+
+impl Drop for BackgroundClose {
+    fn drop(&mut self) {
+        let descriptor = self.0.take();
+        if let Ok(threads) = tokio::runtime::Handle::try_current() {
+            threads.spawn_blocking(move || drop(descriptor));
+        }
+    }
 }
 
 impl Watch {
@@ -34,8 +50,11 @@ impl Watch {
             deprecated,
             reason = "its successor is unsafe for types that may swap descriptors, which this one does not"
         )]
-        let events = AsyncFd::new(events)?;
-        Ok(Self { events })
+        let events = AsyncFd::new(Arc::new(events))?;
+        Ok(Self {
+            _close: BackgroundClose(Some(Arc::clone(events.get_ref()))),
+            events,
+        })
     }
 
     /// Waits for a change since the last time. Cancel-safe.
