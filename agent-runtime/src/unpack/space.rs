@@ -9,18 +9,22 @@ use rustix::io::Errno;
 use super::{UnpackError, UnpackLimits};
 use crate::content::disk::{DiskError, free_bytes};
 
-/// How often the free space is looked at while files are written.
+/// Most bytes written between two looks at the free space; fewer when the disk is nearly full.
 const SPACE_CHECK_BYTES: u64 = 64 << 20;
 
 /// Left free on any disk, so that the daemon can still write its own state; a hundredth of a small disk.
 const RESERVE_BYTES: u64 = 64 << 20;
+
+/// What even a small file takes on the disk.
+const BLOCK_BYTES: u64 = 4096;
 
 /// Counts what is written into one tree.
 pub(super) struct Space<'a> {
     dest: &'a Path,
     limits: UnpackLimits,
     bytes: u64,
-    unchecked: u64,
+    /// Bytes that may be written before the next look at the free space.
+    allowance: u64,
 }
 
 impl<'a> Space<'a> {
@@ -30,7 +34,7 @@ impl<'a> Space<'a> {
             dest,
             limits,
             bytes: 0,
-            unchecked: SPACE_CHECK_BYTES,
+            allowance: 0,
         }
     }
 
@@ -46,17 +50,18 @@ impl<'a> Space<'a> {
                 limit: self.limits.bytes,
             });
         }
-        self.unchecked = self.unchecked.saturating_add(stored);
-        if self.unchecked < SPACE_CHECK_BYTES {
+        if let Some(left) = self.allowance.checked_sub(stored.max(BLOCK_BYTES)) {
+            self.allowance = left;
             return Ok(());
         }
-        self.unchecked = 0;
         let total = rustix::fs::statvfs(self.dest)
             .map(|stat| stat.f_blocks.saturating_mul(stat.f_frsize))
             .unwrap_or(u64::MAX);
-        if free_bytes(self.dest)? < stored.saturating_add(RESERVE_BYTES.min(total / 100)) {
+        let needed = stored.saturating_add(RESERVE_BYTES.min(total / 100));
+        let Some(spare) = free_bytes(self.dest)?.checked_sub(needed) else {
             return Err(DiskError::new("write", self.dest, Errno::NOSPC).into());
-        }
+        };
+        self.allowance = SPACE_CHECK_BYTES.min(spare / 2);
         Ok(())
     }
 }
