@@ -53,6 +53,8 @@ pub(crate) enum Command {
     Node(verb::node::Verb),
     /// Build an image from a Dockerfile
     Build(Box<verb::build::BuildArgs>),
+    /// Manage a node's build cache
+    Builder(verb::builder::Builder),
     /// Manage a node's images
     Image(verb::image::Images),
     /// Log in to a registry

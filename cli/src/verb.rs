@@ -5,6 +5,7 @@
 mod archive;
 pub(crate) mod attach;
 pub(crate) mod build;
+pub(crate) mod builder;
 pub(crate) mod cluster;
 pub(crate) mod commit;
 pub(crate) mod completion;
@@ -128,6 +129,7 @@ pub(crate) async fn run(arguments: Arguments) -> Result<()> {
         Command::Config(verb) => payload::run(&client, verb).await,
         Command::Node(verb) => node::run(&client, verb).await,
         Command::Build(args) => build::run(&client, *args).await,
+        Command::Builder(args) => builder::run(&client, args).await,
         Command::Image(images) => image::run(&client, images).await,
         Command::Login(args) => login::run(&client, args).await,
         Command::Logout(args) => logout::run(args),

@@ -52,7 +52,7 @@ pub(crate) const CALLS: &[Call] = &[
         "POST",
         "/build/prune",
         ["all"],
-        "steps that are kept are images without a name: all of these that nothing uses are removed",
+        "removes all cached steps that no build is using",
         prune
     ),
 ];
@@ -107,11 +107,17 @@ async fn has_cache(app: &App, request: &Request) -> Result<bool, Refusal> {
 }
 
 async fn prune(app: App, _: Request) -> Result<Answer, Refusal> {
-    let pruned = app
-        .shoald
-        .local()
-        .image_prune(v1::ImagePruneRequest::default())
-        .await?;
+    let (removed, bytes) = prune_cache(&app).await?;
+    Ok(json(&json!({"CachesDeleted": removed, "SpaceReclaimed": bytes})))
+}
+
+/// Removes the cached steps; returns their ids and the bytes that became free.
+pub(crate) async fn prune_cache(app: &App) -> Result<(Vec<String>, u64), tonic::Status> {
+    let request = v1::ImagePruneRequest {
+        steps_only: true,
+        ..v1::ImagePruneRequest::default()
+    };
+    let pruned = app.shoald.local().image_prune(request).await?;
     let pruned = pruned.into_inner();
     let removed = pruned
         .removed
@@ -120,9 +126,7 @@ async fn prune(app: App, _: Request) -> Result<Answer, Refusal> {
             Some(Removal::Deleted(id)) => Some(id),
             Some(Removal::Untagged(_)) | None => None,
         });
-    Ok(json(&json!({
-        "CachesDeleted": removed.collect::<Vec<_>>(), "SpaceReclaimed": pruned.reclaimed_bytes,
-    })))
+    Ok((removed.collect(), pruned.reclaimed_bytes))
 }
 
 /// Docker has what programs write to their standard error in red.

@@ -320,6 +320,7 @@ async fn prune(app: App, request: Request) -> Result<Answer, Refusal> {
         labels: filters.values("label").to_vec(),
         without_labels: filters.values("label!").to_vec(),
         created_before: until.unwrap_or(0),
+        steps_only: false,
     };
     let pruned = app.shoald.local().image_prune(asked).await?.into_inner();
     let removed = pruned.removed.into_iter().filter_map(|removal| removal.removal);

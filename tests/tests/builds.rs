@@ -51,10 +51,15 @@ fn piped(host: &Host, words: &[&str], input: &[u8]) -> Result<Output> {
     Ok(child.wait_with_output()?)
 }
 
-/// No step left a container.
+/// No step left a container or its writable layer.
 fn nothing_runs(host: &Host) -> Result<()> {
     let left = host.run("find", &format!("{} -name init.pid", host.run_dir().display()))?;
     ensure!(left.is_empty(), "{left}");
+    let layers = host.run(
+        "find",
+        &format!("{}/runtime/containers -name upper", host.state_dir().display()),
+    )?;
+    ensure!(layers.is_empty(), "{layers}");
     Ok(())
 }
 
@@ -121,7 +126,7 @@ fn a_directory_becomes_an_image_that_runs() -> Result<()> {
     let alone = piped(&host, &["build", "-"], b"FROM busybox:1\nRUN test ! -e /src\n")?;
     said(&alone)?;
     fs::remove_dir_all(folder)?;
-    nothing_runs(&host)?;
+    until("the containers to be gone", PATIENCE, || nothing_runs(&host))?;
     host.finish()
 }
 
@@ -225,6 +230,72 @@ fn an_interrupted_build_leaves_nothing() -> Result<()> {
     ensure!(!build.wait()?.success(), "a build without a daemon succeeded");
     host.start_daemon()?;
     until("the step to be gone", PATIENCE, || nothing_runs(&host))?;
+    host.finish()
+}
+
+const ALL_KINDS: &str = "FROM busybox:1
+COPY file /t/copied
+RUN cd /t && mkdir -p replaced/old kept && echo a > gone && echo b > kept/changed && mkfifo pipe
+RUN true
+RUN cd /t && rm -r gone replaced && mkdir replaced && echo c >> kept/changed && ln copied hard && ln -s copied soft
+RUN chmod 750 /etc
+RUN cd /t && head -c 34000000 /dev/zero > large && chown 7:8 large && chmod 4711 large
+";
+
+/// A node moves a step's files into the layer, and all other nodes unpack its archive: both must give the same files.
+#[test]
+fn a_build_is_reproducible_and_its_archive_has_the_same_files() -> Result<()> {
+    let host = Host::with_busybox("same")?;
+    let (folder, path) = context(&host, ALL_KINDS, &[("file", "x")])?;
+    let build = [
+        "build",
+        "-q",
+        "--no-cache",
+        "--build-arg",
+        "SOURCE_DATE_EPOCH=1700000000",
+        "-t",
+        "made:1",
+        &path,
+    ];
+    let first = host.shoal(&build)?;
+    let tomorrow = std::time::SystemTime::now() + std::time::Duration::from_secs(86_400);
+    fs::File::open(folder.join("file"))?.set_modified(tomorrow)?;
+    ensure!(host.shoal(&build)? == first, "the same build gave another image");
+    let layers = &host.inspect("image", "made:1")?["RootFS"]["Layers"];
+    ensure!(
+        layers.as_array().map(Vec::len) == Some(6),
+        "only `RUN true` makes no layer: {layers}"
+    );
+
+    let script = "stat -c %a /etc; cat /t/kept/changed; stat -c '%N %f %u %g %h %y' $(find /t | sort)";
+    let list = ["run", "--rm", "--network", "none", "made:1", "sh", "-c", script];
+    let built = host.shoal(&list)?;
+    ensure!(
+        built.starts_with("750\nb\nc\n") && !built.contains("gone") && !built.contains("old"),
+        "{built}"
+    );
+    let archive = host.folder().join("made.tar").display().to_string();
+    host.shoal(&["image", "save", "-o", &archive, "made:1"])?;
+    let other = Host::with_cluster("other")?;
+    other.shoal(&["image", "load", "-i", &archive])?;
+    let unpacked = other.shoal(&list)?;
+    ensure!(unpacked == built, "built:\n{built}\nunpacked:\n{unpacked}");
+    other.finish()?;
+    host.finish()
+}
+
+#[test]
+fn pruning_the_cache_leaves_the_images() -> Result<()> {
+    let host = Host::with_busybox("prune")?;
+    let (_, path) = context(&host, "FROM busybox:1\nRUN touch /made\n", &[])?;
+    let unnamed = host.shoal(&["build", "-q", &path])?;
+    host.shoal(&["builder", "prune", "-af"])?;
+    host.inspect("image", unnamed.trim())?;
+    let again = said(&host.shoal_output(&["build", &path])?)?;
+    ensure!(
+        again.contains("RUN touch /made\n"),
+        "the step is still cached: {again}"
+    );
     host.finish()
 }
 

@@ -6,10 +6,15 @@ use super::{
     build::{Build, Order},
     waiting::PATIENCE,
 };
-use crate::calls::App;
+use crate::{builds::prune_cache, calls::App};
+use futures::{
+    StreamExt,
+    stream::{self, BoxStream},
+};
 use shoal_api::buildkit::control::{
     BuildkitVersion, InfoRequest, InfoResponse, ListWorkersRequest, ListWorkersResponse, Platform,
-    SolveRequest, SolveResponse, StatusRequest, StatusResponse, WorkerRecord, control_server::Control,
+    PruneRequest, SolveRequest, SolveResponse, StatusRequest, StatusResponse, UsageRecord, WorkerRecord,
+    control_server::Control,
 };
 use std::{collections::BTreeMap, sync::Arc};
 use tokio_stream::wrappers::ReceiverStream;
@@ -60,6 +65,7 @@ fn version() -> BuildkitVersion {
 #[tonic::async_trait]
 impl Control for Daemon {
     type StatusStream = ReceiverStream<Result<StatusResponse, Status>>;
+    type PruneStream = BoxStream<'static, Result<UsageRecord, Status>>;
 
     async fn solve(&self, request: Request<SolveRequest>) -> Result<Response<SolveResponse>, Status> {
         let request = request.into_inner();
@@ -116,6 +122,23 @@ impl Control for Daemon {
                 version: Some(version()),
             }],
         }))
+    }
+
+    async fn prune(&self, request: Request<PruneRequest>) -> Result<Response<Self::PruneStream>, Status> {
+        let mut request = request.into_inner();
+        request.filter.retain(|filter| !filter.is_empty());
+        if request != PruneRequest::default() {
+            return Err(Status::invalid_argument(
+                "--filter and limits of space are not supported by Shoal: prune the whole cache",
+            ));
+        }
+        let (removed, mut bytes) = prune_cache(&self.app).await?;
+        // Steps share layers, so only the sum is known. Clients add the sizes up: the first record has all of it.
+        let records = removed.into_iter().map(move |id| UsageRecord {
+            id,
+            size: i64::try_from(std::mem::take(&mut bytes)).unwrap_or(i64::MAX),
+        });
+        Ok(Response::new(stream::iter(records).map(Ok).boxed()))
     }
 
     async fn info(&self, _: Request<InfoRequest>) -> Result<Response<InfoResponse>, Status> {

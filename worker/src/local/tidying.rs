@@ -60,6 +60,7 @@ impl LocalService {
         let chosen = listed.into_iter().filter(|image| {
             image.containers == 0 && !wanted.contains(&image.digest) && is_pruned(request, image)
         });
+        let chosen = chosen.filter(|image| image.is_step || !request.steps_only);
         let chosen = chosen.map(|image| (image.digest, image.last_use)).collect();
         let pruned = images.remove_unused(chosen).await;
         let pruned = pruned.map_err(|error| refuse(ErrorCode::Internal, &error))?;
@@ -232,6 +233,7 @@ mod tests {
                 labels: words(labels),
                 without_labels: words(without_labels),
                 created_before: created_before * 1_000_000_000,
+                steps_only: false,
             };
             let images = [image(&[], 100, "a"), image(&["app:1"], 200, "b")];
             let pruned = images.map(|image| is_pruned(&request, &image));

@@ -52,6 +52,7 @@ pub(crate) async fn prune(connection: &Connection, all: bool, filter: &FilterArg
         labels: filter.values("label"),
         without_labels: filter.values("label!"),
         created_before: until(filter)?,
+        steps_only: false,
     };
     let answer = connection.local().image_prune(request).await;
     let pruned = answer.map_err(refused)?.into_inner();
