@@ -119,7 +119,9 @@ async fn serve(client: Client, app: App, reads: bool) {
     }
 }
 
-async fn talk(stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static, app: App, reads: bool) {
+async fn talk(stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static, mut app: App, reads: bool) {
+    // A client that stops reading must hold up only itself.
+    app.shoald = app.shoald.separate();
     let service = service_fn(move |request| {
         let app = app.clone();
         async move { Ok::<_, Infallible>(respond(app, request, reads).await) }

@@ -34,9 +34,10 @@ const LOOK_AGAIN: Duration = Duration::from_millis(50);
 type Marking = fn(tonic::Request<()>) -> Result<tonic::Request<()>, Status>;
 type Through = InterceptedService<Channel, Marking>;
 
-/// Cheap to clone; all share one connection, which is made when it is needed, and again when it was lost.
+/// Cheap to clone; clones share one connection, which is made when it is needed, and again when it was lost.
 #[derive(Clone, Debug)]
 pub(crate) struct Shoald {
+    socket: PathBuf,
     channel: Channel,
 }
 
@@ -50,15 +51,23 @@ macro_rules! clients {
 
 impl Shoald {
     pub(crate) fn at(socket: PathBuf) -> Self {
+        let path = socket.clone();
         let connector = tower::service_fn(move |_| {
-            let socket = socket.clone();
+            let socket = path.clone();
             async move { Ok::<_, io::Error>(TokioIo::new(connect(&socket).await?)) }
         });
         // The address is only a name: the connector knows the way.
         let endpoint = Endpoint::from_static("http://shoald.local");
         Self {
+            socket,
             channel: endpoint.connect_with_connector_lazy(connector),
         }
+    }
+
+    /// The same daemon over another connection. The streams of one connection share HTTP/2's flow-control window, so a few
+    /// that nobody reads stop all others.
+    pub(crate) fn separate(&self) -> Self {
+        Self::at(self.socket.clone())
     }
 
     clients!(
