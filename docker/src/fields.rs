@@ -108,7 +108,9 @@ impl Fields {
     }
 
     /// Refuses what nobody took.
-    pub(crate) fn finish(self) -> Result<(), Refusal> {
+    pub(crate) fn finish(mut self) -> Result<(), Refusal> {
+        // Portainer's forms leave their own bookkeeping in what they send.
+        self.pass_over(&["$$hashKey", "registryId"]);
         match self.left.iter().find(|(_, value)| says_something(value)) {
             None => Ok(()),
             Some((name, _)) => Err(Refusal::unsupported(self.path(name))),

@@ -31,7 +31,18 @@ pub(crate) const CALLS: &[Call] = &[
     ),
     served!("GET", "/system/df", ["type"], "", disk::usage),
     served!("POST", "/auth", [], "asks the registry; nothing is kept", login),
+    served!(
+        "GET",
+        "/plugins",
+        ["filters"],
+        "always empty: Shoal has no plugins",
+        plugins
+    ),
 ];
+
+async fn plugins(_: App, _: Request) -> Result<Answer, Refusal> {
+    Ok(json(&json!([])))
+}
 
 /// Clients ask this first, each time: it must be quick, and answer while the daemon is replaced.
 async fn ping(app: App, _: Request) -> Result<Answer, Refusal> {

@@ -193,17 +193,17 @@ fn port(text: &str) -> Result<(u16, Protocol), Refusal> {
 fn words(fields: &mut Fields, name: &str) -> Result<Option<Vec<String>>, Refusal> {
     let words = match fields.take::<Value>(name)? {
         Value::Null => return Ok(None),
+        Value::String(one) if one.is_empty() => return Ok(Some(Vec::new())),
         Value::String(one) => vec![one],
         other => serde_json::from_value(other)
             .map_err(|error| Refusal::bad(format!("{}: {error}", fields.path(name))))?,
     };
-    // `--entrypoint ""` sends one empty word.
-    Ok((!words.is_empty()).then(|| {
-        words
-            .into_iter()
-            .filter(|word: &String| !word.is_empty())
-            .collect()
-    }))
+    Ok(match words.as_slice() {
+        [] => None,
+        // `--entrypoint ""` sends one empty word. Everywhere else an empty word is an argument.
+        [only] if only.is_empty() && name == "Entrypoint" => Some(Vec::new()),
+        _ => Some(words),
+    })
 }
 
 /// An address of any kind; nothing where none is given.
