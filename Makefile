@@ -40,8 +40,9 @@ test-vm:
 
 # Beside runc, etcd and wireguard-go, which nothing else needs.
 bench:
-	@scripts/setup runc etcd-server wireguard-go wireguard-tools
-	$(CARGO) xtask bench
+	@scripts/setup python3-pip runc etcd-server wireguard-go wireguard-tools
+	$(CARGO) xtask clients
+	PATH="$$PATH:$(CURDIR)/target/clients/docker/usr/bin" $(CARGO) xtask bench
 
 # For this machine alone: the programs need its glibc and libseccomp.
 install: setup

@@ -1,6 +1,6 @@
 //! `docker build` and `docker compose build` as they are without any setting: by buildx, which speaks BuildKit's protocol.
 
-use super::{api_command, client, docker, inspected};
+use super::{api_command, client, compose_program, docker, inspected, is_unavailable};
 use anyhow::{Result, ensure};
 use shoal_tests::{Host, script};
 use std::{fs, path::PathBuf, process::Output};
@@ -36,7 +36,7 @@ fn install(host: &Host) -> Result<()> {
         program.display()
     );
     script(&text, &plugins.join("docker-buildx"))?;
-    let compose = client("compose/conda/bin/docker-compose", "docker-compose");
+    let compose = compose_program();
     let compose = compose.canonicalize().unwrap_or(compose);
     script(
         &format!("#!/bin/sh\nexec {} \"$@\"\n", compose.display()),
@@ -68,6 +68,9 @@ fn context(host: &Host) -> Result<PathBuf> {
 
 #[test]
 fn clients_build_without_any_setting() -> Result<()> {
+    if is_unavailable("buildx") {
+        return Ok(());
+    }
     let host = Host::with_busybox("buildkit")?;
     install(&host)?;
     let folder = context(&host)?;
@@ -129,19 +132,34 @@ fn clients_build_without_any_setting() -> Result<()> {
         "another image"
     );
     refused(&host, &directory)?;
+    composed_and_pruned(&host, &directory)?;
+    host.finish()
+}
 
-    fs::write(folder.join("Dockerfile"), "FROM busybox:1\nCOPY a /a\n")?;
+fn composed_and_pruned(host: &Host, directory: &str) -> Result<()> {
+    let run = |words: &[&str]| with_buildx(host, directory, words);
+    fs::write(format!("{directory}/Dockerfile"), "FROM busybox:1\nCOPY a /a\n")?;
     let composed = run(&["compose", "build"])?;
     ensure!(
         composed.status.success(),
         "{}",
         String::from_utf8_lossy(&composed.stderr)
     );
+    let filtered = run(&["builder", "prune", "-f", "--filter", "until=1h"])?;
     ensure!(
-        docker(&host, &["run", "--rm", "web:1", "cat", "/a"])? == "one",
+        String::from_utf8_lossy(&filtered.stderr).contains("not supported"),
+        "{filtered:?}"
+    );
+    let pruned = run(&["builder", "prune", "-f"])?;
+    ensure!(
+        String::from_utf8_lossy(&pruned.stdout).contains("sha256:"),
+        "{pruned:?}"
+    );
+    ensure!(
+        docker(host, &["run", "--rm", "web:1", "cat", "/a"])? == "one",
         "no image of compose"
     );
-    host.finish()
+    Ok(())
 }
 
 fn refused(host: &Host, directory: &str) -> Result<()> {

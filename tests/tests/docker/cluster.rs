@@ -140,7 +140,7 @@ fn both_clients_see_each_others_stacks() -> Result<()> {
         shoal_tests::json_lines(&host.shoal(&["stack", "ls", "--format", "json"])?).map(names)
     };
 
-    docker(&host, &["stack", "deploy", "-d", "-c", &file, "one"])?;
+    docker(&host, &["stack", "deploy", "-c", &file, "one"])?;
     host.running("one_web", 1)?;
     ensure!(shoals(&host)? == ["one"], "Shoal does not see the stack");
     ensure!(
@@ -149,7 +149,7 @@ fn both_clients_see_each_others_stacks() -> Result<()> {
     );
     // Again, by either client: nothing changes.
     let task = host.running("one_web", 1)?;
-    docker(&host, &["stack", "deploy", "-d", "-c", &file, "one"])?;
+    docker(&host, &["stack", "deploy", "-c", &file, "one"])?;
     ensure!(
         host.running("one_web", 1)? == task,
         "the same file replaced a task"

@@ -2,7 +2,7 @@
 //!
 //! It makes containers as `docker run` does, and knows its own by their labels.
 
-use super::{api_command, client, docker, rows};
+use super::{api_command, compose_program, docker, rows};
 use anyhow::{Result, bail, ensure};
 use shoal_tests::{Host, PATIENCE, text, until};
 use std::{fs, process::Output};
@@ -26,7 +26,7 @@ volumes: {data: {}}
 "#;
 
 fn compose(host: &Host, words: &str) -> Result<String> {
-    let mut command = api_command(host, client("compose/conda/bin/docker-compose", "docker-compose"));
+    let mut command = api_command(host, compose_program());
     command
         .args(["--ansi", "never", "--project-directory"])
         .arg(host.folder());
@@ -60,7 +60,8 @@ fn a_project_goes_up_changes_and_goes_down() -> Result<()> {
     let up = "--project-name app up --detach";
     let said = compose(&host, up)?;
     ensure!(
-        said.contains("app-db-1 Healthy"),
+        said.lines()
+            .any(|line| line.contains("app-db-1") && line.contains("Healthy")),
         "it does not wait for the check: {said}"
     );
     let first = containers(&host)?;
@@ -117,5 +118,22 @@ fn a_project_goes_up_changes_and_goes_down() -> Result<()> {
     );
     let networks = docker(&host, &["network", "ls", "--format", "{{.Name}}"])?;
     ensure!(!networks.contains("app"), "{networks}");
+    host.finish()
+}
+
+#[test]
+fn a_project_builds_its_images() -> Result<()> {
+    let host = Host::with_busybox("composed")?;
+    let context = host.folder().join("job");
+    fs::create_dir(&context)?;
+    fs::write(
+        context.join("Dockerfile"),
+        "FROM busybox:1\nARG WORD\nRUN echo $WORD > /word\n",
+    )?;
+    let project = "services: {job: {build: {context: job, args: {WORD: built}}}}";
+    fs::write(host.folder().join("compose.yaml"), project)?;
+    compose(&host, "-p app build")?;
+    let word = docker(&host, &["run", "--pull=never", "--rm", "app-job", "cat", "/word"])?;
+    ensure!(word == "built\n", "{word}");
     host.finish()
 }

@@ -46,6 +46,7 @@ fn a_run_ends_as_its_program_does_and_leaves_nothing() -> Result<()> {
     let script = "echo out; echo err >&2; exit 3";
     for (words, code, stdout, stderr) in [
         (&["sh", "-c", script][..], 3, "out\n", "err\n"),
+        (&["sh", "-c", "echo $#", "sh", "", "a"], 0, "2\n", ""),
         (&["nope"], 127, "", "executable file not found"),
         (&["/etc"], 126, "", "permission denied"),
     ] {

@@ -1,11 +1,11 @@
 //! Programs that find containers and services by asking Docker: Traefik with both of its providers, and Prometheus.
 //!
-//! Both ask the socket for those who only watch.
+//! Both programs ask the read-only socket. Traefik's calls are also replayed, since not every machine can get the program.
 
-use super::{client, docker};
+use super::{client, docker, get_json, is_unavailable, request};
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
-use shoal_tests::{Host, HostOptions, PATIENCE, until};
+use shoal_tests::{Host, HostOptions, PATIENCE, text, until};
 use std::{
     fs,
     process::{Child, Stdio},
@@ -114,11 +114,83 @@ fn proxies_and_monitors_find_what_runs() -> Result<()> {
             .concat(),
         )?;
     }
-    proxied(&host)?;
+    replay_docker_provider(&host)?;
+    replay_swarm_provider(&host)?;
+    if !is_unavailable("traefik") {
+        proxied(&host)?;
+    }
     monitored(&host)?;
     docker(&host, &["rm", "-f", "web"])?;
     docker(&host, &["service", "rm", "api"])?;
     host.finish()
+}
+
+/// The address that a provider found must lead to this page.
+fn expect_page(host: &Host, address: &str, name: &str) -> Result<()> {
+    let address: std::net::Ipv4Addr = address.parse()?;
+    until(&format!("the page of {name}"), PATIENCE, || {
+        let page = get(host, name, &format!("http://{address}/"))?;
+        ensure!(page.trim() == name, "{page}");
+        Ok(())
+    })
+}
+
+/// Traefik before 3.6 speaks version 1.24 of the API.
+fn replay_docker_provider(host: &Host) -> Result<()> {
+    let version = get_json(host, "/v1.24/version")?;
+    ensure!(version["ApiVersion"] == "1.45", "{version:#}");
+    let listed = get_json(host, "/v1.24/containers/json?limit=0")?;
+    let mut all = listed.as_array().into_iter().flatten();
+    let web = all.find(|one| one["Labels"]["traefik.enable"] == "true");
+    let id = text(web.context("no container has the label")?, "Id");
+    let web = get_json(host, &format!("/v1.24/containers/{id}/json"))?;
+    ensure!(
+        web["State"]["Running"] == true && web["Config"]["Labels"]["traefik.enable"] == "true",
+        "{web:#}"
+    );
+    let now = std::time::UNIX_EPOCH.elapsed()?.as_secs_f64();
+    let filters = "%7B%22type%22:%7B%22container%22:true%7D%7D";
+    let events = request(
+        host,
+        "200",
+        &[&format!(
+            "http://docker/v1.24/events?filters={filters}&since=1&until={now:.6}"
+        )],
+    )?;
+    let is_start = |event: &Value| event["Action"] == "start" && event["Actor"]["ID"] == id;
+    ensure!(shoal_tests::json_lines(&events)?.iter().any(is_start), "{events}");
+    expect_page(
+        host,
+        &text(&web["NetworkSettings"]["Networks"]["front"], "IPAddress"),
+        "web",
+    )
+}
+
+fn replay_swarm_provider(host: &Host) -> Result<()> {
+    let service = &get_json(host, "/v1.24/services")?[0];
+    ensure!(
+        service["Spec"]["Labels"]["traefik.enable"] == "true",
+        "{service:#}"
+    );
+    let networks = get_json(host, r#"/v1.24/networks?filters={"scope":{"swarm":true}}"#)?;
+    let back = networks
+        .as_array()
+        .into_iter()
+        .flatten()
+        .find(|one| one["Name"] == "back");
+    let back = &back.context("the overlay is not listed")?["Id"];
+    let mut vips = service["Endpoint"]["VirtualIPs"].as_array().into_iter().flatten();
+    ensure!(vips.any(|vip| vip["NetworkID"] == *back), "{service:#}");
+    let filters =
+        serde_json::json!({"desired-state": {"running": true}, "service": {text(service, "ID"): true}});
+    let task = &get_json(host, &format!("/v1.24/tasks?filters={filters}"))?[0];
+    ensure!(task["Status"]["State"] == "running", "{task:#}");
+    let node = get_json(host, &format!("/v1.24/nodes/{}", text(task, "NodeID")))?;
+    ensure!(node["Status"]["Addr"].is_string(), "{node:#}");
+    let mut places = task["NetworksAttachments"].as_array().into_iter().flatten();
+    let place = places.find(|place| place["Network"]["ID"] == *back);
+    let address = place.and_then(|place| place["Addresses"][0].as_str()?.split_once('/'));
+    expect_page(host, address.with_context(|| format!("{task:#}"))?.0, "api")
 }
 
 fn proxied(host: &Host) -> Result<()> {

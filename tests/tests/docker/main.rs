@@ -3,6 +3,7 @@
 //! The client speaks to the host's socket alone, and keeps its logins in the host's folder.
 
 mod alone;
+mod bad_clients;
 mod buildkit;
 mod builds;
 mod cluster;
@@ -12,6 +13,7 @@ mod discovery;
 mod engine;
 mod files;
 mod outliving;
+mod portainer;
 mod remote;
 mod shapes;
 mod suite;
@@ -30,7 +32,12 @@ use std::{
 fn api_command(host: &Host, program: impl AsRef<OsStr>) -> Command {
     let mut command = host.command(program);
     let socket = host.run_dir().join("docker.sock");
+    // Debian's `docker` is there if the machine has none of its own.
+    let mut path = std::env::var_os("PATH").unwrap_or_default();
+    path.push(":");
+    path.push(clients().join("docker/usr/bin"));
     command
+        .env("PATH", path)
         .env("DOCKER_HOST", format!("unix://{}", socket.display()))
         .env("DOCKER_CONFIG", host.folder().join("docker"))
         // Whatever plugins the machine has: those are tried where they are meant.
@@ -48,10 +55,27 @@ fn docker_command(host: &Host, words: &[&str]) -> Command {
 
 /// What `cargo xtask clients` has installed, else the machine's own program of this name.
 fn client(path: &str, name: &str) -> PathBuf {
-    let installed = dist().join("../clients").join(path);
+    let installed = clients().join(path);
     match installed.exists() {
         true => installed,
         false => name.into(),
+    }
+}
+
+fn clients() -> PathBuf {
+    dist().join("../clients")
+}
+
+/// Whether `cargo xtask clients` has reported that no package brings this program to this machine.
+fn is_unavailable(name: &str) -> bool {
+    clients().join(name).join("unavailable").exists()
+}
+
+fn compose_program() -> PathBuf {
+    let wheel = clients().join("compose/packages/compose/docker-compose");
+    match wheel.exists() {
+        true => wheel,
+        false => client("compose/conda/bin/docker-compose", "docker-compose"),
     }
 }
 
@@ -63,7 +87,7 @@ fn output_of(host: &Host, words: &[&str], input: &[u8]) -> Result<Output> {
         .stderr(Stdio::piped());
     let mut child = command
         .spawn()
-        .context("cannot run docker: `make setup` installs it")?;
+        .context("cannot run docker: `cargo xtask clients` installs it")?;
     // A client that reads nothing closes its end.
     drop(child.stdin.take().context("no input")?.write_all(input));
     Ok(child.wait_with_output()?)
@@ -104,7 +128,7 @@ fn docker_fails(host: &Host, words: &[&str], expect: &str) -> Result<()> {
 
 /// The rows of a listing.
 fn rows(host: &Host, words: &[&str]) -> Result<Vec<Value>> {
-    json_lines(&docker(host, &[words, &["--format", "json"]].concat())?)
+    json_lines(&docker(host, &[words, &["--format", "{{json .}}"]].concat())?)
 }
 
 /// What `inspect` says of one thing.
@@ -128,4 +152,25 @@ fn request(host: &Host, status: &str, words: &[&str]) -> Result<String> {
         "{words:?}: expected {status}, found {found}: {body}"
     );
     Ok(body.trim_end().to_owned())
+}
+
+/// Sends `METHOD /path` with a JSON body unless that is null; gives the answer's JSON, or null if it is empty.
+fn call(host: &Host, status: &str, line: &str, body: &Value) -> Result<Value> {
+    let (method, path) = line.split_once(' ').context("no method")?;
+    let (address, text) = (
+        format!("http://docker{}", path.replace('"', "%22")),
+        body.to_string(),
+    );
+    let mut words = vec!["--globoff", "--max-time", "30", "-X", method, &address];
+    if !body.is_null() {
+        words.extend(["-H", "Content-Type: application/json", "-d", &text]);
+    }
+    match request(host, status, &words)?.as_str() {
+        "" => Ok(Value::Null),
+        answer => serde_json::from_str(answer).with_context(|| format!("{line}: {answer}")),
+    }
+}
+
+fn get_json(host: &Host, path: &str) -> Result<Value> {
+    call(host, "200", &format!("GET {path}"), &Value::Null)
 }

@@ -1,0 +1,167 @@
+//! Clients that misbehave: they stop reading, cut a body short, or never end one.
+//!
+//! Other clients must not notice, and nothing may stay behind.
+
+use super::{docker, get_json, request};
+use anyhow::{Result, ensure};
+use shoal_tests::{Host, HostOptions, PATIENCE, busybox_root, until};
+use std::{
+    io::{Read, Write},
+    net::Shutdown,
+    os::unix::net::UnixStream,
+};
+
+/// Sends the head of a request that announces a body of this length.
+fn begin(host: &Host, line: &str, length: usize) -> Result<UnixStream> {
+    let mut stream = UnixStream::connect(host.outside(&host.run_dir().join("docker.sock")))?;
+    stream.set_read_timeout(Some(PATIENCE))?;
+    stream.set_write_timeout(Some(PATIENCE))?;
+    write!(
+        stream,
+        "{line} HTTP/1.1\r\nHost: docker\r\nConnection: close\r\nContent-Length: {length}\r\n\r\n"
+    )?;
+    Ok(stream)
+}
+
+/// What the server sends until it closes; it resets a connection whose body it has not read.
+fn answer(mut stream: &UnixStream) -> Result<String> {
+    let mut bytes = Vec::new();
+    match stream.read_to_end(&mut bytes) {
+        Err(error) if error.kind() != std::io::ErrorKind::ConnectionReset => Err(error.into()),
+        _ => Ok(String::from_utf8_lossy(&bytes).into_owned()),
+    }
+}
+
+fn nothing_is_staged(host: &Host) -> Result<()> {
+    until("unfinished files to be removed", PATIENCE, || {
+        let left = host.run(
+            "find",
+            &format!("{}/runtime/tmp -mindepth 1", host.state_dir().display()),
+        )?;
+        ensure!(left.is_empty(), "{left}");
+        Ok(())
+    })
+}
+
+#[test]
+fn clients_that_stop_reading_hold_up_nobody() -> Result<()> {
+    /// More than all buffers between the daemon and a client hold.
+    const LARGE: usize = 16 << 20;
+    let host = Host::with_busybox("stalled")?;
+    docker(
+        &host,
+        &["run", "-d", "--name", "web", "busybox:1", "sleep", "1000"],
+    )?;
+    let script =
+        format!("head -c {LARGE} /dev/zero > /large; tr '\\0' x < /large | head -c 6000000 > /proc/1/fd/1");
+    docker(&host, &["exec", "web", "sh", "-c", &script])?;
+    let mut stalled = Vec::new();
+    for path in ["archive?path=/large", "logs?stdout=1&follow=1", "export"].repeat(2) {
+        let mut stream = begin(&host, &format!("GET /containers/web/{path}"), 0)?;
+        let mut status = [0; 12];
+        stream.read_exact(&mut status)?;
+        ensure!(&status == b"HTTP/1.1 200", "{path}: {status:?}");
+        stalled.push(stream);
+    }
+    let whole = request(
+        &host,
+        "200",
+        &[
+            "--max-time",
+            "30",
+            "http://docker/containers/web/archive?path=/large",
+        ],
+    )?;
+    ensure!(
+        whole.len() > LARGE,
+        "another client got only {} bytes",
+        whole.len()
+    );
+    ensure!(
+        answer(&stalled[0])?.len() > LARGE,
+        "a client that reads again misses bytes"
+    );
+    request(
+        &host,
+        "204",
+        &[
+            "--max-time",
+            "30",
+            "-X",
+            "DELETE",
+            "http://docker/containers/web?force=1",
+        ],
+    )?;
+    drop(stalled);
+    host.finish()
+}
+
+#[test]
+fn a_body_that_is_cut_short_changes_nothing() -> Result<()> {
+    let host = Host::with_busybox("cut")?;
+    let archive = busybox_root()?;
+    let one_file = member("Dockerfile", b"FROM busybox:1\nLABEL a=b\n")?;
+    // Some of them look complete: only the announced length tells that they are not.
+    for (line, body) in [
+        ("POST /containers/create", &br#"{"Image":"busybox:1"}"#[..]),
+        ("POST /volumes/create", br#"{"Name":"da"#),
+        (
+            "POST /images/create?fromSrc=-&repo=cut",
+            &archive[..archive.len() / 2],
+        ),
+        ("POST /images/create?fromSrc=-&repo=cut", &one_file),
+        ("POST /images/load", &one_file),
+        ("POST /build?t=cut", &one_file),
+    ] {
+        let mut stream = begin(&host, line, body.len() + 4096)?;
+        stream.write_all(body)?;
+        stream.shutdown(Shutdown::Write)?;
+        let said = answer(&stream)?;
+        ensure!(said.contains("\"message\""), "{line}: {said}");
+    }
+    nothing_is_staged(&host)?;
+    let info = get_json(&host, "/info")?;
+    ensure!(info["Containers"] == 0 && info["Images"] == 1, "{info:#}");
+    ensure!(
+        docker(&host, &["volume", "ls", "-q"])?.is_empty(),
+        "a volume was made"
+    );
+    host.finish()
+}
+
+/// One file of a tar archive, without the archive's end mark.
+fn member(name: &str, content: &[u8]) -> Result<Vec<u8>> {
+    let mut header = tar::Header::new_gnu();
+    header.set_size(content.len() as u64);
+    header.set_mode(0o644);
+    header.set_uid(0);
+    header.set_gid(0);
+    let mut archive = tar::Builder::new(Vec::new());
+    archive.append_data(&mut header, name, content)?;
+    Ok(archive.get_ref().clone())
+}
+
+#[test]
+fn a_context_without_end_is_refused_before_the_disk_is_full() -> Result<()> {
+    let options = HostOptions {
+        disk: Some("128m"),
+        ..HostOptions::default()
+    };
+    let mut host = Host::new("endless", options)?;
+    host.start_daemon()?;
+    let stream = begin(&host, "POST /build", 1 << 50)?;
+    let content = vec![b'x'; 256 << 10];
+    let said = std::thread::scope(|scope| {
+        scope.spawn(|| -> Result<()> {
+            (0_u64..).try_for_each(|number| Ok((&stream).write_all(&member(&number.to_string(), &content)?)?))
+        });
+        let said = answer(&stream);
+        drop(stream.shutdown(Shutdown::Both));
+        said
+    })?;
+    ensure!(said.contains("is full") && !said.contains(", 0 KiB"), "{said}");
+    nothing_is_staged(&host)?;
+    host.import_busybox("busybox:1")?;
+    docker(&host, &["run", "--rm", "busybox:1", "true"])?;
+    host.finish()
+}
