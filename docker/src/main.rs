@@ -66,6 +66,8 @@ fn main() -> ExitCode {
 fn run() -> io::Result<()> {
     // A session of our own: a terminal or a service manager that stops the daemon does not mean us.
     let _leader_already = rustix::process::setsid();
+    // Secrets and registry passwords pass through this process, and a core dump would write them to disk.
+    rustix::process::set_dumpable_behavior(rustix::process::DumpableBehavior::NotDumpable)?;
     let mut arguments = std::env::args_os().skip(1);
     let _tag = arguments
         .next()
