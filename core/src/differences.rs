@@ -2,7 +2,7 @@
 //!
 //! Shown to users by `stack deploy --plan` and `service history`. Values that may be secrets are never shown.
 
-use crate::model::{ContainerSpec, Mode, PayloadKind, PayloadUse, Revision, ServiceSpec};
+use crate::model::{ContainerSpec, Mode, PayloadKind, PayloadUse, Revision, ServiceSpec, StackRevision};
 use std::collections::BTreeSet;
 
 /// The specs are the same, and what their secrets or configs stand for is not.
@@ -26,6 +26,29 @@ pub fn of_revisions(old: &Revision, new: &Revision) -> Vec<String> {
     if lines.is_empty() {
         let forced = old.task.force_update != new.task.force_update;
         lines.push(if forced { "forced" } else { OTHER }.to_owned());
+    }
+    lines
+}
+
+/// What differs between two revisions of one stack, one line for each service.
+pub fn of_stacks(old: &StackRevision, new: &StackRevision) -> Vec<String> {
+    let (was, is) = (&old.spec.services, &new.spec.services);
+    let mut lines = Vec::new();
+    for name in was.keys().chain(is.keys()).collect::<BTreeSet<_>>() {
+        let what = match (was.get(name), is.get(name)) {
+            (None, _) => "added".to_owned(),
+            (_, None) => "removed".to_owned(),
+            (Some(was), Some(is)) if was == is => continue,
+            (Some(was), Some(is)) => of_specs(was, is).join(", "),
+        };
+        let what = if what.is_empty() { OTHER } else { &what };
+        lines.push(format!("{name} ({what})"));
+    }
+    if old.payloads != new.payloads {
+        lines.push(CONTENT.to_owned());
+    }
+    if lines.is_empty() {
+        lines.push(OTHER.to_owned());
     }
     lines
 }

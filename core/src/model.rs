@@ -51,7 +51,7 @@ pub use service::{
     Removal, RestartCondition, RestartPolicy, Revision, RevisionKey, Service, ServiceSpec, StartCondition,
     TaskSpec, UpdateConfig, UpdateOrder, UpdateState, UpdateStatus, VolumeNode,
 };
-pub use stack::{STACK_LABEL, Stack, StackNetwork, StackPayload, StackSpec};
+pub use stack::{STACK_LABEL, Stack, StackNetwork, StackPayload, StackRevision, StackSpec};
 pub use task::{DesiredState, OUT_OF_MEMORY, Restarts, Slot, Task, TaskState, TaskStatus, UNHEALTHY};
 pub use time::{Timestamp, WallTime};
 pub use wait::{Wait, WaitCode, WaitOwner};

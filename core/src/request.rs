@@ -11,6 +11,7 @@ mod formats;
 mod manager;
 mod network;
 mod node;
+mod pause;
 mod payload;
 mod powers;
 mod service;
@@ -31,6 +32,7 @@ use crate::{
 };
 pub use cluster::upgrade;
 pub use container::{ContainerChange, ContainerUpdate};
+pub use pause::UpdateTarget;
 use transaction::Transaction;
 
 /// Changes in one user's transaction; a larger one would hold up everyone else's.
@@ -60,6 +62,11 @@ pub enum Request {
         /// Absent: the revision before the last update.
         to: Option<u64>,
     },
+    /// Stops replacing tasks, or continues with it.
+    PauseUpdate {
+        target: UpdateTarget,
+        resume: bool,
+    },
     /// All or none.
     ScaleServices {
         /// Reference and replicas.
@@ -80,6 +87,14 @@ pub enum Request {
     DeployStack {
         spec: StackSpec,
         /// Remove services of the stack that the spec no longer names.
+        prune: bool,
+    },
+    /// Deploys an earlier revision again.
+    RollbackStack {
+        reference: String,
+        /// Absent: the revision before the current one.
+        to: Option<u64>,
+        /// Remove services that the revision did not have.
         prune: bool,
     },
     RemoveStack {
@@ -276,6 +291,7 @@ fn write(tx: &mut Transaction<'_>, request: &Request) -> Result<Response, Refusa
             version,
             to,
         } => service::roll_back(tx, reference, *version, *to),
+        Request::PauseUpdate { target, resume } => pause::set(tx, target, *resume),
         Request::ScaleServices { scales } => service::scale(tx, scales),
         Request::CreateContainer { spec, elsewhere } => container::create(tx, spec, *elsewhere),
         Request::ChangeContainer {
@@ -284,6 +300,7 @@ fn write(tx: &mut Transaction<'_>, request: &Request) -> Result<Response, Refusa
             change,
         } => container::change(tx, (of, reference), change),
         Request::DeployStack { spec, prune } => stack::deploy(tx, spec, *prune),
+        Request::RollbackStack { reference, to, prune } => stack::roll_back(tx, reference, *to, *prune),
         Request::RemoveStack { reference } => stack::remove(tx, reference),
         Request::CreateNetwork { spec } => network::create(tx, spec),
         Request::RemoveNetwork { reference } => network::remove(tx, reference),
@@ -296,12 +313,8 @@ fn write(tx: &mut Transaction<'_>, request: &Request) -> Result<Response, Refusa
             content,
         } => {
             let content = content.as_ref();
-            payload::update(
-                tx,
-                *kind,
-                (reference, *version),
-                payload::Wanted { labels, content },
-            )
+            let wanted = payload::Wanted { labels, content };
+            payload::update(tx, *kind, (reference, *version), wanted)
         }
         Request::RemovePayload { kind, reference } => payload::remove(tx, *kind, reference),
         Request::UpdateNode {

@@ -186,6 +186,7 @@ impl From<Dependency> for v1::Dependency {
     fn from(dependency: Dependency) -> Self {
         Self {
             service: dependency.service,
+            restart: dependency.restart,
             condition: v1::StartCondition::from(dependency.condition).into(),
         }
     }
@@ -197,6 +198,7 @@ impl TryFrom<v1::Dependency> for Dependency {
     fn try_from(dependency: v1::Dependency) -> Result<Self, Malformed> {
         Ok(Self {
             service: dependency.service,
+            restart: dependency.restart,
             condition: enumerated::<v1::StartCondition, _>(dependency.condition, "condition")?,
         })
     }

@@ -2,10 +2,10 @@
 //!
 //! Both directions for the noun; changes go to the client only.
 
-use super::{Malformed, parsed, required};
+use super::{Malformed, parsed, repeated, required};
 use crate::v1;
 use shoal_core::{
-    model::{ServiceSpec, Stack, StackNetwork, StackPayload, StackSpec},
+    model::{ServiceSpec, Stack, StackNetwork, StackPayload, StackRevision, StackSpec, WallTime},
     request::{StackAction, StackChange, StackNetworkChange},
 };
 use std::collections::BTreeMap;
@@ -17,6 +17,7 @@ impl From<Stack> for v1::Stack {
             meta: Some(stack.meta.into()),
             spec: Some(stack.spec.into()),
             revision: stack.revision,
+            history: stack.history.into_iter().map(Into::into).collect(),
         }
     }
 }
@@ -30,6 +31,31 @@ impl TryFrom<v1::Stack> for Stack {
             meta: stack.meta.unwrap_or_default().into(),
             spec: required(stack.spec, "spec")?,
             revision: stack.revision,
+            history: repeated(stack.history, "history")?,
+        })
+    }
+}
+
+impl From<StackRevision> for v1::StackRevision {
+    fn from(revision: StackRevision) -> Self {
+        Self {
+            number: revision.number,
+            deployed_at: revision.deployed_at.0,
+            spec: Some(revision.spec.into()),
+            payloads: revision.payloads.into_iter().map(Into::into).collect(),
+        }
+    }
+}
+
+impl TryFrom<v1::StackRevision> for StackRevision {
+    type Error = Malformed;
+
+    fn try_from(revision: v1::StackRevision) -> Result<Self, Malformed> {
+        Ok(Self {
+            number: revision.number,
+            deployed_at: WallTime(revision.deployed_at),
+            spec: required(revision.spec, "spec")?,
+            payloads: repeated(revision.payloads, "payloads")?,
         })
     }
 }

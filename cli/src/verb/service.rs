@@ -7,6 +7,7 @@ mod history;
 mod inspect;
 mod logs;
 mod ls;
+mod pause;
 mod ps;
 mod rm;
 mod rollback;
@@ -17,6 +18,7 @@ mod why;
 #[cfg(test)]
 pub(crate) use create::tests::spec_of;
 pub(crate) use ls::{FILTERS, list_services, matches};
+pub(crate) use pause::pause_or_resume;
 pub(crate) use ps::{TaskListArgs, list_tasks};
 pub(crate) use update::read;
 
@@ -40,6 +42,10 @@ pub(crate) enum Verb {
     Rollback(rollback::RollbackArgs),
     /// List the revisions of a service
     History(history::HistoryArgs),
+    /// Pause the rolling update of a service
+    Pause(pause::PauseArgs),
+    /// Resume the paused rolling update of a service
+    Resume(pause::ResumeArgs),
     /// Set the number of tasks of services
     Scale(scale::ScaleArgs),
     /// Fetch the logs of a service or task
@@ -62,6 +68,8 @@ pub(crate) async fn run(client: &Client, verb: Verb) -> Result<()> {
         Verb::History(args) => history::run(client, args).await,
         Verb::Scale(args) => scale::run(client, args).await,
         Verb::Logs(args) => logs::run(client, args).await,
+        Verb::Pause(args) => pause::pause(client, args).await,
+        Verb::Resume(args) => pause::resume(client, args).await,
         Verb::Rm(args) => rm::run(client, args).await,
         Verb::Why(args) => why::run(client, args).await,
     }

@@ -5,9 +5,12 @@
 mod build;
 mod config;
 mod deploy;
+mod history;
 mod ls;
+mod pause;
 mod ps;
 mod rm;
+mod rollback;
 mod services;
 
 pub(crate) use ls::list_stacks;
@@ -29,6 +32,14 @@ pub(crate) enum Verb {
     Ps(ps::PsArgs),
     /// Show the compose file as it is read: merged, with its variables filled in
     Config(config::ConfigArgs),
+    /// List the revisions of a stack
+    History(history::HistoryArgs),
+    /// Go back to the revision before the last deploy, or to another one
+    Rollback(rollback::RollbackArgs),
+    /// Pause the rolling updates of a stack
+    Pause(pause::PauseArgs),
+    /// Resume the paused rolling updates of a stack
+    Resume(pause::ResumeArgs),
     /// Remove stacks
     #[command(visible_aliases = ["remove", "down"])]
     Rm(rm::RmArgs),
@@ -41,6 +52,10 @@ pub(crate) async fn run(client: &Client, verb: Verb) -> Result<()> {
         Verb::Services(args) => services::run(client, args).await,
         Verb::Ps(args) => ps::run(client, args).await,
         Verb::Config(args) => config::run(&args),
+        Verb::History(args) => history::run(client, args).await,
+        Verb::Rollback(args) => rollback::run(client, args).await,
+        Verb::Pause(args) => pause::pause(client, args).await,
+        Verb::Resume(args) => pause::resume(client, args).await,
         Verb::Rm(args) => rm::run(client, args).await,
     }
 }

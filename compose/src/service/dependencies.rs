@@ -58,6 +58,7 @@ fn read<'a>(reader: &mut Reader<'_>, field: &Field<'a>) -> Vec<(Dependency, bool
     let started = |service: &str| Dependency {
         service: service.to_owned(),
         condition: StartCondition::Started,
+        restart: false,
     };
     if !field.is_mapping() {
         let items = reader.list(field).into_iter();
@@ -80,6 +81,7 @@ fn read<'a>(reader: &mut Reader<'_>, field: &Field<'a>) -> Vec<(Dependency, bool
                 "condition" => {
                     dependency.condition = reader.word(&value, CONDITIONS).unwrap_or(dependency.condition);
                 }
+                "restart" => dependency.restart = reader.boolean(&value).unwrap_or_default(),
                 _ => required = reader.boolean(&value).unwrap_or(true),
             }
         }

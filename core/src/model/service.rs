@@ -127,6 +127,9 @@ pub struct Dependency {
     /// Its name; in a stack its name within the file.
     pub service: String,
     pub condition: StartCondition,
+    /// A deploy that replaces the tasks of that service replaces those of the dependent service too.
+    #[serde(default)]
+    pub restart: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]

@@ -3,7 +3,9 @@
 //! The stored spec is what was last deployed, so that the next deploy can tell what changed and what a
 //! user scaled by hand since.
 
-use super::{Content, Meta, NetworkSpec, PayloadKind, PayloadSpec, ServiceSpec, StackId};
+use super::{
+    Content, Meta, NetworkSpec, PayloadKey, PayloadKind, PayloadSpec, ServiceSpec, StackId, WallTime,
+};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -18,6 +20,19 @@ pub struct Stack {
     pub spec: StackSpec,
     /// Counts deploys from 1.
     pub revision: u64,
+    /// Earlier deploys, oldest first.
+    pub history: Vec<StackRevision>,
+}
+
+/// One deploy of a stack, kept so that a rollback can repeat it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StackRevision {
+    pub number: u64,
+    pub deployed_at: WallTime,
+    /// With the digests of its images, and without the contents of secrets and configs.
+    pub spec: StackSpec,
+    /// The versions that the stack's own secrets and configs had when the next deploy replaced this one.
+    pub payloads: Vec<PayloadKey>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

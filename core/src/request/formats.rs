@@ -43,9 +43,12 @@ const ADDRESS_PLANS: u32 = 10;
 /// Since which format containers can have the system's paths as they are.
 const SYSTEM_PATHS: u32 = 10;
 
+/// Since which format stacks keep their earlier deploys, and a service can be restarted with a dependency.
+pub(super) const STACK_HISTORY: u32 = 10;
+
 /// Refuses changes that a manager would not understand which reads `version` at most.
 pub(super) fn check(changes: &[Change], version: u32) -> Result<(), Refusal> {
-    if version >= SCTP.max(ADDRESS_PLANS).max(SYSTEM_PATHS) {
+    if version >= SCTP.max(ADDRESS_PLANS).max(SYSTEM_PATHS).max(STACK_HISTORY) {
         return Ok(());
     }
     let needed = changes.iter().map(|change| match change {
@@ -68,6 +71,8 @@ fn needed(object: &Object) -> u32 {
         ADDRESS_PLANS
     } else if is_of_task(object, |task| task.container.system_paths_unconfined) {
         SYSTEM_PATHS
+    } else if restarts_with_dependency(object) {
+        STACK_HISTORY
     } else if has_network(object, NetworkSpec::is_encrypted) {
         ENCRYPTED_NETWORKS
     } else if has_port(object, |port| port.published_last != 0) || is_of_task(object, has_links) {
@@ -85,6 +90,10 @@ fn needed(object: &Object) -> u32 {
     } else {
         OLDEST_VERSION
     }
+}
+
+fn restarts_with_dependency(object: &Object) -> bool {
+    matches!(object, Object::Service(service) if service.spec.depends_on.iter().any(|other| other.restart))
 }
 
 /// Is there such a port among those that the object describes?

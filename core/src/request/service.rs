@@ -261,15 +261,9 @@ fn rewritten(
         let can_go_back = !is_job && tx.version >= PREVIOUS_REVISIONS;
         next.previous_revision = can_go_back.then_some(service.revision);
         tx.put(revision(&next));
-    } else {
+    } else if let Some(update) = resumed(service, tx) {
         // Saying it again resumes what is paused, as in Swarm.
-        match service.update.as_ref().map(|update| update.state) {
-            Some(UpdateState::Paused) => next.update = Some(update_begun(service.revision, tx)),
-            Some(UpdateState::RollbackPaused) => {
-                next.update = Some(rollback_begun(service.revision, tx));
-            }
-            _ => {}
-        }
+        next.update = Some(update);
     }
     let differs = next != *service;
     if differs {
@@ -401,6 +395,18 @@ fn revision(service: &Service) -> Revision {
         ports: service.endpoint.ports.clone(),
         networks: service.endpoint.networks.clone(),
         payloads: service.payloads.clone(),
+    }
+}
+
+/// The status with which a paused update or rollback continues. Earlier failures no longer count.
+pub(super) fn resumed(service: &Service, tx: &Transaction<'_>) -> Option<UpdateStatus> {
+    match service.update.as_ref()?.state {
+        UpdateState::Paused => Some(update_begun(service.revision, tx)),
+        UpdateState::RollbackPaused => Some(rollback_begun(service.revision, tx)),
+        UpdateState::Updating
+        | UpdateState::Completed
+        | UpdateState::RollingBack
+        | UpdateState::RolledBack => None,
     }
 }
 

@@ -4,7 +4,7 @@
 //! what changes and what a user changed by hand since the last deploy. What the file says wins.
 
 use super::{
-    Response, StackAction, StackChange, StackNetworkChange, endpoint, network, payload, service,
+    Response, StackAction, StackChange, StackNetworkChange, endpoint, formats, network, payload, service,
     transaction::{Planned, Transaction},
 };
 use crate::{
@@ -14,7 +14,7 @@ use crate::{
         ServiceSpec, Stack, StackId, StackNetwork, StackPayload, StackSpec,
     },
     refusal::{Refusal, RefusalCode},
-    resolve,
+    resolve, stack_history,
     store::{ObjectKey, StoreView},
     validate,
 };
@@ -30,12 +30,28 @@ pub(super) fn deploy(tx: &mut Transaction<'_>, spec: &StackSpec, prune: bool) ->
     if let Some(refusal) = Refusal::of_faults(validate::stack(spec)) {
         return Err(refusal);
     }
-    let old = tx.base().stack_by_name(&spec.name).cloned();
+    let mut stored = spec.clone();
+    name_all(&mut stored);
+    apply(tx, stored, prune)
+}
+
+pub(super) fn roll_back(
+    tx: &mut Transaction<'_>,
+    reference: &str,
+    to: Option<u64>,
+    prune: bool,
+) -> Planned<Response> {
+    let stack = resolve::stack(tx.base(), reference)?;
+    let spec = stack_history::restored(tx.base(), stack, to)?;
+    apply(tx, spec, prune)
+}
+
+/// Deploys a valid spec whose parts have their stored names.
+fn apply(tx: &mut Transaction<'_>, mut stored: StackSpec, prune: bool) -> Planned<Response> {
+    let old = tx.base().stack_by_name(&stored.name).cloned();
     let id = old
         .as_ref()
         .map_or_else(|| StackId::mint(tx.ids), |stack| stack.id.clone());
-    let mut stored = spec.clone();
-    name_all(&mut stored);
     let mut deploy = Deploy {
         old: old.as_ref().map(|stack| &stack.spec),
         id: &id,
@@ -44,7 +60,7 @@ pub(super) fn deploy(tx: &mut Transaction<'_>, spec: &StackSpec, prune: bool) ->
         said: Vec::new(),
     };
     // What is left of the stack's last removal ends at once.
-    let prefix = format!("{}_", spec.name);
+    let prefix = format!("{}_", stored.name);
     service::end_leaving(tx, &prefix, |name| name.starts_with(&prefix));
     reserve(tx, &stored);
     deploy.networks(tx)?;
@@ -65,6 +81,7 @@ pub(super) fn deploy(tx: &mut Transaction<'_>, spec: &StackSpec, prune: bool) ->
         warnings.extend(service::warnings(service));
         deploy.service(tx, name, service)?;
     }
+    deploy.restart_dependents(tx)?;
     for service in left {
         deploy.left(&service, prune);
     }
@@ -73,11 +90,14 @@ pub(super) fn deploy(tx: &mut Transaction<'_>, spec: &StackSpec, prune: bool) ->
     let Deploy { networks, said, .. } = deploy;
     without_contents(&mut stored);
     if !tx.is_empty() || old.as_ref().is_none_or(|old| old.spec != stored) {
+        let replaced = old.as_ref().filter(|_| tx.version >= formats::STACK_HISTORY);
+        let history = replaced.map(|old| stack_history::after_deploy((tx.base(), old), (&tx.view, &stored)));
         tx.put(Stack {
             id: id.clone(),
             meta: old.as_ref().map_or_else(Meta::default, |stack| stack.meta),
             revision: old.as_ref().map_or(0, |stack| stack.revision) + 1,
             spec: stored,
+            history: history.unwrap_or_default(),
         });
     }
     Ok(Response::Stack {
@@ -165,6 +185,7 @@ pub(super) fn of_part(tx: &mut Transaction<'_>, name: &str, labels: &Labels) -> 
         meta: Meta::default(),
         spec,
         revision: 1,
+        history: Vec::new(),
     };
     tx.put(stack.clone());
     Some(stack)
@@ -452,6 +473,45 @@ impl Deploy<'_> {
         };
         self.said.push(change(current, action, details));
         Ok(())
+    }
+
+    /// Carries out `restart: true` of `depends_on`. Each round gives one more service a new revision, so the loop ends.
+    fn restart_dependents(&mut self, tx: &mut Transaction<'_>) -> Planned<()> {
+        while let Some((service, cause)) = self.next_restart(tx) {
+            let wanted = service::Wanted {
+                spec: &service.spec,
+                force: true,
+            };
+            service::updated(tx, &service, &wanted, Some(self.spec))?;
+            if let Some(said) = self
+                .said
+                .iter_mut()
+                .find(|said| said.service == service.spec.name)
+            {
+                said.action = StackAction::Update;
+                said.details.push(format!("restarted with {cause}"));
+            }
+        }
+        Ok(())
+    }
+
+    /// A service that still has its old revision, and the updated dependency that it restarts with.
+    fn next_restart(&self, tx: &Transaction<'_>) -> Option<(Arc<Service>, String)> {
+        let is_replaced = |name: &str| {
+            let revision = |view: &StoreView| {
+                view.service_by_name(name)
+                    .map(|found| (found.id.clone(), found.revision))
+            };
+            revision(tx.base()) != revision(&tx.view)
+        };
+        self.spec.services.values().find_map(|spec| {
+            let cause = spec
+                .depends_on
+                .iter()
+                .find(|other| other.restart && is_replaced(&other.service))?;
+            let service = tx.view.service_by_name(&spec.name)?;
+            (!is_replaced(&spec.name)).then(|| (service.clone(), cause.service.clone()))
+        })
     }
 
     /// What a user changed by hand since the last deploy.

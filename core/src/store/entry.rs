@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 /// | 7 | shared processes, mounted images, limits of disks, chosen hardware addresses |
 /// | 8 | containers of nodes' own |
 /// | 9 | encrypted networks, published ports that are chosen from a range, names that containers have for others |
-/// | 10 | next keys of nodes, ways between nodes that are blocked or bad; ports of SCTP, networks of several subnets, of IPv6 alone, or with addresses that are kept free, macvlan and ipvlan, unconfined system paths |
+/// | 10 | next keys of nodes, ways between nodes that are blocked or bad; ports of SCTP, networks of several subnets, of IPv6 alone, or with addresses that are kept free, macvlan and ipvlan, unconfined system paths, histories of stacks, restarts with a dependency |
 pub const ENTRY_VERSION: u32 = 10;
 
 /// What a member understands that does not say how much: those of version 2 did not.

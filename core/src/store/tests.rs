@@ -180,6 +180,7 @@ fn put(kind: usize, n: usize, flavour: usize) -> Change {
                 ..StackSpec::default()
             },
             revision: 1,
+            history: Vec::new(),
         }
         .into(),
         4 => Cluster {

@@ -190,7 +190,13 @@ fn mounts<'a>(faults: &mut Faults, spec: &'a ContainerSpec) -> BTreeSet<&'a str>
         }
         match &mount.source {
             MountSource::Bind { path, .. } => names::check_absolute(faults, &field("source"), path),
-            MountSource::Volume { name, subpath, .. } => {
+            MountSource::Volume {
+                name,
+                subpath,
+                driver,
+                ..
+            } => {
+                volume_driver(faults, &field("source"), &driver.name);
                 if let Some(name) = name {
                     names::check_volume(faults, &field("source"), name);
                 }
@@ -227,6 +233,17 @@ fn mounts<'a>(faults: &mut Faults, spec: &'a ContainerSpec) -> BTreeSet<&'a str>
         }
     }
     targets
+}
+
+/// No node has another driver, so a task with one could never start.
+fn volume_driver(faults: &mut Faults, field: &str, driver: &str) {
+    if !matches!(driver, "" | "local") {
+        let message = format!(
+            "there is no volume driver {driver:?}: Docker's plugins are not supported; use \"local\", whose options type, \
+             device and o mount NFS, CIFS and other file systems"
+        );
+        faults.invalid(field, message);
+    }
 }
 
 fn devices(faults: &mut Faults, spec: &ContainerSpec) {

@@ -310,6 +310,7 @@ fn a_dependency_is_another_service_named_once() {
         let dependency = |name: &&str| Dependency {
             service: (*name).to_owned(),
             condition: StartCondition::Healthy,
+            restart: false,
         };
         names.iter().map(dependency).collect()
     };

@@ -517,6 +517,7 @@ impl History {
                         service_spec.depends_on.push(Dependency {
                             service: "a".to_owned(),
                             condition: condition[usize::from(shape.depends) - 1],
+                            restart: shape.depends == 2,
                         });
                     }
                     spec.services.insert(service.to_owned(), service_spec);

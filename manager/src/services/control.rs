@@ -155,6 +155,13 @@ impl Control for ControlService {
         self.history(&request.into_inner().reference).map(Response::new)
     }
 
+    async fn pause_update(
+        &self,
+        request: Request<v1::PauseUpdateRequest>,
+    ) -> Answer<v1::PauseUpdateResponse> {
+        self.pause(request.into_inner()).await.map(Response::new)
+    }
+
     async fn service_why(&self, request: Request<v1::ServiceWhyRequest>) -> Answer<v1::ServiceWhyResponse> {
         self.why(&request.into_inner().reference).map(Response::new)
     }
@@ -165,6 +172,23 @@ impl Control for ControlService {
     ) -> Answer<v1::DeployStackResponse> {
         let tries = Tries::of(&request);
         self.deploy(request.into_inner(), tries).await.map(Response::new)
+    }
+
+    async fn rollback_stack(
+        &self,
+        request: Request<v1::RollbackStackRequest>,
+    ) -> Answer<v1::DeployStackResponse> {
+        self.roll_back_stack(request.into_inner())
+            .await
+            .map(Response::new)
+    }
+
+    async fn stack_history(
+        &self,
+        request: Request<v1::StackHistoryRequest>,
+    ) -> Answer<v1::StackHistoryResponse> {
+        self.history_of_stack(&request.into_inner().reference)
+            .map(Response::new)
     }
 
     async fn get_stack(&self, request: Request<v1::GetStackRequest>) -> Answer<v1::GetStackResponse> {

@@ -238,6 +238,7 @@ impl Client {
 fn dependencies(part: u64) -> Vec<Dependency> {
     let dependency = |before| Dependency {
         service: format!("part-{before}"),
+        restart: false,
         condition: if part.is_multiple_of(2) {
             StartCondition::Started
         } else {

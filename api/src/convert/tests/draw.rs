@@ -487,6 +487,7 @@ impl Draw {
             rollback: self.update_config(),
             depends_on: self.list(|d| Dependency {
                 service: d.text(),
+                restart: d.flag(),
                 condition: d.pick(&[
                     StartCondition::Started,
                     StartCondition::Healthy,
@@ -652,6 +653,7 @@ impl Draw {
         Stack {
             id: self.stack_id(),
             meta: self.meta(),
+            history: self.list(Self::stack_revision),
             spec: StackSpec {
                 name: self.text(),
                 services: self.map(Self::service_spec),

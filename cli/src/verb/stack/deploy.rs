@@ -6,6 +6,7 @@ use super::Client;
 use crate::{
     complete::{Names, names},
     compose_files::{ComposeArgs, Name},
+    connect::Connection,
     output::print,
     registry_login,
     verb::{
@@ -73,17 +74,27 @@ pub(crate) async fn run(client: &Client, args: DeployArgs) -> Result<()> {
         .await
         .map_err(refused)?
         .into_inner();
+    report(&connection, done, args.plan, args.wait).await
+}
+
+/// Prints what a deploy changes and, unless it is only a plan, waits for its services.
+pub(super) async fn report(
+    connection: &Connection,
+    done: v1::DeployStackResponse,
+    plan: bool,
+    wait: WaitArgs,
+) -> Result<()> {
     warn(&done.warnings);
-    print(&describe(&done, args.plan))?;
+    print(&describe(&done, plan))?;
     let moving = done
         .changes
         .into_iter()
         .filter(|change| change.action() != StackAction::Remove);
     let ids: Vec<_> = moving.filter_map(|change| change.service_id).collect();
-    if args.plan {
+    if plan {
         Ok(())
     } else {
-        args.wait.wait(&connection, ids).await
+        wait.wait(connection, ids).await
     }
 }
 

@@ -157,6 +157,7 @@ pub(super) fn set(spec: &mut ServiceSpec, option: &str) {
             let (service, condition) = value.split_once(':').unwrap();
             spec.depends_on.push(Dependency {
                 service: service.to_owned(),
+                restart: false,
                 condition: match condition {
                     "started" => StartCondition::Started,
                     "healthy" => StartCondition::Healthy,

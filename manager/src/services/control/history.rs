@@ -1,4 +1,4 @@
-//! The revisions of a service: listing them, and going back to one.
+//! The revisions of services and stacks: listing them, going back to one, and pausing the way to one.
 //!
 //! A rollback asks no registry: a revision has the digest that its tasks ran.
 
@@ -8,8 +8,8 @@ use shoal_core::{
     differences,
     dispatcher::Position,
     model::{Revision, Version},
-    request::{Request, Response},
-    resolve,
+    request::{Request, Response, UpdateTarget},
+    resolve, stack_history,
 };
 use std::sync::Arc;
 use tonic::Status;
@@ -50,6 +50,63 @@ impl ControlService {
             previous: service.previous_revision,
             revisions: summaries.collect(),
             position: Some(Position::of(&view).into()),
+        })
+    }
+
+    pub(super) async fn roll_back_stack(
+        &self,
+        message: v1::RollbackStackRequest,
+    ) -> Result<v1::DeployStackResponse, Status> {
+        let request = Request::RollbackStack {
+            reference: message.reference.clone(),
+            to: message.to,
+            prune: message.prune,
+        };
+        let response = if message.plan {
+            self.plan(&self.handle.view(), &request).map_err(refused)?.1
+        } else {
+            self.propose(request, &message.request_id).await?
+        };
+        self.deployed(response, &message.reference, message.plan)
+    }
+
+    pub(super) fn history_of_stack(&self, reference: &str) -> Result<v1::StackHistoryResponse, Status> {
+        let view = self.handle.view();
+        let stack = resolve::stack(&view, reference).map_err(refused)?;
+        let revisions = stack_history::revisions(&view, stack);
+        let before = std::iter::once(None).chain(revisions.iter().map(Some));
+        let summaries = before
+            .zip(&revisions)
+            .map(|(before, it)| v1::StackRevisionSummary {
+                number: it.number,
+                deployed_at: it.deployed_at.0,
+                changes: before.map_or_else(Vec::new, |before| differences::of_stacks(before, it)),
+            });
+        Ok(v1::StackHistoryResponse {
+            revisions: summaries.collect(),
+            position: Some(Position::of(&view).into()),
+        })
+    }
+
+    pub(super) async fn pause(
+        &self,
+        message: v1::PauseUpdateRequest,
+    ) -> Result<v1::PauseUpdateResponse, Status> {
+        let target = if message.stack {
+            UpdateTarget::Stack(message.reference)
+        } else {
+            UpdateTarget::Service(message.reference)
+        };
+        let request = Request::PauseUpdate {
+            target: target.clone(),
+            resume: message.resume,
+        };
+        self.propose(request, &message.request_id).await?;
+        let view = self.handle.view();
+        let services = target.services(&view).map_err(refused)?;
+        Ok(v1::PauseUpdateResponse {
+            position: self.position(),
+            service_ids: services.iter().map(|service| service.id.to_string()).collect(),
         })
     }
 }

@@ -221,6 +221,16 @@ impl ControlService {
         } else {
             self.propose_changes(request, &message.request_id, tries).await?
         };
+        self.deployed(response, &name, message.plan)
+    }
+
+    /// The answer to a deploy or rollback of a stack.
+    pub(super) fn deployed(
+        &self,
+        response: Response,
+        name: &str,
+        plan: bool,
+    ) -> Result<v1::DeployStackResponse, Status> {
         match response {
             Response::Stack {
                 id,
@@ -229,11 +239,7 @@ impl ControlService {
                 warnings,
             } => Ok(v1::DeployStackResponse {
                 // A stack that would be created has no id yet.
-                id: if message.plan {
-                    String::new()
-                } else {
-                    id.to_string()
-                },
+                id: if plan { String::new() } else { id.to_string() },
                 position: self.position(),
                 changes: changes.into_iter().map(Into::into).collect(),
                 warnings,
@@ -247,7 +253,7 @@ impl ControlService {
                 id: self
                     .handle
                     .view()
-                    .stack_by_name(&name)
+                    .stack_by_name(name)
                     .map(|stack| stack.id.to_string())
                     .unwrap_or_default(),
                 position: self.position(),
@@ -258,7 +264,11 @@ impl ControlService {
     }
 
     /// What a request would do now, with nothing proposed. The ids it mints are thrown away.
-    fn plan(&self, view: &StoreView, request: &Request) -> Result<(Vec<Change>, Response), Refusal> {
+    pub(super) fn plan(
+        &self,
+        view: &StoreView,
+        request: &Request,
+    ) -> Result<(Vec<Change>, Response), Refusal> {
         let mut ids = IdGen::new(rand::random());
         let mut ctx = RequestContext {
             ids: &mut ids,

@@ -5,7 +5,7 @@
 use super::Draw;
 use shoal_core::model::{
     Content, Payload, PayloadId, PayloadKey, PayloadKind, PayloadSpec, PayloadUse, PayloadVersion,
-    StackPayload,
+    StackPayload, StackRevision, StackSpec,
 };
 
 impl Draw {
@@ -37,6 +37,18 @@ impl Draw {
             spec: self.payload_spec(),
             version: self.number(),
             stack: self.maybe(Self::stack_id),
+        }
+    }
+
+    pub(super) fn stack_revision(&mut self) -> StackRevision {
+        StackRevision {
+            number: self.number(),
+            deployed_at: self.wall(),
+            spec: StackSpec {
+                name: self.text(),
+                ..StackSpec::default()
+            },
+            payloads: self.list(Self::payload_key),
         }
     }
 

@@ -1,0 +1,108 @@
+//! The earlier deploys of a stack: which are kept, and the spec that deploys one of them again.
+//!
+//! A revision names versions of secrets and configs and holds no content. The revisions of the services keep those versions
+//! alive, so a secret that was removed with its last user is really gone.
+
+use crate::{
+    model::{Content, PayloadKey, PayloadSpec, Stack, StackPayload, StackRevision, StackSpec},
+    refusal::{Refusal, RefusalCode},
+    store::StoreView,
+};
+
+/// As many as a service keeps.
+const REVISIONS_KEPT: usize = 5;
+
+/// Every deploy writes the history into its entry, which must stay well below the 16 MiB of a message.
+const MAX_BYTES: usize = 2 << 20;
+
+/// All revisions that are kept, oldest first. The last one is current.
+pub fn revisions(view: &StoreView, stack: &Stack) -> Vec<StackRevision> {
+    let current = StackRevision {
+        number: stack.revision,
+        deployed_at: stack.meta.updated_at,
+        spec: stack.spec.clone(),
+        payloads: payload_versions(view, &stack.spec),
+    };
+    stack.history.iter().cloned().chain([current]).collect()
+}
+
+/// The history of the stack `old` once `new` is deployed.
+pub(crate) fn after_deploy(
+    (before, old): (&StoreView, &Stack),
+    (after, new): (&StoreView, &StackSpec),
+) -> Vec<StackRevision> {
+    // Repeating a deploy that fails must not push out the revision that worked.
+    let is_repeated = old.spec == *new && payload_versions(before, new) == payload_versions(after, new);
+    // Docker's client creates the services one by one, so the stack's spec has none.
+    if is_repeated || old.spec.services.is_empty() {
+        return old.history.clone();
+    }
+    let mut history = revisions(before, old);
+    while history.len() > REVISIONS_KEPT || is_too_large(&history) {
+        history.remove(0);
+    }
+    history
+}
+
+/// The spec of revision `to`, or of the previous one, with the contents of its secrets and configs.
+pub(crate) fn restored(view: &StoreView, stack: &Stack, to: Option<u64>) -> Result<StackSpec, Refusal> {
+    let revision = find(stack, to)?;
+    let mut restored = revision.spec.clone();
+    for declared in restored.secrets.values_mut().chain(restored.configs.values_mut()) {
+        if let StackPayload::Own { spec, content } = declared {
+            *content = Some(content_at(view, revision, spec)?);
+        }
+    }
+    Ok(restored)
+}
+
+fn find(stack: &Stack, to: Option<u64>) -> Result<&StackRevision, Refusal> {
+    let name = &stack.spec.name;
+    let found = stack
+        .history
+        .iter()
+        .rfind(|revision| to.is_none_or(|to| to == revision.number));
+    found.ok_or_else(|| {
+        let message = match to {
+            None => format!("stack {name:?} has no earlier revision"),
+            Some(to) if to == stack.revision => format!("stack {name:?} is at revision {to} already"),
+            Some(to) => format!("stack {name:?} has no revision {to}"),
+        };
+        Refusal::new(RefusalCode::NotFound, message)
+            .with_hint(format!("`shoal stack history {name}` lists its revisions"))
+    })
+}
+
+fn content_at(view: &StoreView, revision: &StackRevision, spec: &PayloadSpec) -> Result<Content, Refusal> {
+    let payload = view.payload_by_name(spec.kind, &spec.name);
+    let key = payload.and_then(|payload| revision.payloads.iter().find(|key| key.payload == payload.id));
+    let version = key.and_then(|key| view.payload_version(key)).ok_or_else(|| {
+        let message = format!(
+            "the content that {} {:?} had in revision {} is no longer kept",
+            spec.kind.name(),
+            spec.name,
+            revision.number
+        );
+        Refusal::new(RefusalCode::NotFound, message)
+            .with_hint("deploy the compose file of that revision instead")
+    })?;
+    Ok(version.content.clone())
+}
+
+/// The newest versions of the stack's own secrets and configs.
+fn payload_versions(view: &StoreView, stack: &StackSpec) -> Vec<PayloadKey> {
+    let declared = stack.secrets.values().chain(stack.configs.values());
+    let own = declared.filter_map(|declared| match declared {
+        StackPayload::Own { spec, .. } => view.payload_by_name(spec.kind, &spec.name),
+        StackPayload::External(_) => None,
+    });
+    own.map(|payload| PayloadKey {
+        payload: payload.id.clone(),
+        number: payload.version,
+    })
+    .collect()
+}
+
+fn is_too_large(history: &[StackRevision]) -> bool {
+    postcard::to_extend(history, Vec::new()).is_ok_and(|bytes| bytes.len() > MAX_BYTES)
+}
