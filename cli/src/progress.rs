@@ -190,7 +190,7 @@ impl Progress {
         {
             "`shoal service history` shows what was tried, and `shoal service ps` how it failed."
         } else if self.services.values().any(is_paused) {
-            "It goes on with another `shoal service update`, or back with `shoal service rollback`; `shoal service ps` says more."
+            "It goes on with `shoal service resume` or another `shoal service update`, or back with `shoal service rollback`; `shoal service ps` says more."
         } else {
             "The change is stored and the cluster goes on trying. `shoal service ps` and `shoal service why` say more."
         }
@@ -224,11 +224,21 @@ impl Watched {
             .map_or("service", |service| &service.spec.name)
     }
 
+    /// Exit code 0 counts too where the program is meant to keep running.
+    fn has_failed(&self, task: &Task) -> bool {
+        let must_run = self
+            .service
+            .as_ref()
+            .is_some_and(|service| !is_done(task, service));
+        let state = task.status.state;
+        matches!(state, TaskState::Failed | TaskState::Rejected) || (state == TaskState::Complete && must_run)
+    }
+
     /// How often the tasks of each slot have failed in a row, where the last one of this revision did.
     fn failing(&self) -> BTreeMap<Slot, usize> {
         let revision = self.service.as_ref().map(|service| service.revision);
         let ours = self.tasks.values().filter(|task| Some(task.revision) == revision);
-        let failed = ours.filter(|task| matches!(task.status.state, TaskState::Failed | TaskState::Rejected));
+        let failed = ours.filter(|task| self.has_failed(task));
         let slots: BTreeSet<&Slot> = failed.map(|task| &task.slot).collect();
         let newest = self.newest();
         let waits = newest
@@ -290,29 +300,15 @@ impl Watched {
         if !current {
             return None;
         }
-        match task.status.state {
-            TaskState::Failed | TaskState::Rejected => {
-                // Failures that the history holds may long be mended.
-                if !live {
-                    return None;
-                }
-                let failures = self.failures.entry(task.slot.clone()).or_default();
-                if !failures.contains(&task.id) {
-                    failures.push(task.id.clone());
-                }
+        if self.has_failed(&task) {
+            // Failures that the history holds may long be mended.
+            if !live {
+                return None;
             }
-            TaskState::New
-            | TaskState::Pending
-            | TaskState::Assigned
-            | TaskState::Accepted
-            | TaskState::Preparing
-            | TaskState::Ready
-            | TaskState::Starting
-            | TaskState::Running
-            | TaskState::Complete
-            | TaskState::Shutdown
-            | TaskState::Remove
-            | TaskState::Orphaned => {}
+            let failures = self.failures.entry(task.slot.clone()).or_default();
+            if !failures.contains(&task.id) {
+                failures.push(task.id.clone());
+            }
         }
         let text = describe(&task);
         if !live && task.status.state >= TaskState::Running {
@@ -422,8 +418,7 @@ impl Watched {
                 .count();
             let before = self.failed_before.get(slot).copied().unwrap_or_default();
             if rejected >= REJECTIONS || failed.len().saturating_add(before) >= FAILURES {
-                let why = last.map(describe).unwrap_or_default();
-                return Some(format!("{} keeps failing: {why}", self.slot_name(slot)));
+                return Some(repeated_failure(&self.slot_name(slot), last));
             }
         }
         let ended = self.newest().into_iter().find(|(_, task)| {
@@ -534,6 +529,16 @@ fn is_done(task: &Task, service: &Service) -> bool {
         | TaskState::Remove
         | TaskState::Orphaned => false,
     }
+}
+
+fn repeated_failure(slot: &str, last: Option<&Task>) -> String {
+    if last.is_some_and(|task| task.status.state == TaskState::Complete) {
+        return format!(
+            "{slot} keeps exiting with code 0 and is restarted each time; if it is meant to end, use \
+             --restart-condition on-failure, or restart: on-failure in a compose file"
+        );
+    }
+    format!("{slot} keeps failing: {}", last.map(describe).unwrap_or_default())
 }
 
 /// A task's state with its reason.

@@ -170,6 +170,21 @@ fn a_program_that_dies_again_and_again_is_given_up() {
 }
 
 #[test]
+fn a_program_that_keeps_exiting_with_0_is_given_up() {
+    let mut world = World::new(1);
+    for _ in 0..6 {
+        assert_eq!(world.wait(1), None);
+        let mut task = world.task(1);
+        world.state(&mut task, TaskState::Running);
+        world.state(&mut task, TaskState::Complete);
+    }
+    let Some(Outcome::Failed(reason)) = world.wait(1) else {
+        panic!("the wait goes on")
+    };
+    assert!(reason.starts_with("web.1 keeps exiting with code 0"), "{reason}");
+}
+
+#[test]
 fn a_failure_that_heals_is_none() {
     let mut world = World::new(1);
     for _ in 0..2 {
