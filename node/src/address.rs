@@ -31,6 +31,14 @@ pub(crate) fn of_manager(advertise: Option<&str>, bound: SocketAddr, otherwise: 
     }
 }
 
+/// Where a node listens whose address, or else whose manager's, is `host`, if the configured `0.0.0.0` would not hear others.
+pub(crate) fn ipv6_listener(configured: SocketAddr, host: Option<&str>) -> Option<SocketAddr> {
+    let host = host?;
+    let is_v6 = host.starts_with('[') || host.parse::<Ipv6Addr>().is_ok();
+    (is_v6 && configured.ip() == Ipv4Addr::UNSPECIFIED)
+        .then(|| (Ipv6Addr::UNSPECIFIED, configured.port()).into())
+}
+
 /// Where this machine reaches its own listener.
 pub(crate) fn own(listen: SocketAddr) -> SocketAddr {
     let ip = match listen.ip() {

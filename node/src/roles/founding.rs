@@ -17,8 +17,11 @@ const DEFAULT_NAME: &str = "default";
 impl Roles {
     /// Makes a cluster on disk, and this node its first member.
     pub(super) async fn found(&self, spec: InitSpec) -> Result<(Identity, AddressPools, Bound), RolesError> {
-        let bound = bind(spec.listen.unwrap_or(self.config.listen)).await?;
         let advertise = spec.advertise.or_else(|| self.config.advertise.clone());
+        let listen = spec
+            .listen
+            .or(address::ipv6_listener(self.config.listen, advertise.as_deref()));
+        let bound = bind(listen.unwrap_or(self.config.listen)).await?;
         let name = if spec.name.is_empty() {
             DEFAULT_NAME.to_owned()
         } else {
@@ -37,7 +40,7 @@ impl Roles {
         .await?;
         let identity = Identity {
             membership: Membership {
-                listen: spec.listen,
+                listen,
                 advertise,
                 ..Membership::new(founded.cluster, founded.node, Role::Manager)
             },
@@ -50,6 +53,12 @@ impl Roles {
     /// Becomes a member of a cluster that exists, on disk. The listener is for a manager.
     pub(super) async fn admit(&self, mut spec: JoinSpec) -> Result<(Identity, Option<Bound>), RolesError> {
         spec.advertise = spec.advertise.or_else(|| self.config.advertise.clone());
+        let host = spec
+            .advertise
+            .as_ref()
+            .or(spec.managers.first())
+            .map(String::as_str);
+        spec.listen = spec.listen.or(address::ipv6_listener(self.config.listen, host));
         // The token's role is known once the cluster has answered: a worker needs no port.
         let listener = bind(spec.listen.unwrap_or(self.config.listen)).await;
         let listen = listener.as_ref().ok().map(|(_, listen)| *listen);
