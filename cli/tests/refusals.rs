@@ -92,7 +92,6 @@ fn usage_errors_exit_with_2() {
             &["service", "create", "-p", "8000-8010:80-85", "img"],
             "differ in length",
         ),
-        (&["network", "create", "--ingress", "x"], "exists from the start"),
         (&["network", "prune"], "--force"),
         (&["stack", "ls", "--filter", "label=x"], "expected one of name"),
         (

@@ -241,7 +241,7 @@ fn spec(mut fields: Fields) -> Result<v1::NetworkSpec, Refusal> {
         options: fields.take("Options")?,
         config_only: fields.take("ConfigOnly")?,
         config_from: Some(config_from).filter(|name| !name.is_empty()),
-        ingress: false,
+        ingress: fields.take("Ingress")?,
         ..spec
     };
     fields.finish()?;
@@ -426,13 +426,10 @@ mod tests {
             ("n1", NetworkDriver::Bridge, true)
         );
         assert_eq!(spec.subnets, ["10.9.0.0/24"]);
-        for (body, expect) in [
-            (
-                json!({"Driver": "weave"}),
-                "the network driver \"weave\" is not supported by Shoal",
-            ),
-            (json!({"Ingress": true}), "Ingress is not supported by Shoal"),
-        ] {
+        for (body, expect) in [(
+            json!({"Driver": "weave"}),
+            "the network driver \"weave\" is not supported by Shoal",
+        )] {
             assert_eq!(spec_of(body).unwrap_err().message, expect);
         }
     }

@@ -98,6 +98,7 @@ fn without_services() -> Outcome<Tables> {
         subnets: vec![prefix("10.128.0.0/16")?, prefix("fd00:1:0:1::/64")?],
         internal: false,
         meet: true,
+        local: false,
         encrypted: false,
     };
     Ok(Tables {

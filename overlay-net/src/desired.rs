@@ -79,6 +79,8 @@ pub struct Network {
     pub internal: bool,
     /// Whether its members reach each other.
     pub meet: bool,
+    /// Whether they reach only those on their own node.
+    pub local: bool,
     /// Whether what they send to other nodes is encrypted.
     pub encrypted: bool,
 }

@@ -111,6 +111,7 @@ impl From<TableNetwork> for v1::TableNetwork {
             ingress: network.ingress,
             ipv6_names: Some(network.ipv6_names),
             encrypted: network.encrypted,
+            local: network.local,
             wire: network.wire.map(Into::into),
         }
     }
@@ -129,6 +130,7 @@ impl TryFrom<v1::TableNetwork> for TableNetwork {
             ingress: network.ingress,
             ipv6_names: network.ipv6_names.unwrap_or(true),
             encrypted: network.encrypted,
+            local: network.local,
             wire: optional(network.wire, "wire")?,
         })
     }

@@ -83,6 +83,12 @@ impl NetworkSpec {
         let value = self.options.get(ENCRYPTED);
         value.is_some_and(|value| !["false", "0"].contains(&value.to_ascii_lowercase().as_str()))
     }
+
+    /// Whether members reach only those on their own node. Bridge networks of earlier versions, which were stored without the
+    /// option `encrypted`, span nodes, and keep doing so because running services may rely on it.
+    pub fn is_local(&self) -> bool {
+        self.driver == NetworkDriver::Bridge && self.options.contains_key(ENCRYPTED)
+    }
 }
 
 /// How a network's members on different hosts are joined.

@@ -36,6 +36,9 @@ pub(super) fn create(tx: &mut Transaction<'_>, spec: &NetworkSpec) -> Planned<Re
     if let Some(refusal) = Refusal::of_faults(validate::network(spec)) {
         return Err(refusal);
     }
+    if spec.ingress {
+        return replace_ingress(tx, spec);
+    }
     if let Some(network) = settings::joined(&tx.view, spec)? {
         let id = network.id.clone();
         tx.put(network);
@@ -48,6 +51,34 @@ pub(super) fn create(tx: &mut Transaction<'_>, spec: &NetworkSpec) -> Planned<Re
     Ok(Response::Network { id, warnings })
 }
 
+/// Replaces `ingress` in one step, so that the cluster is never without it.
+fn replace_ingress(tx: &mut Transaction<'_>, spec: &NetworkSpec) -> Planned<Response> {
+    if let Some(old) = tx.view.network_by_name(&spec.name).cloned() {
+        let mut users: BTreeSet<String> = users(&tx.view, &old).into_iter().collect();
+        // Services of other networks have an address in it for their published ports.
+        let holders = tx.view.holders(&old.id).filter_map(|(_, holder)| match holder {
+            Holder::Service(service) => tx.view.service(service),
+            Holder::Task(task) => tx.view.service(&tx.view.task(task)?.service),
+        });
+        users.extend(holders.map(|service| format!("service {:?}", service.spec.name)));
+        if !users.is_empty() {
+            let message = format!(
+                "network {:?} is used by {}",
+                spec.name,
+                listed(&Vec::from_iter(users))
+            );
+            return Err(Refusal::new(RefusalCode::InUse, message).with_hint(
+                "first remove the services and containers that publish ports or name no network",
+            ));
+        }
+        removed(tx, &old);
+    }
+    // Decided here: otherwise it would inherit the choice of a predecessor with the same subnet.
+    let id = created(tx, encrypted_by_default(spec.clone(), tx.version), None)?;
+    let warnings = warnings(spec);
+    Ok(Response::Network { id, warnings })
+}
+
 pub(super) fn remove(tx: &mut Transaction<'_>, reference: &str) -> Planned<Response> {
     let network = resolve::network(tx.base(), reference)?;
     let name = &network.spec.name;
@@ -55,7 +86,8 @@ pub(super) fn remove(tx: &mut Transaction<'_>, reference: &str) -> Planned<Respo
         return Err(Refusal::new(
             RefusalCode::InUse,
             format!("network {name:?} cannot be removed: it is what services without a network have"),
-        ));
+        )
+        .with_hint("`shoal network create --ingress ingress` replaces it"));
     }
     let mut users = users(&tx.view, network);
     if users.is_empty() {
@@ -124,8 +156,9 @@ pub(super) fn created(
 /// is a plain one: such a manager would have its packets sent in plain all the same.
 fn encrypted_by_default(mut spec: NetworkSpec, version: u32) -> NetworkSpec {
     let spans_nodes = match spec.driver {
-        NetworkDriver::Overlay => !spec.config_only,
-        NetworkDriver::Bridge | NetworkDriver::Macvlan | NetworkDriver::Ipvlan => false,
+        // Connections to published ports cross nodes in a bridge network too.
+        NetworkDriver::Overlay | NetworkDriver::Bridge => !spec.config_only,
+        NetworkDriver::Macvlan | NetworkDriver::Ipvlan => false,
     };
     if spans_nodes && version >= ENCRYPTED_NETWORKS {
         let choice = spec.options.entry(ENCRYPTED.to_owned());

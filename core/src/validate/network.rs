@@ -7,8 +7,8 @@ mod ranges;
 use super::{Faults, labels, names};
 use crate::{
     model::{
-        AddressPools, ContainerSpec, DnsSpec, ENCRYPTED, INGRESS, NetworkMode, NetworkSpec, NetworkUse,
-        TaskSpec, Wire,
+        AddressPools, ContainerSpec, DnsSpec, ENCRYPTED, INGRESS, NetworkDriver, NetworkMode, NetworkSpec,
+        NetworkUse, TaskSpec, Wire,
     },
     refusal::FieldFault,
 };
@@ -37,8 +37,26 @@ const MAX_POOLS: usize = 16;
 pub fn network(spec: &NetworkSpec) -> Vec<FieldFault> {
     let mut faults = Faults::default();
     names::check_looked_up(&mut faults, "name", &spec.name);
-    body(&mut faults, spec);
+    if spec.ingress {
+        ingress(&mut faults, spec);
+    } else {
+        body(&mut faults, spec);
+    }
     faults.found
+}
+
+/// The checks of a replacement for the network `ingress`.
+fn ingress(faults: &mut Faults, spec: &NetworkSpec) {
+    if spec.name != INGRESS {
+        faults.expected("ingress", "the name \"ingress\"", format!("{:.64?}", spec.name));
+    }
+    if spec.driver != NetworkDriver::Overlay || spec.internal || spec.config_only || spec.without_ipv4 {
+        faults.invalid(
+            "ingress",
+            "it must be an overlay network with IPv4 that is neither internal nor config-only",
+        );
+    }
+    settings(faults, spec);
 }
 
 /// The same without the name where a stack gives it one.
@@ -49,13 +67,17 @@ pub(super) fn body(faults: &mut Faults, spec: &NetworkSpec) {
             format!("{:?} is not the name of a network of one's own", spec.name),
         );
     }
-    labels(faults, "labels", &spec.labels);
     if spec.ingress {
         faults.invalid(
             "ingress",
             format!("the cluster has its network {INGRESS:?} already"),
         );
     }
+    settings(faults, spec);
+}
+
+fn settings(faults: &mut Faults, spec: &NetworkSpec) {
+    labels(faults, "labels", &spec.labels);
     if spec.options.len() > MAX_OPTIONS {
         faults.expected("options", "at most 64", spec.options.len());
     }

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
 use super::across::Across;
-use super::firewall::{all, comes_in_by, goes_out_by, known, refuse, then, to};
+use super::firewall::{all, comes_in_by, goes_out_by, goes_out_by_any, known, refuse, then, to};
 use super::ruleset::Ruleset;
 use super::slots::{self, Keys, Spread};
 use super::{Phases, ROUTER_LINK, Scope, table};
@@ -152,6 +152,10 @@ fn ruleset(tag: &Tag, family: Family, desired: &Desired) -> Ruleset {
     );
     for (id, network) in &desired.tables.networks {
         let mut inner = Vec::new();
+        if network.local {
+            let refusals = refuse(Expression::prohibited(family)).into_iter();
+            inner.extend(refusals.map(|rule| all([goes_out_by_any(super::tunnel::ALL_LINKS), rule])));
+        }
         for subnet in network
             .subnets
             .iter()

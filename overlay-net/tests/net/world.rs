@@ -370,6 +370,7 @@ fn network(number: u8, internal: bool, meet: bool) -> Network {
         subnets: vec![v4, v6],
         internal,
         meet,
+        local: false,
         encrypted: false,
     }
 }

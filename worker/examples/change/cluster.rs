@@ -27,6 +27,7 @@ pub(crate) fn node() -> NodeId {
 
 pub(crate) fn tables() -> Outcome<NetworkTables> {
     let network = TableNetwork {
+        local: false,
         name: "bench".to_owned(),
         v4: Some("10.128.0.0/16".parse()?),
         v6: Some("fd00:1:0:1::/64".parse()?),

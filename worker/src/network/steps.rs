@@ -40,6 +40,7 @@ pub(super) fn network(range: Prefix) -> Option<(NetworkId, Network)> {
         subnets: vec![range],
         internal: false,
         meet: false,
+        local: false,
         encrypted: false,
     };
     Some((NAME.parse().ok()?, network))

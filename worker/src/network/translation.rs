@@ -319,6 +319,7 @@ fn translated(network: &TableNetwork) -> Network {
         subnets: ranges(network).map(|range| prefix(&range)).collect(),
         internal: network.internal,
         meet: !network.ingress,
+        local: network.local,
         encrypted: network.encrypted,
     }
 }

@@ -35,6 +35,9 @@ pub(crate) struct CreateArgs {
     /// Further address that no container is given, with a name for it
     #[arg(long, value_name = "NAME=ADDRESS", value_parser = aux_address)]
     aux_address: Vec<(String, IpAddr)>,
+    /// Replace the network `ingress`, which no service may be using
+    #[arg(long)]
+    ingress: bool,
     /// No way out
     #[arg(long)]
     internal: bool,
@@ -85,8 +88,6 @@ struct Refused {
     ipam_driver: Option<String>,
     #[arg(long, hide = true, value_parser = not_built("addresses are given by the cluster"))]
     ipam_opt: Vec<String>,
-    #[arg(long, hide = true, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_parser = not_built("the network ingress exists from the start"))]
-    ingress: Option<String>,
 }
 
 pub(crate) async fn run(client: &Client, args: CreateArgs) -> Result<()> {
@@ -160,7 +161,7 @@ fn spec(args: CreateArgs) -> Result<NetworkSpec, String> {
         node_options,
         config_only: args.config_only,
         config_from: args.config_from,
-        ingress: false,
+        ingress: args.ingress,
     })
 }
 
@@ -232,7 +233,6 @@ mod tests {
     fn what_is_not_carried_out_says_why() {
         for (line, expect) in [
             ("--aux-address 10.9.0.1 x", "router=10.9.0.2"),
-            ("--ingress x", "exists from the start"),
             ("--node n2 x", "--config-only"),
             ("--config-only --config-from y x", "cannot be used with"),
             ("--driver weave x", "overlay, bridge, macvlan, ipvlan"),

@@ -42,7 +42,7 @@ fn new_networks_are_encrypted_unless_the_user_says_otherwise() {
         ..network("local", None)
     };
     world.carry_out(&Request::CreateNetwork { spec });
-    assert!(!is_encrypted(&world, "local"), "nothing of it leaves its node");
+    assert!(is_encrypted(&world, "local"), "its published ports cross nodes");
 }
 
 /// A stack with one network.

@@ -42,7 +42,11 @@ pub(super) fn build(
         // An id of the cluster's is one of the overlay's.
         if let (Ok(key), Ok(theirs)) = (key, network.as_str().parse::<NetworkId>()) {
             let names = Names::new(service, use_, &described.name);
-            let mut group = group((theirs, network), names, use_, members);
+            let reached = members
+                .iter()
+                .copied()
+                .filter(|member| member.here || !described.local);
+            let mut group = group((theirs, network), names, use_, reached);
             if !described.ipv6_names {
                 let records = group.records.values_mut();
                 records.for_each(|addresses| addresses.retain(IpAddr::is_ipv4));
@@ -85,11 +89,11 @@ fn for_own_stack(
     Some((key, names))
 }
 
-fn group(
+fn group<'a>(
     (theirs, network): (NetworkId, &model::NetworkId),
     mut names: Names,
     use_: &TableUse,
-    members: &[Member<'_>],
+    members: impl Iterator<Item = Member<'a>>,
 ) -> Group {
     let vip = use_.vip.map(both).unwrap_or_default();
     let (mut backends, mut draining) = (BTreeSet::new(), BTreeSet::new());

@@ -134,6 +134,7 @@ impl Draw {
 
     fn table_network(&mut self) -> TableNetwork {
         TableNetwork {
+            local: self.flag(),
             name: self.text(),
             v4: self.maybe(Self::range_v4),
             v6: self.maybe(Self::range_v6),
