@@ -14,6 +14,6 @@ pub(crate) mod wire;
 pub use dump::{ChainState, ForeignChain, ForeignRule, RuleState, SetState, TableState, Way};
 pub use expression::{Compare, Expression, Fib, KIND_LOCAL, Meta, Register};
 pub(crate) use operation::concatenated;
-pub use operation::{Base, ChainType, Operation, Rule, SetDefinition, SetValue, TableName};
+pub use operation::{Base, ChainType, Operation, Rule, SetDefinition, SetValue, TableFamily, TableName};
 pub use transaction::{NftSocket, encode};
 pub use value::{Data, Family, Hook, Key, Verdict, Word};

@@ -12,7 +12,7 @@ use std::io;
 use std::net::{IpAddr, SocketAddrV6};
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use tokio::net::UdpSocket;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -32,6 +32,8 @@ use crate::rtnl::{LinkState, RouteSocket};
 const QUEUE: usize = 256;
 /// The longest datagram: a question about the addresses of one node's containers.
 const LONGEST: usize = 60_000;
+/// The link's MTU is read again before a round of probes, but not for each node of the round.
+const MTU_AGE: Duration = Duration::from_millis(200);
 
 /// The way to the task, which ends with it.
 #[derive(Debug)]
@@ -66,6 +68,8 @@ struct Task {
     router: PathBuf,
     talk: Talk,
     socket: Option<Socket>,
+    /// The MTU of the tunnel's link, which follows the host's, and when it was read.
+    mtu: Option<(u32, Instant)>,
     waiting: BTreeMap<u64, oneshot::Sender<()>>,
     ticket: u64,
     narrow: watch::Sender<Narrow>,
@@ -79,8 +83,6 @@ struct Socket {
     socket: UdpSocket,
     /// The number of the tunnel's link.
     link: u32,
-    /// The longest packet that it takes.
-    mtu: u32,
     tunnel: Tunnel,
 }
 
@@ -103,6 +105,7 @@ impl Nodes {
             router: router.clone(),
             talk: Talk::default(),
             socket: None,
+            mtu: None,
             waiting: BTreeMap::new(),
             ticket: 0,
             narrow: narrow.clone(),
@@ -249,7 +252,7 @@ impl Task {
                     .send_if_modified(|status| status.take_defective(port, defective));
             }
             Output::Narrow(shorter) => {
-                let mtu = self.socket.as_ref().map_or(0, |socket| socket.mtu);
+                let Some((mtu, _)) = self.mtu else { return };
                 let narrow = shorter.into_iter();
                 let narrow: Narrow = narrow
                     .map(|(node, less)| (node, mtu.saturating_sub(less)))
@@ -291,6 +294,9 @@ impl Task {
             let tunnel = self.talk.tunnel();
             self.socket = tunnel.and_then(|tunnel| self.open(tunnel));
         }
+        if matches!(message, Message::Test { step: None, .. }) {
+            self.refresh_mtu();
+        }
         let (Some(socket), IpAddr::V6(address)) = (&self.socket, next_hop(to, Family::V6)) else {
             return;
         };
@@ -300,7 +306,7 @@ impl Task {
                 if let Message::Test { step: Some(step), .. } = message {
                     // What follows a message is not read.
                     let less = STEPS.get(usize::from(*step)).copied().unwrap_or_default();
-                    let length = socket.mtu.saturating_sub(HEADERS + less);
+                    let length = self.mtu.map_or(0, |(mtu, _)| mtu.saturating_sub(HEADERS + less));
                     bytes.resize(usize::try_from(length).unwrap_or_default().max(bytes.len()), 0);
                 }
                 socket.socket.send_to(&bytes, to).await.map(drop)
@@ -313,12 +319,28 @@ impl Task {
         }
     }
 
-    fn open(&self, tunnel: Tunnel) -> Option<Socket> {
-        let link = match self.way {
+    fn refresh_mtu(&mut self) {
+        if self.mtu.is_some_and(|(_, read)| read.elapsed() < MTU_AGE) {
+            return;
+        }
+        let name = self.link();
+        let read = || RouteSocket::open().and_then(|mut socket| socket.link(name));
+        if let Ok(router) = Namespace::open(&self.router)
+            && let Ok(Ok(Some(link))) = router.enter(read)
+        {
+            self.mtu = Some((link.mtu, Instant::now()));
+        }
+    }
+
+    fn link(&self) -> &'static str {
+        match self.way {
             Way::Plain => TUNNEL_LINK,
             Way::Mesh => INNER_LINK,
-        };
-        let opened = open(&self.router, link, tunnel);
+        }
+    }
+
+    fn open(&self, tunnel: Tunnel) -> Option<Socket> {
+        let opened = open(&self.router, self.link(), tunnel);
         opened
             .inspect_err(|error| tracing::debug!(%error, "no socket to other nodes"))
             .ok()
@@ -342,7 +364,6 @@ fn open(router: &std::path::Path, link: &str, tunnel: Tunnel) -> io::Result<Sock
     Ok(Socket {
         socket: UdpSocket::from_std(socket)?,
         link: link.index,
-        mtu: link.mtu,
         tunnel,
     })
 }

@@ -23,7 +23,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 pub(crate) use endpoints::endpoint_of;
-pub(crate) use foreign::blockers;
+pub(crate) use foreign::{FIREWALLD, blockers};
 pub use scope::Scope;
 pub use settings::Setting;
 pub(crate) use settings::{of_host as settings_of_host, of_router as settings_of_router};
@@ -193,7 +193,7 @@ pub(crate) const ROUTER_LINK: &str = "host";
 /// The tables of this Shoal, wherever they are.
 pub(crate) fn table(tag: &Tag, family: Family) -> TableName {
     TableName {
-        family,
+        family: family.into(),
         name: format!("shoal-{tag}"),
     }
 }

@@ -17,6 +17,8 @@ use crate::wireguard::{Handshakes, PeerChange, PublicKey};
 /// From the moment at which the managers tell this node its own next key until it uses it: the others are told at the same
 /// time.
 const ANNOUNCED: Duration = Duration::from_secs(5);
+/// The same after the clock was set back, when peers may be refusing the old key.
+const ANNOUNCED_URGENTLY: Duration = Duration::from_secs(1);
 /// How often the device is looked at while another node is about to use its next key.
 const CLOSELY: Duration = Duration::from_millis(50);
 /// For how long. Whoever takes longer is followed by the managers' tables.
@@ -127,7 +129,11 @@ impl Engine {
             self.keys.use_next_at = None;
             return;
         }
-        let wait = if alone { Duration::ZERO } else { ANNOUNCED };
+        let wait = match (alone, device.keys().clock_was_set_back()) {
+            (true, _) => Duration::ZERO,
+            (false, true) => ANNOUNCED_URGENTLY,
+            (false, false) => ANNOUNCED,
+        };
         let at = *self.keys.use_next_at.get_or_insert(now + wait);
         if at > now {
             return self.look_at_mesh_by(at);

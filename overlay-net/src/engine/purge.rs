@@ -6,7 +6,7 @@ use super::KernelError;
 use super::kernel::ChangeError;
 use crate::desired::Tag;
 use crate::netlink::NetlinkError;
-use crate::nft::{Family, NftSocket, Operation, TableName};
+use crate::nft::{Family, NftSocket, Operation};
 use crate::plan;
 use crate::rtnl::{Request, RouteSocket};
 
@@ -33,23 +33,16 @@ fn tables(tag: &Tag) -> Result<(), NetlinkError> {
     }
     let ours = plan::host_link(tag);
     for chain in socket.foreign(&ours)? {
-        let Some(family) = Family::ALL
-            .into_iter()
-            .find(|family| family.number() == chain.family)
-        else {
+        let Some(table) = chain.table_name() else {
             continue;
         };
         let rules = chain.rules.iter().map(|rule| &rule.rule);
         for rule in rules.filter(|rule| rule.comment.starts_with(&format!("{ours} "))) {
-            let table = TableName {
-                family,
-                name: chain.table.clone(),
-            };
             let operation = Operation::RemoveRule {
                 chain: chain.chain.clone(),
                 handle: rule.handle,
             };
-            operations.push((table, operation));
+            operations.push((table.clone(), operation));
         }
     }
     if operations.is_empty() {

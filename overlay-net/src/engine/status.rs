@@ -145,7 +145,9 @@ fn firewall_problem(chain: &ForeignChain, link: &str) -> Problem {
         text.bytes()
             .all(|b| b.is_ascii_alphanumeric() || b"_-.".contains(&b))
     };
-    let remedy = if plain(table) && plain(name) {
+    let remedy = if table == plan::FIREWALLD {
+        format!("firewall-cmd --permanent --zone=trusted --add-interface={link} && firewall-cmd --reload")
+    } else if plain(table) && plain(name) {
         format!(
             "nft insert rule {family} {table} {name} iifname {link} accept; \
              nft insert rule {family} {table} {name} oifname {link} accept"
@@ -327,12 +329,17 @@ fn defect_problem((node, defect): (IpAddr, Defect)) -> Problem {
 
 fn narrow_problem(node: IpAddr, [most, mtu]: [u32; 2]) -> Problem {
     let less = mtu.saturating_sub(most);
+    let remedy = if most < plan::tunnel::MIN_MTU {
+        "raise the MTU of both hosts' links and of what is between them: IPv6 in plain networks needs 1280 bytes".to_owned()
+    } else {
+        format!("lower the MTU of both hosts' links by {less}, or raise that of what is between them")
+    };
     Problem::new(
         &format!(
             "containers' packets get through to the node {node} up to {most} bytes, and this host's link has room for \
              {mtu}: something on the way has a smaller MTU. They are kept short meanwhile"
         ),
-        &format!("lower the MTU of both hosts' links by {less}, or raise that of what is between them"),
+        &remedy,
     )
 }
 
@@ -522,6 +529,7 @@ mod tests {
             chain: chain.to_owned(),
             hook: None,
             drops: true,
+            owned: false,
             rules: Vec::new(),
         }
     }

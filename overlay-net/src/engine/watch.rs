@@ -11,7 +11,7 @@ use super::sight::Look;
 use crate::address::Prefix;
 use crate::desired::{Desired, EndpointId, Tag};
 use crate::netlink::{Heard, Listener, NetlinkError, Protocol, attributes, u32_ne};
-use crate::observed::{Observed, Side};
+use crate::observed::{Observed, Place, Side};
 use crate::plan;
 use crate::rtnl::read_route;
 
@@ -30,6 +30,7 @@ const RTM_DELNEIGH: u16 = 29;
 const RTM_DELRULE: u16 = 33;
 const RTM_NEWNETCONF: u16 = 80;
 const IFF_UP: u32 = 1;
+const IFLA_MTU: u16 = 4;
 const IFLA_IFALIAS: u16 = 20;
 const NUD_PERMANENT: u16 = 0x80;
 
@@ -111,7 +112,10 @@ impl Watch {
         let foreign = |heard: &Heard<'_>| !own.contains(&heard.by);
         let whole = [
             host.links.hear(|heard| {
-                if heard.namespace.is_none() && foreign(&heard) && matters(&heard) {
+                if heard.namespace.is_none()
+                    && foreign(&heard)
+                    && (matters(&heard) || changes_mtu(&heard, &observed.host))
+                {
                     look.links.insert(Side::Host);
                     look.urgent |= crosses(&heard, &desired.tables.node.pools);
                 }
@@ -180,6 +184,20 @@ fn matters(heard: &Heard<'_>) -> bool {
         }
         _ => false,
     }
+}
+
+/// Whether a known link has got another MTU.
+fn changes_mtu(heard: &Heard<'_>, place: &Place) -> bool {
+    let Some((header, list)) = heard
+        .body
+        .split_at_checked(16)
+        .filter(|_| heard.kind == RTM_NEWLINK)
+    else {
+        return false;
+    };
+    let known = u32_ne(&header[4..]).and_then(|index| place.links.get(&index));
+    let mtu = attributes(list).get(IFLA_MTU).and_then(u32_ne);
+    known.zip(mtu).is_some_and(|(link, mtu)| link.mtu != mtu)
 }
 
 /// Whether this is a new route of another program that takes addresses out of the pools, as a VPN's does.

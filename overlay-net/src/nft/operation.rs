@@ -10,9 +10,34 @@ use super::wire;
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct TableName {
     /// The packets that it sees.
-    pub family: Family,
+    pub family: TableFamily,
     /// Its name among those of its family.
     pub name: String,
+}
+
+/// The packets that a table sees.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum TableFamily {
+    /// Those of one family, as all of Shoal's tables do.
+    One(Family),
+    /// IPv4 and IPv6.
+    Inet,
+}
+
+impl TableFamily {
+    /// The kernel's `NFPROTO_*`.
+    pub(crate) fn number(self) -> u8 {
+        match self {
+            Self::One(family) => family.number(),
+            Self::Inet => 1,
+        }
+    }
+}
+
+impl From<Family> for TableFamily {
+    fn from(family: Family) -> Self {
+        Self::One(family)
+    }
 }
 
 /// One step of a transaction, in one table.

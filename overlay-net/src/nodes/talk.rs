@@ -25,7 +25,7 @@ const UNANSWERED: Duration = Duration::from_millis(500);
 const UNHEARD: u32 = 3;
 /// How much shorter than the longest packet tests are. What is around packets on the way to a node takes mostly one of
 /// these: another tunnel (VXLAN, GRE, IPsec, WireGuard, PPPoE), or a link of 1,400 or 1,280 bytes.
-pub(super) const STEPS: [u32; 6] = [0, 8, 50, 80, 120, 220];
+pub(super) const STEPS: [u32; 7] = [0, 8, 50, 80, 100, 120, 220];
 /// Rounds of tests in which long packets were lost and short ones were not: one may be chance.
 const NARROW: u32 = 2;
 /// Rounds of tests one after the other when somebody asks how the ways are.
@@ -511,7 +511,16 @@ mod tests {
         (outputs, now)
     }
 
-    const ALL: [Option<u8>; 7] = [None, Some(0), Some(1), Some(2), Some(3), Some(4), Some(5)];
+    const ALL: [Option<u8>; 8] = [
+        None,
+        Some(0),
+        Some(1),
+        Some(2),
+        Some(3),
+        Some(4),
+        Some(5),
+        Some(6),
+    ];
 
     #[test]
     fn whoever_asks_how_the_ways_are_waits_for_several_rounds() {
@@ -523,7 +532,7 @@ mod tests {
         let asked = talk.handle(test(1), now);
         assert_eq!(asked, tests(talk.nodes[&NODE].number));
         // Of each round one packet is lost.
-        let (outputs, end) = rounds(&mut talk, &ALL[..6], now);
+        let (outputs, end) = rounds(&mut talk, &ALL[..7], now);
         assert_eq!(outputs, []);
         assert!(end < now + Duration::from_secs(1));
         let (outputs, end) = rounds(&mut talk, &ALL, end);

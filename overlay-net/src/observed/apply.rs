@@ -5,7 +5,8 @@
 use super::{NEW_LINKS, Observed, Place, Side, Where};
 use crate::address::Mac;
 use crate::nft::{
-    ChainState, Data, Family, Key, Operation, RuleState, SetState, TableName, TableState, Verdict,
+    ChainState, Data, Family, Key, Operation, RuleState, SetState, TableFamily, TableName, TableState,
+    Verdict,
 };
 use crate::plan::Change;
 use crate::plan::mesh::MESH_LINK;
@@ -161,10 +162,10 @@ impl Observed {
     }
 
     fn operation(&mut self, side: Side, table: &TableName, operation: &Operation) -> Outcome {
-        let key = (side, table.family);
-        if table.name == "filter" {
-            return self.foreign_rule(table, operation);
-        }
+        let key = match table.family {
+            TableFamily::One(family) if table.name != "filter" => (side, family),
+            TableFamily::One(_) | TableFamily::Inet => return self.foreign_rule(table, operation),
+        };
         match operation {
             Operation::AddTable => {
                 self.tables.entry(key).or_default();

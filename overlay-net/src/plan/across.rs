@@ -8,17 +8,18 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use super::firewall::{
-    all, comes_in_by_any, comes_in_by_none, comes_in_by_other, first, goes_out_by, goes_out_by_any, then, to,
+    all, comes_in_by, comes_in_by_any, comes_in_by_none, comes_in_by_other, first, goes_out_by,
+    goes_out_by_any, then, to,
 };
 use super::mesh::{DIRECT, MESH_LINK};
 use super::router::{address_type, intervals};
 use super::ruleset::Ruleset;
-use super::tunnel::{ALL_LINKS, INNER_LINK, in_the_mesh};
+use super::tunnel::{ALL_LINKS, INNER_LINK, TUNNEL_LINK, in_the_mesh};
 use super::{ROUTER_LINK, host};
 use crate::address::Prefix;
 use crate::desired::{Desired, Network, NetworkId, Protocol};
 use crate::nft::{
-    Base, ChainType, Compare, Expression, Family, Fib, Hook, Meta, Register, SetDefinition, SetValue,
+    Base, ChainType, Compare, Data, Expression, Family, Fib, Hook, Meta, Register, SetDefinition, SetValue,
     Verdict, Word,
 };
 
@@ -35,10 +36,12 @@ const THROUGH: &str = "through";
 const TO_NODES: &str = "to-nodes";
 /// Where packets between members of an encrypted network are marked, and how the chains of those networks begin.
 const SEALED: &str = "sealed";
+/// The set of all subnets of encrypted networks.
+const ENCRYPTED: &str = "encrypted";
 
 /// Hooks and sets that a table has with other nodes only. They come and go in the table that is there: a new one would be
 /// half a change to packets that are being looked at.
-pub(super) const WITH_OTHER_NODES: [&str; 4] = [THROUGH, TO_NODES, SEALED, host::NODES];
+pub(super) const WITH_OTHER_NODES: [&str; 5] = [THROUGH, TO_NODES, SEALED, ENCRYPTED, host::NODES];
 
 /// Rules that are there with other nodes only: a node alone pays nothing for them.
 pub(super) struct Across {
@@ -66,11 +69,13 @@ impl Across {
             let outside = all([to(Prefix::host(address)), comes_in_by_other(MESH_LINK)]);
             then(outside, &Verdict::Drop)
         });
-        let trusted = self
-            .others
-            .then(|| then(comes_in_by_any(ALL_LINKS), &Verdict::Accept));
+        let from_nodes = if self.others {
+            from_nodes(family)
+        } else {
+            Vec::new()
+        };
         let spoofed = then(no_way_back(), &Verdict::Drop);
-        mesh.into_iter().chain(trusted).chain([spoofed]).collect()
+        mesh.into_iter().chain(from_nodes).chain([spoofed]).collect()
     }
 
     /// Marks that lead answers back, and segments that fit through.
@@ -78,6 +83,7 @@ impl Across {
         if !self.others {
             return;
         }
+        encrypted_subnets(rules, family, desired);
         let base = |hook, priority| {
             Some(Base {
                 kind: ChainType::Filter,
@@ -144,6 +150,29 @@ impl Across {
         self.others
             .then(|| then(comes_in_by_any(ALL_LINKS), &Verdict::Accept))
     }
+}
+
+/// Accepts packets from other nodes, except those that bypass WireGuard's check of the sender: anybody can forge a datagram
+/// of the plain tunnel, and the tunnel inside the mesh carries any source address.
+fn from_nodes(family: Family) -> Vec<Vec<Expression>> {
+    let encrypted = |address| vec![address, Expression::member(ENCRYPTED, Register(0))];
+    let to_member = || encrypted(Expression::destination(family, Register(0)));
+    let from_member = encrypted(Expression::source(family, Register(0)));
+    vec![
+        then(all([comes_in_by(TUNNEL_LINK), to_member()]), &Verdict::Drop),
+        then(
+            all([comes_in_by(INNER_LINK), from_member, to_member()]),
+            &Verdict::Drop,
+        ),
+        then(comes_in_by_any(ALL_LINKS), &Verdict::Accept),
+    ]
+}
+
+fn encrypted_subnets(rules: &mut Ruleset, family: Family, desired: &Desired) {
+    let mut set = SetDefinition::new(address_type(family), family.length(), SetValue::None);
+    set.intervals = true;
+    let bounds = intervals(family, desired, |network| network.encrypted, |_| String::new()).into_keys();
+    rules.set(ENCRYPTED, set, bounds.map(|key| (key, Data::None)).collect());
 }
 
 /// The chain of the sender's network, if that is encrypted.

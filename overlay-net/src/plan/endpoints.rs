@@ -6,6 +6,7 @@ use std::net::IpAddr;
 
 use super::links::{LOOPBACK, ROUTER_MAC, Requests, Wanted, host_address, mtu};
 use super::parts::{self, Vlans};
+use super::tunnel::{MIN_MTU, path_mtu};
 use super::{Change, ROUTER_LINK, Scope, host_link};
 use crate::address::{Addresses, Mac, Prefix};
 use crate::desired::{Attachment, Desired, Endpoint, EndpointId, GATEWAY_V4, GATEWAY_V6, Tag};
@@ -62,6 +63,7 @@ fn one(
     within.bring_up(LOOPBACK, "", false, false);
     let mut all_inside = Wanted::default();
     let mut new_inside = 0;
+    let mtu = mtu(parts.desired, observed);
     for (number, attachment) in endpoint.attachments.iter().enumerate() {
         let alias = alias(parts.tag, &endpoint.id, number);
         let mac = container_mac(attachment);
@@ -81,17 +83,14 @@ fn one(
             pair.inside += new_inside;
             *taken += 1;
             new_inside += 1;
-            changes.push(pair.make(
-                &alias,
-                number,
-                &endpoint.id,
-                attachment,
-                mtu(parts.desired, observed),
-            ));
+            changes.push(pair.make(&alias, number, &endpoint.id, attachment, mtu));
         }
         let mut outside = Requests::new(&observed.router, pair.router);
         if pair.fresh {
             outside.hook(pair.router);
+        } else if outside.set_mtu(pair.router, mtu) {
+            // Only when the host's changes: a privileged container may set its own.
+            within.set_mtu(pair.inside, mtu);
         }
         outside.bring_up(pair.router, &alias, v6, pair.fresh);
         outside.become_(&of_router(attachment, pair.router, v6 && pair.v6));
@@ -104,7 +103,7 @@ fn one(
         within.with_link(pair.inside);
         within.bring_up(pair.inside, &alias, v6, pair.fresh);
         of_inside(
-            parts.desired,
+            parts,
             (endpoint, number),
             pair.inside,
             v6 && pair.v6,
@@ -313,8 +312,12 @@ fn leads_out(endpoint: &Endpoint, family: Family) -> Option<usize> {
     })
 }
 
+/// Routes to the network's subnets carry the MTU between nodes, so the container fragments long datagrams itself and loses
+/// none to path MTU discovery. The link keeps the host's MTU for traffic from and to the outside.
 fn of_inside(
-    desired: &Desired,
+    &Parts {
+        desired, observed, ..
+    }: &Parts<'_>,
     (endpoint, number): (&Endpoint, usize),
     link: u32,
     v6: bool,
@@ -323,6 +326,11 @@ fn of_inside(
     let Some(attachment) = endpoint.attachments.get(number) else {
         return;
     };
+    let network = desired.tables.networks.get(&attachment.network);
+    let path_mtu = network
+        .filter(|network| network.meet && !network.local)
+        .and_then(|network| path_mtu(&desired.tables.others, observed, network.encrypted))
+        .filter(|path| *path < mtu(desired, observed));
     for address in attachment
         .addresses
         .iter()
@@ -348,9 +356,14 @@ fn of_inside(
                 via,
                 source: None,
             });
-            continue;
+            if path_mtu.is_none() {
+                continue;
+            }
         }
-        let network = desired.tables.networks.get(&attachment.network);
+        let via = path_mtu.map_or(via, |mtu| match family {
+            Family::V4 => Via::Narrow(link, gateway, mtu),
+            Family::V6 => Via::Narrow(link, gateway, mtu.max(MIN_MTU)),
+        });
         let subnets = network.into_iter().flat_map(|network| &network.subnets);
         for to in subnets.filter(|subnet| Family::of(subnet.address()) == family) {
             wanted.routes.insert(Route {

@@ -1,10 +1,10 @@
 //! Rules of ours in other tools' chains. What another chain drops, an accept of our own does not bring back.
 //!
-//! Only chains that are known to be meant for it: Docker's `DOCKER-USER`, and the `FORWARD` that `iptables` keeps in
-//! a table called `filter`, which ufw and others fill. Chains of anybody else are named to the user instead.
+//! Only well-known chains are changed: Docker's `DOCKER-USER`, the `FORWARD` of `iptables`, which ufw and others fill, and
+//! firewalld's, unless firewalld has locked its table. Other chains are reported to the user instead.
 
 use super::firewall::{comes_in_by, goes_out_by};
-use super::{Change, host_link, table};
+use super::{Change, host_link};
 use crate::desired::Tag;
 use crate::nft::{
     Expression, Family, ForeignChain, ForeignRule, Hook, Operation, Rule, TableName, Verdict, Way,
@@ -15,24 +15,31 @@ use crate::observed::{Observed, Side};
 pub(crate) const FOREIGN_TABLE: &str = "filter";
 const DOCKER: &str = "DOCKER-USER";
 const FORWARD: &str = "FORWARD";
+/// The table of firewalld.
+pub(crate) const FIREWALLD: &str = "firewalld";
+const FIREWALLD_FORWARD: &str = "filter_FORWARD";
 
 pub(super) fn plan(tag: &Tag, observed: &Observed, changes: &mut Vec<Change>) {
     let mut operations = Vec::new();
     for family in observed.families(Side::Host) {
         let name = TableName {
-            family: *family,
+            family: (*family).into(),
             name: FOREIGN_TABLE.to_owned(),
         };
         let home = home(*family, observed);
         for chain in in_table(*family, observed) {
             let wanted = if home == Some(chain) {
-                rules(tag, *family)
+                rules(tag)
             } else {
                 Vec::new()
             };
             let steps = compare(tag, chain, &wanted);
             operations.extend(steps.into_iter().map(|step| (name.clone(), step)));
         }
+    }
+    for chain in observed.foreign.iter().filter(|chain| is_open_firewalld(chain)) {
+        let steps = compare(tag, chain, &rules(tag)).into_iter();
+        operations.extend(steps.filter_map(|step| Some((chain.table_name()?, step))));
     }
     if !operations.is_empty() {
         changes.push(Change::Tables {
@@ -51,8 +58,27 @@ pub(crate) fn blockers<'a>(tag: &Tag, observed: &'a Observed) -> impl Iterator<I
                 && chain.table == FOREIGN_TABLE
                 && home(family, observed).is_some()
         });
+        let known = known
+            || is_open_firewalld(chain)
+            || chain.table == FIREWALLD && firewalld_trusts(observed, &link);
         chain.hook == Some(Hook::Forward) && stops(chain) && !known && !passes(chain, &link)
     })
+}
+
+/// Whether this is firewalld's forward chain, and others may change it. Since 2.2 firewalld locks its table where it can.
+fn is_open_firewalld(chain: &ForeignChain) -> bool {
+    chain.table == FIREWALLD && chain.chain == FIREWALLD_FORWARD && !chain.owned
+}
+
+/// Whether the link is in a zone that accepts everything. firewalld forwards replies and redirected connections anyway.
+fn firewalld_trusts(observed: &Observed, link: &str) -> bool {
+    let way = Some(Way::In(link.to_owned()));
+    let chains = observed.foreign.iter();
+    let forward =
+        chains.filter(|chain| chain.table == FIREWALLD && chain.chain.starts_with(FIREWALLD_FORWARD));
+    forward
+        .flat_map(|chain| &chain.rules)
+        .any(|rule| rule.accepts == way)
 }
 
 /// Whether somebody let our packets pass, in both directions, before any are stopped.
@@ -84,11 +110,11 @@ fn stops(chain: &ForeignChain) -> bool {
     chain.drops || chain.rules.last().is_some_and(|rule| rule.stops_all)
 }
 
-fn rules(tag: &Tag, family: Family) -> Vec<Rule> {
+fn rules(tag: &Tag) -> Vec<Rule> {
     let link = host_link(tag);
     let accept = |mut steps: Vec<Expression>| {
         steps.extend([Expression::counter(), Expression::verdict(&Verdict::Accept)]);
-        Rule::new(&table(tag, family).name, steps)
+        Rule::new(&link, steps)
     };
     vec![accept(comes_in_by(&link)), accept(goes_out_by(&link))]
 }

@@ -49,6 +49,10 @@ pub(super) fn plan(
         observed.has_v6(Side::Host),
         pair.fresh,
     );
+    let mtu = mtu(desired, observed);
+    if !pair.fresh {
+        host.set_mtu(pair.host, mtu);
+    }
     host.become_(&of_host(node, &single, pair.host, observed.has_v6(Side::Host)));
     let mut router = Requests::new(&observed.router, pair.router);
     router.with_link(ROUTES_OF_THE_PLACE);
@@ -59,6 +63,9 @@ pub(super) fn plan(
         observed.has_v6(Side::Router),
         pair.fresh,
     );
+    if !pair.fresh {
+        router.set_mtu(pair.router, mtu);
+    }
     router.become_(&of_router(node, pair.router, observed.has_v6(Side::Router)));
     for (side, requests) in [(Side::Router, router.list), (Side::Host, host.list)] {
         if !requests.is_empty() {
@@ -243,6 +250,15 @@ impl<'a> Requests<'a> {
     /// Prepares a new link for the programs of the fast path.
     pub(super) fn hook(&mut self, link: u32) {
         self.list.push(Request::Hook(link));
+    }
+
+    /// Sets the MTU of an existing link. Returns whether it had another one.
+    pub(super) fn set_mtu(&mut self, link: u32, mtu: u32) -> bool {
+        let differs = self.there.links.get(&link).is_some_and(|there| there.mtu != mtu);
+        if differs {
+            self.list.push(Request::Mtu { link, mtu });
+        }
+        differs
     }
 
     /// Marks a link and brings it up; the loopback device is not marked.

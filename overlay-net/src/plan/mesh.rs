@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use super::tunnel::{AROUND_V4 as AROUND_TUNNEL, in_the_mesh, push, underlay_mtu};
+use super::tunnel::{AROUND_V4 as AROUND_TUNNEL, MIN_MTU, in_the_mesh, push, underlay_mtu};
 use super::{Change, ROUTER_LINK, Scope, host_link};
 use crate::address::Prefix;
 use crate::desired::{Desired, Mesh, Tag, Tunnel};
@@ -43,7 +43,9 @@ pub(super) fn mtu(tunnel: &Tunnel, observed: &Observed) -> u32 {
         IpAddr::V4(_) => AROUND_V4,
         IpAddr::V6(_) => AROUND_V6,
     };
-    underlay_mtu(tunnel, observed).saturating_sub(around)
+    underlay_mtu(tunnel, observed)
+        .saturating_sub(around)
+        .max(MIN_MTU + AROUND_TUNNEL)
 }
 
 /// Adds what is missing, and counts the links that it makes.

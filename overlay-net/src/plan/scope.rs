@@ -73,7 +73,31 @@ impl Scope {
         scope.endpoints = endpoints.map(|(id, _)| id.clone()).collect();
         scope.rules |= !scope.endpoints.is_empty();
         scope.nodes_between(old, new);
+        scope.routes_between(old, new);
         scope
+    }
+
+    /// Adds the endpoints whose routes change with their network or with the MTU between nodes.
+    fn routes_between(&mut self, old: &Desired, new: &Desired) {
+        let (before, after) = (&*old.tables, &*new.tables);
+        let all = before.others.tunnel() != after.others.tunnel()
+            || before.others.narrow != after.others.narrow
+            || before.node.mtu != after.node.mtu;
+        let networks: BTreeSet<_> = changed(&before.networks, &after.networks, same)
+            .map(|(id, _)| id)
+            .collect();
+        if !all && networks.is_empty() {
+            return;
+        }
+        for (id, endpoint) in &new.endpoints {
+            if all
+                || endpoint
+                    .routed()
+                    .any(|attachment| networks.contains(&attachment.network))
+            {
+                self.endpoints.insert(id.clone());
+            }
+        }
     }
 
     fn nodes_between(&mut self, old: &Desired, new: &Desired) {

@@ -30,6 +30,9 @@ pub(super) const AROUND_V4: u32 = 50;
 const AROUND_V6: u32 = 70;
 /// What Ethernet takes, where no link of the host has the node's address.
 const USUAL_MTU: u32 = 1500;
+/// The kernel disables IPv6 on a link with a smaller MTU. On narrower underlays WireGuard's datagrams are fragmented, and
+/// probes find what the plain tunnel carries.
+pub(crate) const MIN_MTU: u32 = 1280;
 
 /// What belongs to the tunnel besides its link.
 #[derive(Debug, Default)]
@@ -251,10 +254,9 @@ impl Layer<'_> {
         let Some(outer) = desired.tables.others.tunnel() else {
             return USUAL_MTU;
         };
-        match (self.side, outer.address) {
-            (Side::Router, _) => super::mesh::mtu(outer, observed).saturating_sub(AROUND_V4),
-            (Side::Host, IpAddr::V4(_)) => underlay_mtu(outer, observed).saturating_sub(AROUND_V4),
-            (Side::Host, IpAddr::V6(_)) => underlay_mtu(outer, observed).saturating_sub(AROUND_V6),
+        match self.side {
+            Side::Router => super::mesh::mtu(outer, observed) - AROUND_V4,
+            Side::Host => plain_mtu(outer, observed),
         }
     }
 
@@ -279,6 +281,29 @@ fn alias(tag: &Tag, tunnel: &Tunnel) -> String {
         "{} to other nodes, id {id}, from {address} port {port}",
         host_link(tag)
     )
+}
+
+/// The longest packet that members of a network can send to every other node; `None` without other nodes.
+pub(super) fn path_mtu(others: &OtherNodes, observed: &Observed, encrypted: bool) -> Option<u32> {
+    let tunnel = others.tunnel()?;
+    // The mesh is probed through the tunnel inside it, which members do not use.
+    let (link, unused) = match encrypted {
+        true => (super::mesh::mtu(tunnel, observed), AROUND_V4),
+        false => (plain_mtu(tunnel, observed), 0),
+    };
+    let probed = others
+        .narrow
+        .iter()
+        .filter(|(node, _)| super::mesh::is_in_the_mesh(**node) == encrypted);
+    Some(probed.map(|(_, mtu)| mtu + unused).fold(link, u32::min))
+}
+
+fn plain_mtu(tunnel: &Tunnel, observed: &Observed) -> u32 {
+    let around = match tunnel.address {
+        IpAddr::V4(_) => AROUND_V4,
+        IpAddr::V6(_) => AROUND_V6,
+    };
+    underlay_mtu(tunnel, observed).saturating_sub(around).max(MIN_MTU)
 }
 
 /// The longest packet of the link that the node's address is on.
@@ -398,7 +423,7 @@ impl Layer<'_> {
                     mark,
                     link,
                     gateway,
-                    narrow: None,
+                    narrow: others.narrow.get(&node).copied(),
                 });
             }
         }

@@ -120,7 +120,7 @@ const BASE: Base = Base {
 
 fn table() -> TableName {
     TableName {
-        family: Family::V4,
+        family: Family::V4.into(),
         name: TABLE.to_owned(),
     }
 }

@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{IpAddr, SocketAddr};
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use super::netlink::Family;
 use super::{DeviceState, End, Handshakes, KeyError, Keys, Kind, PeerChange, PeerState, PublicKey, uapi};
@@ -13,6 +13,9 @@ use crate::netlink::NetlinkError;
 
 /// Addresses in one message: the kernel refuses one with some 120.
 const PORTION: usize = 60;
+
+/// WireGuard's `REJECT_AFTER_TIME`: a peer whose last handshake is older has no session.
+const SESSION_LIFE: Duration = Duration::from_secs(180);
 
 /// Has addresses for a moment that are nobody's any more. No node has this key, and nobody knows its other half.
 const SPARE: PublicKey = PublicKey(*b"shoal: the peer of no addresses.");
@@ -60,6 +63,8 @@ pub(crate) struct Device {
     family: Option<Family>,
     /// Where peers were said to be.
     told: BTreeMap<PublicKey, SocketAddr>,
+    /// Peers that an earlier process configured and that have a session. They may have roamed, and keep their endpoints.
+    inherited: BTreeSet<PublicKey>,
 }
 
 impl Device {
@@ -74,6 +79,7 @@ impl Device {
             end,
             family,
             told: BTreeMap::new(),
+            inherited: BTreeSet::new(),
         }
     }
 
@@ -118,7 +124,12 @@ impl Device {
             port: (found.key == Some(self.own)).then_some(found.port),
             peers: BTreeMap::new(),
         };
+        self.inherited.clear();
         for (key, peer) in found.peers {
+            let age = peer.handshake.and_then(|at| at.elapsed().ok());
+            if !self.told.contains_key(&key) && age.is_some_and(|age| age < SESSION_LIFE) {
+                self.inherited.insert(key);
+            }
             handshakes.extend(peer.handshake.map(|at| (key, at)));
             let endpoint = self.told.get(&key).copied().or(peer.endpoint);
             let addresses = peer.addresses;
@@ -136,7 +147,10 @@ impl Device {
         if let Some(port) = listens {
             self.set(link, Some(port), &[])?;
         }
-        for portion in portions(changes) {
+        for mut portion in portions(changes) {
+            for setting in &mut portion {
+                setting.endpoint.take_if(|_| self.inherited.remove(&setting.key));
+            }
             self.set(link, None, &portion)?;
         }
         for change in changes {

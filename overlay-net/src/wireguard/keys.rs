@@ -21,23 +21,22 @@ pub struct Keys {
     path: PathBuf,
     own: PrivateKey,
     next: Option<PrivateKey>,
+    clock_set_back: bool,
 }
 
 impl Keys {
-    /// The key in a file; a new one if there is no such file, or if the clock was set back since the key was last in use:
-    /// other nodes would take handshakes that seem older than the last one for repeated ones.
+    /// Reads the key from a file, or makes one if there is no such file.
     pub fn open(path: &Path) -> Result<Self, KeyError> {
-        let clock = path.with_extension("clock");
-        if modified(&clock).is_some_and(|last| last > SystemTime::now() + SET_BACK) {
+        let last_use = modified(&path.with_extension("clock"));
+        let clock_set_back = last_use.is_some_and(|last| last > SystemTime::now() + SET_BACK);
+        if clock_set_back {
             tracing::warn!("the clock of this host was set back; its networks get a new key");
-            for file in [path, &clock] {
-                remove(file).map_err(|source| failed(file, source))?;
-            }
         }
         Ok(Self {
             own: PrivateKey::keep(path)?,
             next: PrivateKey::find(&path.with_extension("next")),
             path: path.to_owned(),
+            clock_set_back,
         })
     }
 
@@ -75,15 +74,23 @@ impl Keys {
         let renamed = fs::rename(self.path.with_extension("next"), &self.path);
         renamed.map_err(|source| failed(&self.path, source))?;
         (self.own, self.next) = (next, None);
+        self.clock_set_back = false;
         Ok(())
     }
 
     /// Whether the key in use has been there for long enough. One that seems to be from the future has been, too.
     pub(crate) fn is_old(&self, now: SystemTime) -> bool {
         let since = modified(&self.path);
-        since.is_some_and(|since| {
-            since > now + SET_BACK || now.duration_since(since).is_ok_and(|age| age >= LIFE)
-        })
+        self.clock_set_back
+            || since.is_some_and(|since| {
+                since > now + SET_BACK || now.duration_since(since).is_ok_and(|age| age >= LIFE)
+            })
+    }
+
+    /// Whether the clock was set back since the key was last used. Peers then take this node's handshakes for replays, so the key
+    /// is replaced soon. It stays in use until a manager has announced the next one: handshakes that peers begin still work.
+    pub(crate) fn clock_was_set_back(&self) -> bool {
+        self.clock_set_back
     }
 
     /// Notes that the key was in use at this time.
@@ -103,13 +110,6 @@ impl Keys {
 
 fn modified(path: &Path) -> Option<SystemTime> {
     fs::metadata(path).and_then(|file| file.modified()).ok()
-}
-
-fn remove(path: &Path) -> io::Result<()> {
-    match fs::remove_file(path) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-        _ => Ok(()),
-    }
 }
 
 fn failed(path: &Path, source: io::Error) -> KeyError {
@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_that_was_set_back_makes_a_new_key() {
+    fn a_clock_that_was_set_back_keeps_the_key_until_it_is_replaced() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("wireguard.key");
         let keys = Keys::open(&path).unwrap();
@@ -155,8 +155,11 @@ mod tests {
         assert_eq!(same, keys.own().public());
         // As if that had been tomorrow.
         keys.note_use(now + Duration::from_secs(86_400));
-        let other = Keys::open(&path).unwrap().own().public();
-        assert_ne!(other, same);
-        assert_eq!(Keys::open(&path).unwrap().own().public(), other, "once");
+        let mut behind = Keys::open(&path).unwrap();
+        assert_eq!(behind.own().public(), same);
+        assert!(behind.is_old(now));
+        behind.prepare().unwrap();
+        behind.use_next().unwrap();
+        assert!(!behind.is_old(SystemTime::now()));
     }
 }

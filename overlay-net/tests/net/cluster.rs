@@ -13,7 +13,7 @@ use std::sync::Arc;
 use nix::sched::{CloneFlags, setns};
 use shoal_overlay_net::desired::{Desired, Group, Mesh, PortKey, Published, Tables, Tunnel};
 use shoal_overlay_net::namespace::Namespace;
-use shoal_overlay_net::wireguard::Keys;
+use shoal_overlay_net::wireguard::{Keys, PublicKey};
 use shoal_overlay_net::{Net, NetConfig};
 use tokio::runtime::Runtime;
 use tokio::task::LocalSet;
@@ -52,6 +52,8 @@ pub(crate) struct Node {
     /// What lives there.
     pub(crate) places: BTreeSet<IpAddr>,
     pub(crate) tunnel: Option<Tunnel>,
+    /// The key that the others are told instead of its own.
+    pub(crate) listed_key: Option<PublicKey>,
     config: NetConfig,
     /// Its threads are in the host's network.
     runtime: Runtime,
@@ -152,6 +154,7 @@ impl Node {
             underlay: addresses[0],
             places: BTreeSet::new(),
             tunnel: None,
+            listed_key: None,
             config,
             runtime,
             directory,
@@ -230,7 +233,10 @@ impl Cluster {
                         .others
                         .next_keys
                         .extend(theirs.next_key.map(|key| (other.underlay, key)));
-                    tables.others.keys.insert(other.underlay, theirs.key);
+                    tables
+                        .others
+                        .keys
+                        .insert(other.underlay, other.listed_key.unwrap_or(theirs.key));
                 }
             }
             node.net.apply(Arc::new(tables)).await.unwrap();

@@ -107,7 +107,7 @@ fn links(namespace: &Namespace, requests: impl FnOnce(&mut RouteSocket) -> Vec<R
 
 fn operate(world: &World, namespace: &Namespace, operations: &[Operation]) {
     let tables = Family::ALL.map(|family| TableName {
-        family,
+        family: family.into(),
         name: format!("shoal-{}", world.config.tag),
     });
     let both = tables
@@ -171,7 +171,7 @@ fn tables_come_back() {
             .survives("an element", |scene| {
                 let router = scene.world.router();
                 let table = TableName {
-                    family: Family::V4,
+                    family: Family::V4.into(),
                     name: format!("shoal-{}", scene.world.config.tag),
                 };
                 let state = router

@@ -13,6 +13,7 @@ mod cluster;
 mod dns;
 mod endpoints;
 mod fast_path;
+mod forged;
 mod heal;
 mod legacy;
 mod loopback;

@@ -163,7 +163,7 @@ fn whatever_is_sent_arrives_whole() {
 }
 
 /// A datagram of VXLAN with one of UDP inside, as the tunnel takes it.
-fn wrapped(cluster: &Cluster, from: IpAddr, to: &Container) -> Vec<u8> {
+pub(crate) fn wrapped(cluster: &Cluster, from: IpAddr, to: &Container) -> Vec<u8> {
     let (IpAddr::V4(node), IpAddr::V4(from), IpAddr::V4(to)) = (cluster.nodes[1].underlay, from, to.v4())
     else {
         panic!("expected IPv4");

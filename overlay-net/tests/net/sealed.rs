@@ -6,7 +6,9 @@ use std::net::{IpAddr, SocketAddr};
 use std::os::fd::{AsRawFd as _, OwnedFd};
 use std::time::{Duration, Instant};
 
-use nix::sys::socket::{AddressFamily, MsgFlags, SockFlag, SockProtocol, SockType, recv, socket};
+use nix::sys::socket::{
+    AddressFamily, MsgFlags, SockFlag, SockProtocol, SockType, recv, setsockopt, socket, sockopt,
+};
 use shoal_overlay_net::desired::{PortKey, Protocol};
 use shoal_overlay_net::namespace::Namespace;
 use shoal_overlay_net::rtnl::{Request, RouteSocket};
@@ -21,13 +23,15 @@ const PORT: PortKey = PortKey {
 };
 
 /// Everything that passes through a machine, in any direction.
-struct Capture(OwnedFd);
+pub(crate) struct Capture(OwnedFd);
 
 impl Capture {
-    fn start(on: &Namespace) -> Self {
+    pub(crate) fn start(on: &Namespace) -> Self {
         let flags = SockFlag::SOCK_NONBLOCK | SockFlag::SOCK_CLOEXEC;
         let open = || socket(AddressFamily::Packet, SockType::Raw, flags, SockProtocol::EthAll);
-        Self(on.enter(open).unwrap().unwrap())
+        let socket = on.enter(open).unwrap().unwrap();
+        setsockopt(&socket, sockopt::RcvBufForce, &(16 << 20)).unwrap();
+        Self(socket)
     }
 
     /// Whether these words have passed by since the last time.
@@ -37,20 +41,25 @@ impl Capture {
 
     /// How the packets begin in which they did.
     fn beginnings(&self, words: &str) -> BTreeSet<[u8; 2]> {
-        let mut packet = vec![0; 65_536];
-        let mut found = BTreeSet::new();
-        while let Ok(length) = recv(self.0.as_raw_fd(), &mut packet, MsgFlags::empty()) {
-            let mut parts = packet[..length].windows(words.len());
-            if parts.any(|part| part == words.as_bytes()) {
-                found.insert([packet[0], packet[1]]);
-            }
-        }
-        found
+        let has_words = |frame: &Vec<u8>| frame.windows(words.len()).any(|part| part == words.as_bytes());
+        self.frames()
+            .filter(has_words)
+            .map(|frame| [frame[0], frame[1]])
+            .collect()
+    }
+
+    /// The frames since the last call.
+    pub(crate) fn frames(&self) -> impl Iterator<Item = Vec<u8>> {
+        let mut frame = vec![0; 65_536];
+        std::iter::from_fn(move || {
+            let length = recv(self.0.as_raw_fd(), &mut frame, MsgFlags::empty()).ok()?;
+            Some(frame[..length].to_vec())
+        })
     }
 }
 
 /// Until the nodes have agreed about keys.
-async fn reaches(from: &Namespace, to: IpAddr) {
+pub(crate) async fn reaches(from: &Namespace, to: IpAddr) {
     until("the mesh is up", || async { ask(from, to, 80).await.is_ok() }).await;
 }
 

@@ -5,7 +5,7 @@
 use super::{Named, RuleState, read_base, read_rule, read_verdict};
 use crate::netlink::{Attributes, NetlinkError, attributes, u32_be};
 use crate::nft::wire::{self, nft};
-use crate::nft::{ChainType, Hook, NftSocket, Verdict};
+use crate::nft::{ChainType, Family, Hook, NftSocket, TableFamily, TableName, Verdict};
 
 /// A chain of another tool's.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -20,6 +20,8 @@ pub struct ForeignChain {
     pub hook: Option<Hook>,
     /// Whether what reaches the end is dropped.
     pub drops: bool,
+    /// Whether only the process that made its table may change it.
+    pub owned: bool,
     /// In their order.
     pub rules: Vec<ForeignRule>,
 }
@@ -42,6 +44,18 @@ pub enum Way {
     In(String),
     /// They go out by it.
     Out(String),
+}
+
+impl ForeignChain {
+    /// Its table; `None` for tables that see no IP packets.
+    pub(crate) fn table_name(&self) -> Option<TableName> {
+        let families = [Family::V4.into(), Family::V6.into(), TableFamily::Inet];
+        let family = families
+            .into_iter()
+            .find(|family| family.number() == self.family)?;
+        let name = self.table.clone();
+        Some(TableName { family, name })
+    }
 }
 
 impl NftSocket {
@@ -84,8 +98,28 @@ impl NftSocket {
                 home.rules.push(rule);
             }
         }
+        let owned = self.0.dump(
+            nft(wire::NFT_MSG_GETTABLE),
+            &header,
+            |_| {},
+            Vec::new,
+            |tables: &mut Vec<(u8, String)>, _, body| tables.extend(read_owned_table(body)),
+        )?;
+        for chain in &mut chains {
+            chain.owned = owned
+                .iter()
+                .any(|(family, table)| (*family, table) == (chain.family, &chain.table));
+        }
         Ok(chains)
     }
+}
+
+/// The family and name of a table that has the flag `owner`.
+fn read_owned_table(body: &[u8]) -> Option<(u8, String)> {
+    let (header, list) = body.split_first_chunk::<4>()?;
+    let flags = attributes(list).get(wire::NFTA_TABLE_FLAGS).and_then(u32_be)?;
+    let name = attributes(list).text(wire::NFTA_TABLE_NAME)?;
+    (flags & wire::NFT_TABLE_F_OWNER != 0).then(|| (header[0], name.to_owned()))
 }
 
 fn read_foreign(body: &[u8], ours: &str) -> Option<ForeignChain> {
@@ -103,6 +137,7 @@ fn read_foreign(body: &[u8], ours: &str) -> Option<ForeignChain> {
         chain: list.text(wire::NFTA_CHAIN_NAME)?.to_owned(),
         hook: base.map(|base| base.hook),
         drops: base.is_some() && policy == Some(wire::NF_DROP.unsigned_abs()),
+        owned: false,
         rules: Vec::new(),
     })
 }

@@ -46,6 +46,7 @@ pub(super) fn network(number: u8, internal: bool, meet: bool) -> Network {
         subnets: vec![Prefix::containing(address(number, 0), 24), v6],
         internal,
         meet,
+        local: false,
         encrypted: number == SEALED,
     }
 }
@@ -334,6 +335,7 @@ pub(super) fn base(desired: &Desired) -> Observed {
         }
     }
     let chain = |chain: &str, hook, drops| ForeignChain {
+        owned: false,
         family: Family::V4.number(),
         table: "filter".to_owned(),
         chain: chain.to_owned(),
