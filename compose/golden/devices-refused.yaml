@@ -2,7 +2,7 @@ services:
   a:
     image: a
     gpus: some
-    runtime: nvidia
+    runtime: runsc
   b:
     image: b
     gpus:

@@ -4,7 +4,7 @@ services:
     pid: "service:b"
     ipc: container:x
     uts: mine
-    runtime: nvidia
+    runtime: runsc
     devices: [nvidia.com/gpu=all, "/dev/a:/dev/b:x"]
     security_opt: [seccomp=./profile.json, apparmor=mine, "label=type:t", systempaths=unconfined]
     cpus: 2

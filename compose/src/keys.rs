@@ -297,7 +297,8 @@ pub(crate) const PORT: Keys = &[
 pub(crate) const MOUNT: Keys = &[
     ("bind", Done),
     ("cluster", Refused("cluster volumes are not built yet")),
-    ("consistency", Ignored("means something on macOS only")),
+    // On Linux every mount is consistent, which satisfies all of its values.
+    ("consistency", Done),
     ("image", Done),
     ("read_only", Done),
     ("source", Done),
@@ -458,14 +459,7 @@ pub(crate) const PAYLOAD_USE: Keys = &[
     ("uid", Done),
 ];
 
-pub(crate) const DEPENDENCY: Keys = &[
-    ("condition", Done),
-    ("required", Done),
-    (
-        "restart",
-        Ignored("a service goes on when one that it depends on is replaced"),
-    ),
-];
+pub(crate) const DEPENDENCY: Keys = &[("condition", Done), ("required", Done), ("restart", Done)];
 
 pub(crate) const DEVICE: Keys = &[("permissions", Done), ("source", Done), ("target", Done)];
 

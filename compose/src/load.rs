@@ -17,7 +17,7 @@ use crate::{
     payloads::{self, Payloads},
     reader::{Field, Reader},
     render::render,
-    report::{Diagnostic, Report},
+    report::{Diagnostic, Report, Severity},
     service::{self, Build, Scope},
     shared_volumes,
     tree::{At, Directive, Node, Value},
@@ -116,7 +116,11 @@ pub fn load(options: &Options, files: &mut dyn Files) -> Loaded {
     }
     let failed = report.has_errors();
     loaded.diagnostics = report.finish(options.strict);
-    if failed || options.strict && !loaded.diagnostics.is_empty() {
+    let only_notes = loaded
+        .diagnostics
+        .iter()
+        .all(|said| said.severity == Severity::Note);
+    if failed || options.strict && !only_notes {
         loaded.stack = None;
     }
     loaded

@@ -6,6 +6,7 @@
 use crate::{
     keys::{self, Rule},
     reader::{Field, Reader},
+    tree::Value,
 };
 use ipnet::IpNet;
 use shoal_core::{
@@ -137,7 +138,8 @@ fn read(reader: &mut Reader<'_>, name: &str, field: &Field<'_>) -> Declared {
         spec.ipv6 = wanted;
         spec.ipv6_names = Some(wanted);
         if !wanted && with_v6 {
-            reader.error(&value, "the network is given an IPv6 subnet all the same");
+            reader.note(&value, "the network's IPv6 subnets are not used, as with Docker");
+            remove_ipv6(&mut spec);
         }
     }
     let Some(real) = external else {
@@ -145,7 +147,15 @@ fn read(reader: &mut Reader<'_>, name: &str, field: &Field<'_>) -> Declared {
     };
     if let [first, ..] = shaping.as_slice() {
         let message = format!("an external network is used as it is; {first} has no meaning beside external");
-        reader.error(field, message);
+        // Docker ignores them all. Without `internal` the services could be less isolated than the file says.
+        if spec.internal {
+            reader.error(
+                field,
+                "an external network is used as it is; it cannot be made internal",
+            );
+        } else {
+            reader.note(field, message);
+        }
     }
     let real = [real, spec.name].into_iter().find(|name| !name.is_empty());
     let real = real.unwrap_or_else(|| name.to_owned());
@@ -153,6 +163,13 @@ fn read(reader: &mut Reader<'_>, name: &str, field: &Field<'_>) -> Declared {
         Some(predefined) => Declared::Predefined(predefined),
         None => Declared::Network(Box::new(StackNetwork::External(real))),
     }
+}
+
+fn remove_ipv6(spec: &mut NetworkSpec) {
+    spec.subnets.retain(|subnet| subnet.addr().is_ipv4());
+    spec.ip_ranges.retain(|range| range.addr().is_ipv4());
+    spec.gateways.retain(IpAddr::is_ipv4);
+    spec.aux_addresses.retain(|address, _| address.is_ipv4());
 }
 
 /// The name that `external` itself gives, empty for none; `None` if the network is not external.
@@ -202,13 +219,18 @@ fn driver_options(reader: &mut Reader<'_>, field: &Field<'_>) -> BTreeMap<String
                 };
                 options.extend(value.map(|value| (name.to_owned(), value)));
             }
+            Some(_) if is_default_option(name, &inner) => {}
             Some(Rule::Ignored(reason)) => reader.warn(&inner, format!("not carried out: {reason}")),
             Some(Rule::Refused(reason)) => reader.error(&inner, format!("not supported: {reason}")),
             None => {
                 let known = keys::NETWORK_OPTIONS.iter().map(|(name, _)| *name);
-                let hint = nearest(name, known).map(|name| format!("; did you mean {name}?"));
-                let hint = hint.unwrap_or_default();
-                reader.error(&inner, format!("unknown option of a network's driver{hint}"));
+                match nearest(name, known) {
+                    Some(meant) => reader.error(
+                        &inner,
+                        format!("unknown option of a network's driver; did you mean {meant}?"),
+                    ),
+                    None => reader.warn(&inner, "not carried out: unknown option of a network's driver"),
+                }
             }
         }
     }
@@ -237,6 +259,22 @@ fn families<'a>(
         spec.without_ipv4 = !wanted;
     }
     Some((ipv6?, field.clone()))
+}
+
+/// Does an option of Docker's bridge spell out its default, which is how every network behaves?
+fn is_default_option(name: &str, field: &Field<'_>) -> bool {
+    let (Some(name), Value::Scalar(value)) =
+        (name.strip_prefix("com.docker.network.bridge."), &field.node.value)
+    else {
+        return false;
+    };
+    matches!(
+        (name, value.text.to_lowercase().as_str()),
+        ("enable_icc" | "enable_ip_masquerade", "true" | "1")
+            | ("default_bridge" | "inhibit_ipv4", "false" | "0")
+            | ("gateway_mode_ipv4" | "gateway_mode_ipv6", "nat")
+            | ("host_binding_ipv4", "0.0.0.0")
+    )
 }
 
 fn ipam(reader: &mut Reader<'_>, field: &Field<'_>, spec: &mut NetworkSpec) {
@@ -292,12 +330,7 @@ fn read_net(reader: &mut Reader<'_>, field: &Field<'_>) -> Option<IpNet> {
         return None;
     };
     if subnet.trunc() != subnet {
-        let message = format!(
-            "expected a range, found an address in it; write {}",
-            subnet.trunc()
-        );
-        reader.error(field, message);
-        return None;
+        reader.note(field, format!("{subnet} is read as the range {}", subnet.trunc()));
     }
-    Some(subnet)
+    Some(subnet.trunc())
 }

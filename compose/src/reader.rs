@@ -74,6 +74,10 @@ impl Reader<'_> {
         self.report.warn(field.at, &field.path, message);
     }
 
+    pub(crate) fn note(&mut self, field: &Field<'_>, message: impl Into<String>) {
+        self.report.note(field.at, &field.path, message);
+    }
+
     fn expected<T>(&mut self, field: &Field<'_>, what: &str) -> Option<T> {
         let found = match &field.node.value {
             Value::Scalar(scalar) if !field.node.is_null() => {

@@ -1,4 +1,4 @@
-//! What the reader has to say: errors and warnings, each with its file, line, key and reason.
+//! What the reader has to say: errors, warnings and notes, each with its file, line, key and reason.
 //!
 //! A `Report` is filled while a file is read and handed to the caller sorted and without repetitions
 //! (an alias makes the same line speak more than once).
@@ -16,6 +16,8 @@ pub enum Severity {
     Error,
     /// Something the file asks for is not carried out; the rest is.
     Warning,
+    /// Nothing is left out that Docker would carry out, but the result may surprise.
+    Note,
 }
 
 /// One message about one place in one file.
@@ -42,6 +44,7 @@ impl fmt::Display for Diagnostic {
         f.write_str(match self.severity {
             Severity::Error => ": error: ",
             Severity::Warning => ": warning: ",
+            Severity::Note => ": note: ",
         })?;
         if !self.path.is_empty() {
             write!(f, "{}: ", self.path)?;
@@ -99,6 +102,10 @@ impl Report {
         self.push(at, Severity::Warning, (path, key_of(path)), message.into());
     }
 
+    pub(crate) fn note(&mut self, at: At, path: &str, message: impl Into<String>) {
+        self.push(at, Severity::Note, (path, key_of(path)), message.into());
+    }
+
     /// A warning about `subject`, whichever key it is found at.
     pub(crate) fn warn_about(&mut self, at: At, (path, subject): (&str, &str), message: impl Into<String>) {
         self.push(at, Severity::Warning, (path, subject), message.into());
@@ -120,7 +127,7 @@ impl Report {
 
     fn push(&mut self, at: At, severity: Severity, (path, subject): (&str, &str), text: String) {
         // Errors are kept before warnings: what stops the deploy must be seen.
-        if self.messages.len() >= MAX_MESSAGES && severity == Severity::Warning
+        if self.messages.len() >= MAX_MESSAGES && severity != Severity::Error
             || self.messages.len() >= 2 * MAX_MESSAGES
         {
             self.left_out += 1;
@@ -156,7 +163,11 @@ impl Report {
             }
             let file = self.files.get(usize::from(message.at.file));
             out.push(Diagnostic {
-                severity: if strict { Severity::Error } else { message.severity },
+                severity: if strict && message.severity == Severity::Warning {
+                    Severity::Error
+                } else {
+                    message.severity
+                },
                 file: file.cloned().unwrap_or_default(),
                 line: message.at.line,
                 column: message.at.column,

@@ -69,6 +69,7 @@ struct Draft<'a> {
     restart: Option<(RestartPolicy, Field<'a>)>,
     scale: Option<(u32, Field<'a>)>,
     build: Option<Field<'a>>,
+    runtime: Option<Field<'a>>,
     /// Placement constraints that stand for `platform`.
     platform: Vec<String>,
     label_files: Option<Field<'a>>,
@@ -138,6 +139,7 @@ fn take_rest<'a>(reader: &mut Reader<'_>, draft: &mut Draft<'a>, key: &str, fiel
         "restart" => {
             draft.restart = deploy::restart(reader, field).map(|policy| (policy, field.clone()));
         }
+        "runtime" => draft.runtime = Some(field.clone()),
         "scale" => {
             draft.scale = reader
                 .parsed(field, "a number of replicas")
@@ -170,7 +172,14 @@ fn finish(
     container
         .cdi
         .extend(std::mem::take(&mut draft.deploy.amounts.devices));
+    if let Some(runtime) = &draft.runtime {
+        devices::runtime(reader, runtime, container);
+    }
     let mode = mode(reader, &draft.deploy, draft.scale.as_ref());
+    if mode.is_global() {
+        // One task on each node satisfies every maximum.
+        draft.deploy.placement.max_replicas_per_node = 0;
+    }
     if let Some(field) = network
         .chosen
         .filter(|_| mode.replicas().is_none_or(|count| count > 1))
@@ -278,10 +287,7 @@ fn restart(
     mode: Mode,
 ) -> RestartPolicy {
     if let (Some(_), Some((_, field))) = (&deploy, &compose) {
-        reader.warn(
-            field,
-            "not carried out: deploy.restart_policy stands beside it and wins",
-        );
+        reader.note(field, "deploy.restart_policy overrides it, as with Docker");
     }
     let given = deploy.or(compose);
     let mut policy = given.as_ref().map(|(policy, _)| *policy).unwrap_or_default();

@@ -243,6 +243,39 @@ fn strict_makes_warnings_errors() {
 }
 
 #[test]
+fn strict_accepts_notes() {
+    let text = fs::read_to_string(directory().join("as-docker.yaml")).unwrap();
+    let strict = Options {
+        strict: true,
+        ..options("any", vec![("compose.yaml".to_owned(), text)])
+    };
+    let loaded = load(&strict, &mut files());
+    assert!(loaded.stack.is_some(), "{:?}", loaded.diagnostics);
+    assert!(!loaded.diagnostics.is_empty());
+}
+
+#[test]
+fn utf_16_is_read_in_both_byte_orders() {
+    let text = "services: {web: {image: web, environment: {CITY: Zürich}}}\r\n";
+    for encode in [u16::to_le_bytes, u16::to_be_bytes] {
+        let bytes = [0xfeff]
+            .into_iter()
+            .chain(text.encode_utf16())
+            .flat_map(encode)
+            .collect();
+        let options = Options {
+            files: vec![SourceFile {
+                name: "compose.yaml".to_owned(),
+                bytes,
+            }],
+            ..options("any", Vec::new())
+        };
+        let stack = load(&options, &mut files()).stack.unwrap();
+        assert_eq!(stack.services["web"].task.container.env["CITY"], "Zürich");
+    }
+}
+
+#[test]
 fn files_are_shown_with_their_variables() {
     let text = "services: {web: {image: \"a:$TAG\", ports: [\"${PORT}:80\"], mem_limit: $MEMORY}}";
     let options = Options {

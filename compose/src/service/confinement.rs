@@ -67,18 +67,6 @@ pub(super) fn take(
                 );
             }
         }
-        "runtime" => {
-            if let Some(name) = reader.text(field).filter(|name| !is_plain_runtime(name)) {
-                let hint = match name.as_str() {
-                    "nvidia" => "; `gpus: all` gives the container the graphics cards without it",
-                    _ => "",
-                };
-                reader.error(
-                    field,
-                    format!("not supported: there is one runtime, Shoal's own, and not {name}{hint}"),
-                );
-            }
-        }
         "security_opt" => {
             for option in reader.list(field) {
                 security_option(reader, container, &option);
@@ -95,11 +83,6 @@ fn names_other(field: &Field<'_>) -> bool {
         Value::Scalar(scalar) => scalar.text.starts_with("service:") || scalar.text.starts_with("container:"),
         Value::Sequence(_) | Value::Mapping(_) => false,
     }
-}
-
-/// Docker's default, by its names.
-fn is_plain_runtime(name: &str) -> bool {
-    matches!(name, "" | "runc" | "io.containerd.runc.v2")
 }
 
 /// Whether the container has the host's; `own` are the words for its own.
@@ -171,8 +154,8 @@ fn security_option(reader: &mut Reader<'_>, container: &mut ContainerSpec, field
     let Some(text) = reader.text(field) else { return };
     let (name, value) = text.split_once(['=', ':']).unwrap_or((&text, ""));
     match (name, value) {
-        ("no-new-privileges", "" | "true") => container.no_new_privileges = true,
-        ("no-new-privileges", "false") => {}
+        ("no-new-privileges", "" | "true" | "True" | "1") => container.no_new_privileges = true,
+        ("no-new-privileges", "false" | "False" | "0") => {}
         ("seccomp", "unconfined") => container.seccomp_unconfined = true,
         ("systempaths", "unconfined") => container.system_paths_unconfined = true,
         // What every container has: the usual filter of system calls, and no label of SELinux.

@@ -10,7 +10,7 @@ use crate::{
 };
 use shoal_core::{
     devices::is_device_name,
-    model::{CdiDevices, GpuChoice, GpuRequest},
+    model::{CdiDevices, ContainerSpec, GpuChoice, GpuRequest},
 };
 use std::collections::BTreeMap;
 
@@ -29,6 +29,30 @@ pub(super) fn gpus(reader: &mut Reader<'_>, field: &Field<'_>) -> CdiDevices {
         None => {}
     }
     devices
+}
+
+/// `runtime`, once the environment and the requests for devices are known. NVIDIA's runtime only adds graphics cards.
+pub(super) fn runtime(reader: &mut Reader<'_>, field: &Field<'_>, container: &mut ContainerSpec) {
+    match reader.text(field).as_deref() {
+        None | Some("" | "runc" | "io.containerd.runc.v2") => {}
+        Some("nvidia") if !container.cdi.is_empty() => {}
+        Some("nvidia") => {
+            let choice = match container.env.get("NVIDIA_VISIBLE_DEVICES").map(String::as_str) {
+                // NVIDIA's images set the variable to `all`.
+                None | Some("all") => GpuChoice::All,
+                Some("" | "none" | "void") => return,
+                Some(ids) => GpuChoice::Ids(ids.split(',').map(|id| id.trim().to_owned()).collect()),
+            };
+            container.cdi.gpus.push(GpuRequest {
+                vendor: "nvidia".to_owned(),
+                choice,
+            });
+        }
+        Some(name) => reader.error(
+            field,
+            format!("not supported: there is one runtime, Shoal's own, and not {name}"),
+        ),
+    }
 }
 
 /// The list of `gpus` or of `deploy.resources.reservations.devices`.
@@ -69,7 +93,11 @@ fn request(reader: &mut Reader<'_>, item: &Field<'_>, devices: &mut CdiDevices) 
             "expected device_ids with names such as vendor.com/class=name, which the driver cdi needs",
         ),
         // The list of `gpus` need not say what it is for.
-        _ if !capabilities.is_empty() && !capabilities.iter().any(|name| name == "gpu") => {
+        _ if !capabilities.is_empty()
+            && !capabilities
+                .iter()
+                .any(|name| matches!(name.as_str(), "gpu" | "compute" | "utility" | "video")) =>
+        {
             let message = format!(
                 "not supported: devices with the capabilities {}; write driver: cdi, and their names as device_ids",
                 capabilities.join(", ")

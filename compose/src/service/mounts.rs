@@ -62,13 +62,13 @@ pub(super) fn take(
 /// Programs look for containers behind Docker's socket and in its folder.
 fn mind_docker(reader: &mut Reader<'_>, field: &Field<'_>, path: &str) {
     if matches!(path, "/var/run/docker.sock" | "/run/docker.sock") {
-        reader.warn(
+        reader.note(
             field,
             "where no Docker runs, Shoal answers on this socket: with the containers of the program's own node, and with the \
              cluster's services on a manager",
         );
     } else if path == "/var/lib/docker" || path.starts_with("/var/lib/docker/") {
-        reader.warn(
+        reader.note(
             field,
             "containers are not run by Docker: neither they nor their logs are in this folder",
         );
@@ -111,9 +111,9 @@ fn short(reader: &mut Reader<'_>, field: &Field<'_>, scope: &Scope<'_>) -> Optio
             "z" | "Z" => {}
             _ => match PROPAGATION.iter().find(|(word, _)| *word == option) {
                 Some((_, found)) => propagation = *found,
-                None => reader.warn(
+                None => reader.note(
                     field,
-                    format!("the option {option:?} means nothing; it is passed over"),
+                    format!("the option {option:?} means nothing; it is ignored, as with Docker"),
                 ),
             },
         }
@@ -181,6 +181,7 @@ fn long(reader: &mut Reader<'_>, field: &Field<'_>, scope: &Scope<'_>) -> Option
             "source" => read.source = reader.text(&inner),
             "target" => read.target = reader.text(&inner),
             "read_only" => read.read_only = reader.boolean(&inner).unwrap_or_default(),
+            "consistency" => {}
             "bind" => bind_options(reader, &inner, &mut read),
             "image" => {
                 for (_, value) in reader.entries(&inner, keys::MOUNT_IMAGE) {
@@ -312,11 +313,16 @@ fn short_tmpfs(reader: &mut Reader<'_>, field: &Field<'_>) -> Option<Mount> {
             Some(("mode", value)) if u32::from_str_radix(value, 8).is_ok() => {
                 mode = u32::from_str_radix(value, 8).ok();
             }
-            Some(("uid" | "gid" | "nr_inodes", value)) if value.parse::<u32>().is_ok() => further = true,
+            Some(("uid" | "gid", value)) if value.parse::<u32>().is_ok() => further = true,
+            Some(("size" | "nr_inodes" | "nr_blocks", value)) if is_tmpfs_amount(value) => further = true,
+            None if matches!(option, "noatime" | "nodiratime" | "strictatime" | "sync") => further = true,
             None if option == "ro" => read_only = true,
             None if matches!(option, "exec" | "suid" | "dev") => further = true,
             // What every tmpfs of a container has anyway.
-            None if matches!(option, "rw" | "noexec" | "nosuid" | "nodev") => {}
+            None if matches!(
+                option,
+                "rw" | "noexec" | "nosuid" | "nodev" | "relatime" | "defaults"
+            ) => {}
             _ => reader.error(
                 field,
                 format!("the option {option:?} is not supported; expected size=, mode=, uid=, gid= or exec"),
@@ -335,9 +341,19 @@ fn short_tmpfs(reader: &mut Reader<'_>, field: &Field<'_>) -> Option<Mount> {
     })
 }
 
+/// A number with one of the suffixes of tmpfs(5).
+fn is_tmpfs_amount(text: &str) -> bool {
+    let number = text
+        .strip_suffix(['k', 'K', 'm', 'M', 'g', 'G', '%'])
+        .unwrap_or(text);
+    number.parse::<u32>().is_ok()
+}
+
 /// A tmpfs with options of its own is an anonymous volume: it goes with the task as well.
 fn tmpfs_volume(options: &str) -> MountSource {
-    let options = [("type", "tmpfs"), ("device", "tmpfs"), ("o", options)];
+    // Docker's defaults; of two contrary options the later one counts.
+    let options = format!("noexec,nosuid,nodev,{options}");
+    let options = [("type", "tmpfs"), ("device", "tmpfs"), ("o", options.as_str())];
     let options = options.map(|(name, value)| (name.to_owned(), value.to_owned()));
     MountSource::Volume {
         name: None,

@@ -200,10 +200,9 @@ fn on_host_network(reader: &mut Reader<'_>, field: &Field<'_>, port: PublishedPo
     let target = port.target;
     if port.published != target {
         let message = format!(
-            "with network_mode: host a program has the port it listens on, so that its port {target} cannot be \
-             published as another; write {target}:{target}, or take network_mode away"
+            "with network_mode: host no port is mapped, as with Docker: the program is reached on port {target}"
         );
-        reader.error(field, message);
+        reader.note(field, message);
     }
     if port.host_ip.is_some() {
         reader.error(
@@ -212,6 +211,8 @@ fn on_host_network(reader: &mut Reader<'_>, field: &Field<'_>, port: PublishedPo
         );
     }
     PublishedPort {
+        published: target,
+        published_last: 0,
         mode: PortMode::Host,
         host_ip: None,
         ..port
