@@ -7,6 +7,7 @@ use crate::{
     build::TEST_FEATURES,
     clients,
     command::{cargo_for_tests, root, run as run_command},
+    firewalls,
 };
 use anyhow::{Context, Result, bail};
 use std::{
@@ -25,6 +26,7 @@ const CGROUP_DEPTH: usize = 6;
 
 pub(crate) fn run() -> Result<()> {
     clients::run()?;
+    firewalls::run()?;
     let before = Machine::look()?;
     run_command(tests(&names()?))?;
     let deadline = Instant::now() + SETTLE;

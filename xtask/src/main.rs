@@ -1,4 +1,4 @@
-//! The tree's own tool: `cargo xtask ci | tidy | build | image | sim | clients | hosts | soak | vm | bench`.
+//! The tree's own tool: `cargo xtask ci | tidy | build | image | sim | clients | firewalls | hosts | soak | vm | bench`.
 //!
 //! `make` and `.ci/run` call it; it calls cargo. It decides nothing about the product and is not
 //! shipped. Each verb is a file of its own.
@@ -16,6 +16,7 @@ mod build;
 mod ci;
 mod clients;
 mod command;
+mod firewalls;
 mod hosts;
 mod image;
 mod lints;
@@ -48,6 +49,8 @@ enum Verb {
     Sim(sim::SimArgs),
     /// Clients of Docker's API that the tests on hosts use.
     Clients,
+    /// ufw, firewalld and Docker's engine for the tests on hosts, unpacked and not installed.
+    Firewalls,
     /// The tests that need root and a real kernel, with a look at what they left behind.
     Hosts,
     /// Users read and write while members of their cluster fail, on real hosts.
@@ -66,6 +69,7 @@ fn main() -> anyhow::Result<()> {
         Verb::Image => image::run(),
         Verb::Sim(args) => sim::run(&args),
         Verb::Clients => clients::run(),
+        Verb::Firewalls => firewalls::run(),
         Verb::Hosts => hosts::run(),
         Verb::Soak(args) => soak::run(&args),
         Verb::Vm(args) => vm::run(&args),

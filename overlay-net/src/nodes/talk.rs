@@ -587,7 +587,7 @@ mod tests {
     fn the_longest_packet_that_gets_through_is_found() {
         let (mut talk, start) = (Talk::default(), Instant::now());
         talk.handle(tables(&[]), start);
-        let (outputs, now) = rounds(&mut talk, &[None, Some(5), Some(3), Some(4)], start);
+        let (outputs, now) = rounds(&mut talk, &[None, Some(5), Some(3), Some(6), Some(4)], start);
         assert_eq!(outputs, [Output::Narrow(BTreeMap::from([(NODE, STEPS[3])]))]);
         assert!(now > start + TEST, "known, it is looked at now and then");
         let (outputs, _) = rounds(&mut talk, &ALL, now);

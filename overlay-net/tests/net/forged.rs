@@ -55,15 +55,15 @@ fn sending_as(router: &Namespace, link: &str, address: IpAddr) -> UdpSocket {
 fn a_nodes_address_gives_no_access_to_an_encrypted_network() {
     in_a_cluster(2, 0, |mut cluster| async move {
         cluster.meet_in_the_mesh().await;
-        let client = cluster.container(0, 10, &["sealed"]).await;
+        let client = cluster.container(0, 10, &["sealed", "blue"]).await;
         let server = cluster.container(1, 11, &["sealed"]).await;
         let plain = cluster.container(1, 12, &["blue"]).await;
         server.serve(80, "server");
         reaches(&client.namespace, server.v4()).await;
         let (inbox, plain_inbox) = (udp(&server.namespace, 90), udp(&plain.namespace, 90));
         let sender = udp(&cluster.nodes[0].host, 0);
-        for to in [&server, &plain] {
-            let packet = wrapped(&cluster, client.v4(), to);
+        for (from, to) in client.addresses.iter().zip([&server, &plain]) {
+            let packet = wrapped(&cluster, from.v4.unwrap().into(), to);
             sender
                 .send_to(&packet, (cluster.nodes[1].underlay, TUNNEL_PORT))
                 .unwrap();

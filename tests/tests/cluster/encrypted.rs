@@ -1,5 +1,7 @@
 //! Encrypted networks: as any other to their members, and nothing to read for whoever is between the hosts.
 
+mod overlay;
+
 use super::{cluster, finish};
 use anyhow::{Context, Result, ensure};
 use rustix::net::sockopt::set_socket_recv_buffer_size_force;
@@ -44,7 +46,7 @@ impl Capture {
 }
 
 /// The namespaces of a service's tasks, one on each host.
-fn task_on_each(hosts: &[Host], service: &str) -> Result<Vec<Netns>> {
+pub(super) fn task_on_each(hosts: &[Host], service: &str) -> Result<Vec<Netns>> {
     let tasks = hosts[0].running(service, hosts.len())?;
     let on = |host: &Host| {
         let here = host.containers()?;

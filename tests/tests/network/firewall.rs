@@ -3,7 +3,7 @@
 use crate::with_blue;
 use anyhow::{Context, Result, ensure};
 use shoal_tests::{HOST_V4, HOST_V6, Host, OUTSIDE_V4, Outside, PATIENCE, until};
-use std::time::Duration;
+use std::{io::Write, process::Stdio, time::Duration};
 
 /// After a change of rules.
 const SOON: Duration = Duration::from_secs(5);
@@ -79,6 +79,51 @@ fn a_firewall_of_an_unknown_tool_is_named_with_what_helps() -> Result<()> {
     })?;
     // What the user typed stays until the user takes it away.
     host.run("nft", "delete table inet wall")?;
+    host.finish()
+}
+
+#[test]
+fn a_table_that_firewalld_has_locked_is_named_with_its_own_command() -> Result<()> {
+    let (host, outside) = world("locked")?;
+    host.create_web("web", &["--network", "blue", "-p", "8080:80"])?;
+    // Stands in for firewalld 2.2, and owns the table for as long as it runs.
+    let mut owner = host
+        .command("nft")
+        .arg("-i")
+        .env("HOME", host.folder())
+        .stdin(Stdio::piped())
+        .stdout(Stdio::null())
+        .spawn()?;
+    let mut rules = owner.stdin.take().context("no input")?;
+    writeln!(
+        rules,
+        "add table inet firewalld {{ flags owner; chain filter_FORWARD_POLICIES {{ }}; chain filter_FORWARD {{ \
+         type filter hook forward priority 10; ct state established accept; ct status dnat accept; \
+         jump filter_FORWARD_POLICIES; reject; }}; }}"
+    )?;
+    let link = host
+        .links()?
+        .into_iter()
+        .find(|link| link.starts_with("shoal"))
+        .context("no link")?;
+    until("the node to name the command", PATIENCE, || {
+        let said = host.shoal(&["node", "inspect", "self"])?;
+        ensure!(
+            said.contains(&format!("--zone=trusted --add-interface={link}")),
+            "{said}"
+        );
+        Ok(())
+    })?;
+    writeln!(
+        rules,
+        "add rule inet firewalld filter_FORWARD_POLICIES iifname {link} accept"
+    )?;
+    until("the way in and out", PATIENCE, || passes(&host, &outside))?;
+    until("the node to be content", PATIENCE, || {
+        host.shoal(&["network", "verify"])
+    })?;
+    drop(rules);
+    owner.wait()?;
     host.finish()
 }
 

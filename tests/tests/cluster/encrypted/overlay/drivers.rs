@@ -1,0 +1,125 @@
+//! Kinds of networks across hosts: over an IPv6 underlay, `bridge`, `--attachable`, and a replaced `ingress`.
+//!
+//! Those that one host can show are in `tests/tests/network`.
+
+use super::{HOSTS, all_meet, deploy, task_on_each, wait_verified, web_address};
+use anyhow::{Context, Result, ensure};
+use shoal_tests::{Host, HostOptions, Lan, PATIENCE, cluster, finish, join, until, wait_nodes};
+
+#[test]
+fn hosts_that_have_only_ipv6_carry_both_kinds_of_networks() -> Result<()> {
+    let lan = Lan::new()?;
+    lan.net.run("ip", "address add 2001:db8::1/64 dev lan nodad")?;
+    let mut hosts = Vec::new();
+    for (name, number) in [("one", 11), ("two", 12), ("three", 13)] {
+        let mut host = Host::new(
+            name,
+            HostOptions {
+                dev: false,
+                ..HostOptions::default()
+            },
+        )?;
+        lan.join(&host)?;
+        host.run("ip", "-4 address flush dev lan")?;
+        host.run("ip", &format!("address add 2001:db8::{number}/64 dev lan nodad"))?;
+        host.start_daemon()?;
+        host.load_busybox()?;
+        hosts.push(host);
+    }
+    hosts[0].shoal(&["cluster", "init", "--advertise-addr", "2001:db8::11"])?;
+    join(&hosts[1], &hosts[0], "manager")?;
+    join(&hosts[2], &hosts[0], "worker")?;
+    wait_nodes(&hosts[1], 3)?;
+    all_meet(&deploy(&hosts, "sealed", &[], &["-p", "8080:80"])?, "sealed")?;
+    all_meet(
+        &deploy(&hosts, "plain", &["--opt", "encrypted=false"], &[])?,
+        "plain",
+    )?;
+    wait_pages(&lan, "[2001:db8::13]:8080", 3)?;
+    wait_verified(&hosts[0])?;
+    finish(hosts)
+}
+
+#[test]
+fn a_bridge_network_joins_the_members_of_each_node_only() -> Result<()> {
+    let lan = Lan::new()?;
+    let hosts = cluster(&lan, &["one"], &["two"])?;
+    let tasks = deploy(&hosts, "web", &["--driver", "bridge"], &["-p", "8080:80"])?;
+    wait_pages(&lan, &format!("{}:8080", HOSTS[0]), 2)?;
+    all_meet(&tasks[..1], "web")?;
+    let found = tasks[0].lookup("tasks.web")?;
+    ensure!(found == tasks[0].addresses()?[..1], "{found:?}");
+    ensure!(
+        tasks[0].get(&web_address(&tasks[1])?).is_err(),
+        "the other node's task answers"
+    );
+    wait_verified(&hosts[0])?;
+    finish(hosts)
+}
+
+#[test]
+fn a_container_joins_an_attachable_network_and_reaches_another_node() -> Result<()> {
+    let lan = Lan::new()?;
+    let hosts = cluster(&lan, &["one"], &["two"])?;
+    let tasks = deploy(&hosts, "web", &["--attachable"], &[])?;
+    all_meet(&tasks, "web")?;
+    ensure!(hosts[0].inspect("network", "web")?["Attachable"] == true);
+    let url = format!("http://{}/", web_address(&tasks[1])?);
+    let page = hosts[0].shoal(&[
+        "run",
+        "--rm",
+        "--network",
+        "web",
+        "busybox:1",
+        "wget",
+        "-qO-",
+        &url,
+    ])?;
+    ensure!(page.trim() == tasks[1].get("127.0.0.1:80")?, "{page}");
+    finish(hosts)
+}
+
+#[test]
+fn the_ingress_network_is_replaced_while_nobody_uses_it() -> Result<()> {
+    let lan = Lan::new()?;
+    let hosts = cluster(&lan, &["one"], &["two"])?;
+    let create = [
+        "network",
+        "create",
+        "--ingress",
+        "--subnet",
+        "10.11.0.0/16",
+        "ingress",
+    ];
+    // The same subnet twice: the way to encrypt a plain one.
+    hosts[0].shoal(&[&create[..], &["--opt", "encrypted=false"]].concat())?;
+    hosts[0].shoal(&create)?;
+    ensure!(hosts[0].inspect("network", "ingress")?["Encrypted"] == true);
+    let service = [
+        "service",
+        "create",
+        "-q",
+        "--name",
+        "web",
+        "--mode",
+        "global",
+        "-p",
+        "8080:80",
+        "busybox:1",
+    ];
+    hosts[0].shoal(&[&service[..], &shoal_tests::WEB].concat())?;
+    let address = web_address(task_on_each(&hosts, "web")?.last().context("no task")?)?;
+    ensure!(address.starts_with("10.11."), "{address}");
+    wait_pages(&lan, &format!("{}:8080", HOSTS[0]), 2)?;
+    let refused = hosts[0].shoal_fails(1, &create)?;
+    ensure!(refused.contains("service \"web\""), "{refused}");
+    finish(hosts)
+}
+
+fn wait_pages(lan: &Lan, address: &str, count: usize) -> Result<()> {
+    until("the published port to lead to every task", PATIENCE, || {
+        let pages = Host::pages(&lan.net, address, 20)?;
+        ensure!(pages.len() == count, "{pages:?}");
+        Ok(())
+    })
+}

@@ -1,0 +1,87 @@
+//! All hosts lose power at once, and too few managers return to elect a leader.
+//!
+//! Nodes restart their tasks from what they have on disk.
+
+use super::{HOSTS, all_meet, deploy, task_on_each, wait_verified};
+use anyhow::{Context, Result, ensure};
+use shoal_tests::{Host, Lan, Netns, PATIENCE, cluster, finish, text, until, wait_nodes};
+use std::{fs, net::IpAddr};
+
+#[test]
+fn tasks_return_with_their_names_and_addresses_without_a_manager() -> Result<()> {
+    let lan = Lan::new()?;
+    let mut hosts = cluster(&lan, &["one", "late"], &["two", "three"])?;
+    let mut late = hosts.remove(1);
+    let flags = ["--constraint", "node.hostname!=late", "-p", "8080:80"];
+    let tasks = deploy(&hosts, "web", &[], &flags)?;
+    all_meet(&tasks, "web")?;
+    let (before, ids) = (addresses_and_names(&tasks)?, hosts[0].running("web", 3)?);
+    drop(tasks);
+
+    // The managers first, so that they see no task end.
+    cut_power(&mut late)?;
+    hosts.iter_mut().try_for_each(cut_power)?;
+    hosts.iter_mut().try_for_each(Host::spawn_daemon)?;
+    let tasks = hosts.iter().map(restarted_task).collect::<Result<Vec<_>>>()?;
+    all_meet(&tasks, "web")?;
+    let after = addresses_and_names(&tasks)?;
+    ensure!(after == before, "{before:?} became {after:?}");
+    let pages = Host::pages(&lan.net, &format!("{}:8080", HOSTS[2]), 60)?;
+    ensure!(pages.len() == 3, "{pages:?}");
+
+    late.start_daemon()?;
+    wait_nodes(&hosts[0], 4)?;
+    wait_verified(&hosts[0])?;
+    ensure!(hosts[0].running("web", 3)? == ids, "the managers replaced tasks");
+    all_meet(&task_on_each(&hosts, "web")?, "web")?;
+    late.finish()?;
+    finish(hosts)
+}
+
+fn addresses_and_names(tasks: &[Netns]) -> Result<Vec<[Vec<IpAddr>; 3]>> {
+    let of = |task: &Netns| Ok([task.addresses()?, task.lookup("web")?, task.lookup("tasks.web")?]);
+    tasks.iter().map(of).collect()
+}
+
+/// Leaves nothing of Shoal but its data directory, and gives the host another boot id.
+fn cut_power(host: &mut Host) -> Result<()> {
+    host.end_processes()?;
+    host.run("nft", "flush ruleset")?;
+    let (run, state) = (host.run_dir(), host.state_dir());
+    for mount in host
+        .run("findmnt", "--raw --noheadings --output TARGET")?
+        .lines()
+        .rev()
+    {
+        if [&run, &state]
+            .iter()
+            .any(|folder| std::path::Path::new(mount).starts_with(folder))
+        {
+            host.run("umount", &format!("--lazy {mount}"))?;
+        }
+    }
+    until("the router to go", PATIENCE, || {
+        let links = host.links()?;
+        ensure!(!links.iter().any(|link| link.starts_with("shoal")), "{links:?}");
+        Ok(())
+    })?;
+    fs::remove_dir_all(host.outside(&run))?;
+    let boot = host.folder().join("boot_id");
+    fs::write(&boot, fs::read("/proc/sys/kernel/random/uuid")?)?;
+    host.run(
+        "mount",
+        &format!("--bind {} /proc/sys/kernel/random/boot_id", boot.display()),
+    )
+    .map(drop)
+}
+
+fn restarted_task(host: &Host) -> Result<Netns> {
+    // A node waits 15 s for a manager before it acts alone.
+    until("the task to run again", PATIENCE * 2, || {
+        let rows = host.containers()?;
+        let task = Netns::of(&text(rows.first().context("no container")?, "Pid"))?;
+        task.get("127.0.0.1:80")?;
+        Ok(task)
+    })
+    .with_context(|| host.daemon_log())
+}
