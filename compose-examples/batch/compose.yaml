@@ -9,8 +9,8 @@ services:
       PART: "{{.Task.Slot}}" # 1, 2 or 3
     command: ["sh", "-ec", "redis-cli -e -h redis HSET parts $$PART $$(seq $$PART 3 100 | awk '{ sum += $$1 } END { print sum }')"]
     deploy:
+      mode: replicated-job
       replicas: 3
-      restart_policy: { condition: on-failure }
     depends_on:
       redis: { condition: service_healthy }
 
@@ -18,7 +18,7 @@ services:
     image: redis:8-alpine
     command: ["sh", "-ec", "redis-cli -e -h redis HVALS parts | awk '{ sum += $$1 } END { print sum }'"]
     deploy:
-      restart_policy: { condition: on-failure }
+      mode: replicated-job
     depends_on:
       part: { condition: service_completed_successfully }
 

@@ -14,7 +14,7 @@ use std::{
     fs::{self, File},
     io::{BufRead, BufReader},
     path::{Path, PathBuf},
-    process::{Child, Command, Output, Stdio},
+    process::{Child, Command, ExitStatus, Output, Stdio},
     time::Duration,
 };
 
@@ -361,6 +361,11 @@ impl Host {
         daemon.kill()?;
         daemon.wait()?;
         Ok(())
+    }
+
+    /// Waits for a daemon that was sent a fatal signal.
+    pub fn wait_daemon(&mut self) -> Result<ExitStatus> {
+        Ok(self.daemon.take().context("the daemon is not running")?.wait()?)
     }
 
     /// As a loss of power does: no process of this host is left.

@@ -594,6 +594,8 @@ fn metrics_say_what_the_command_line_says_and_logs_are_searched() -> Result<()> 
     let said = logs(&["--stdout", "--grep", "error|fine", "--tail", "1", "--details"])?;
     ensure!(said == "team=blue fine\nteam=blue fine\n", "{said}");
     ensure!(logs(&["--until", "1h"])?.is_empty(), "lines after that time");
+    ensure!(logs(&["--since", "0s"])?.is_empty(), "lines before that time");
+    ensure!(!logs(&["--since", "1h"])?.is_empty(), "no lines of the last hour");
     host.shoal_fails(2, &["service", "logs", "--grep", "(open", "web"])?;
     host.finish()
 }

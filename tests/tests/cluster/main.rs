@@ -4,13 +4,19 @@
 
 mod certificates;
 mod churn;
+mod dependencies;
 mod encrypted;
+mod examples;
 mod faults;
 mod images;
 mod joining;
 mod managers;
 mod nodes;
+mod pausing;
 mod restarts;
+mod secrets;
+mod stack_history;
+mod stack_refusals;
 mod updates;
 mod volumes;
 
@@ -21,6 +27,13 @@ use shoal_tests::{
     wait_nodes,
 };
 use std::collections::BTreeMap;
+
+/// Writes a compose file into the host's folder and returns its path.
+fn compose_file(host: &Host, content: &str) -> Result<String> {
+    let file = host.folder().join("compose.yaml");
+    std::fs::write(&file, content)?;
+    Ok(file.display().to_string())
+}
 
 /// Waits until a service has so many tasks that run and shall run, and says how many of them each host has.
 fn spread(manager: &Host, service: &str, count: usize) -> Result<BTreeMap<String, usize>> {

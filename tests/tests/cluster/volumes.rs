@@ -69,3 +69,22 @@ fn a_database_returns_to_the_node_of_its_volume() -> Result<()> {
     ensure!(log(one, one)? == "begun\n", "the volume is not new");
     finish(hosts)
 }
+
+#[test]
+fn nocopy_leaves_a_new_volume_empty() -> Result<()> {
+    let host = Host::with_busybox("nocopy")?;
+    for (volume, expected) in [("plain:/home", "user\n"), ("empty:/home:nocopy", "")] {
+        let found = host.shoal(&[
+            "run",
+            "--rm",
+            "--network=none",
+            "-v",
+            volume,
+            "busybox:1",
+            "ls",
+            "/home",
+        ])?;
+        ensure!(found == expected, "{volume}: {found}");
+    }
+    host.finish()
+}

@@ -1,0 +1,66 @@
+//! A user pauses and resumes rolling updates and rollbacks, of one service or of a stack.
+
+use super::compose_file;
+use anyhow::{Result, ensure};
+use shoal_tests::{Host, PATIENCE, until};
+use std::fs;
+
+/// A task is healthy once the test has created the file that is named after its color.
+const STACK: &str = "
+services:
+  web:
+    image: busybox:1
+    command: [sleep, '100000']
+    network_mode: none
+    stop_signal: SIGKILL
+    environment: { COLOR: red }
+    volumes: [.:/shared]
+    healthcheck: { test: 'test -e /shared/$$COLOR', interval: 300ms, retries: 1000 }
+    deploy: { replicas: 2, update_config: { monitor: 100ms }, rollback_config: { monitor: 100ms } }
+";
+
+fn colors(host: &Host) -> Result<Vec<String>> {
+    let tasks = host.running("app_web", 2)?;
+    let colors = tasks
+        .iter()
+        .map(|task| host.shoal(&["exec", task, "sh", "-c", "printf $COLOR"]));
+    let mut colors = colors.collect::<Result<Vec<_>>>()?;
+    colors.sort();
+    Ok(colors)
+}
+
+#[test]
+fn a_paused_update_replaces_no_further_task_until_it_is_resumed() -> Result<()> {
+    let host = Host::with_busybox("pausing")?;
+    fs::write(host.folder().join("red"), "")?;
+    host.shoal(&["stack", "deploy", "-q", "-c", &compose_file(&host, STACK)?, "app"])?;
+    for (change, (old, new), (noun, name), state) in [
+        (
+            "--env-add=COLOR=blue",
+            ("red", "blue"),
+            ("service", "app_web"),
+            "update-paused",
+        ),
+        ("--rollback", ("blue", "red"), ("stack", "app"), "rollback-paused"),
+    ] {
+        for (verb, expected) in [("pause", "that is in progress"), ("resume", "that is paused")] {
+            let error = host.shoal_fails(1, &[noun, verb, name])?;
+            ensure!(error.contains(expected), "{error}");
+        }
+        fs::remove_file(host.folder().join(old))?;
+        host.shoal(&["service", "update", "-d", change, "app_web"])?;
+        host.wait_running("app_web", 1)?;
+        host.shoal(&[noun, "pause", name])?;
+        fs::write(host.folder().join(new), "")?;
+        until("both revisions to run", PATIENCE, || {
+            let colors = colors(&host)?;
+            ensure!(colors == ["blue", "red"], "{colors:?}");
+            Ok(())
+        })?;
+        let why = host.shoal(&["service", "why", "app_web"])?;
+        ensure!(why.contains(state) && why.contains("paused by a user"), "{why}");
+        host.shoal(&[noun, "resume", "-q", name])?;
+        ensure!(colors(&host)? == [new, new]);
+    }
+    host.finish()
+}

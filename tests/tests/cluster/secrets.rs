@@ -1,0 +1,54 @@
+//! The processes that secrets pass through write no core dump when they crash.
+
+use anyhow::{Result, ensure};
+use shoal_tests::{Host, dist};
+use std::{
+    io::{Read, Write},
+    os::{
+        fd::OwnedFd,
+        unix::{
+            net::{UnixListener, UnixStream},
+            process::ExitStatusExt,
+        },
+    },
+    process::ExitStatus,
+};
+
+const SIGABRT: i32 = 6;
+
+/// Lifts the limit on core dumps, so that only the process itself can prevent one.
+fn abort(host: &Host, pid: u32) -> Result<()> {
+    host.run("prlimit", &format!("--core=unlimited --pid {pid}"))?;
+    host.signal("-ABRT", &pid.to_string())
+}
+
+fn expect_no_dump(status: ExitStatus) -> Result<()> {
+    ensure!(
+        status.signal() == Some(SIGABRT) && !status.core_dumped(),
+        "{status}"
+    );
+    Ok(())
+}
+
+#[test]
+fn neither_the_daemon_nor_the_docker_api_dumps_core() -> Result<()> {
+    let mut host = Host::with_cluster("dumps")?;
+    abort(&host, host.daemon_pid()?)?;
+    expect_no_dump(host.wait_daemon()?)?;
+    host.start_daemon()?;
+
+    // Only its parent learns whether a process dumped core, so the test starts one.
+    let socket = host.folder().join("docker.sock");
+    let mut api = host
+        .command(dist().join("dev/shoal-docker"))
+        .arg("dumps")
+        .arg(host.run_dir().join("shoal.sock"))
+        .stdin(OwnedFd::from(UnixListener::bind(&socket)?))
+        .spawn()?;
+    let mut client = UnixStream::connect(&socket)?;
+    client.write_all(b"GET /_ping HTTP/1.1\r\nHost: docker\r\n\r\n")?;
+    client.read_exact(&mut [0])?;
+    abort(&host, api.id())?;
+    expect_no_dump(api.wait()?)?;
+    host.finish()
+}

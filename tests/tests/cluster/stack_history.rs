@@ -1,0 +1,109 @@
+//! `stack history` lists the deploys of a stack, and `stack rollback` repeats one without its files.
+
+use super::compose_file;
+use anyhow::{Result, ensure};
+use shoal_tests::{Host, json_lines, text};
+use std::fs;
+
+const STACK: &str = "
+secrets: { password: { file: ./password } }
+services:
+  web: &web
+    image: busybox:1
+    command: [sleep, '100000']
+    network_mode: none
+    stop_signal: SIGKILL
+    environment: { COLOR: red }
+    secrets: [password]
+    deploy: { replicas: 1, update_config: { monitor: 100ms } }
+";
+
+fn deploy(host: &Host, stack: &str, password: &str) -> Result<String> {
+    fs::write(host.folder().join("password"), password)?;
+    host.shoal(&[
+        "stack",
+        "deploy",
+        "-q",
+        "--prune",
+        "-c",
+        &compose_file(host, stack)?,
+        "app",
+    ])
+}
+
+/// One column of the history, newest first.
+fn history(host: &Host, column: &str) -> Result<Vec<String>> {
+    let rows = json_lines(&host.shoal(&["stack", "history", "--format", "json", "app"])?)?;
+    Ok(rows.iter().map(|row| text(row, column)).collect())
+}
+
+fn expect_running(host: &Host, service: &str, expected: &str) -> Result<()> {
+    let task = &host.running(service, 1)?[0];
+    let found = host.shoal(&[
+        "exec",
+        task,
+        "sh",
+        "-c",
+        "echo $COLOR $(cat /run/secrets/password)",
+    ])?;
+    ensure!(found.trim() == expected, "{found}");
+    Ok(())
+}
+
+fn expect_refusal(host: &Host, flags: &[&str], expected: &str) -> Result<()> {
+    let error = host.shoal_fails(1, &[&["stack", "rollback", "app"], flags].concat())?;
+    ensure!(error.contains(expected), "{error}");
+    Ok(())
+}
+
+#[test]
+fn a_rollback_restores_services_and_secrets() -> Result<()> {
+    let mut host = Host::with_busybox("stack-rollback")?;
+    deploy(&host, STACK, "first")?;
+    expect_refusal(&host, &[], "has no earlier revision")?;
+    deploy(
+        &host,
+        &(STACK.replace("red", "blue") + "  extra: *web\n"),
+        "second",
+    )?;
+    host.restart_daemon()?;
+    let changes = &history(&host, "Changes")?[0];
+    ensure!(
+        ["extra (added)", "COLOR", "content of secrets"]
+            .iter()
+            .all(|part| changes.contains(part)),
+        "{changes}"
+    );
+
+    let plan = host.shoal(&["stack", "rollback", "--plan", "--prune", "app"])?;
+    ensure!(plan.contains("Would remove service app_extra"), "{plan}");
+    ensure!(history(&host, "Status")? == ["current", "previous"]);
+    host.shoal(&["stack", "rollback", "-q", "--prune", "app"])?;
+    expect_running(&host, "app_web", "red first")?;
+    host.shoal_fails(1, &["service", "inspect", "app_extra"])?;
+
+    host.shoal(&["stack", "rollback", "-q", "--to=2", "app"])?;
+    expect_running(&host, "app_web", "blue second")?;
+    expect_running(&host, "app_extra", "blue second")?;
+    expect_refusal(&host, &["--to=4"], "is at revision 4 already")?;
+    host.finish()
+}
+
+#[test]
+fn five_earlier_revisions_are_kept_and_no_secret_that_was_removed() -> Result<()> {
+    let host = Host::with_busybox("stack-history")?;
+    let idle = STACK.replace("replicas: 1", "replicas: 0");
+    for number in 1..=7 {
+        deploy(&host, &idle, &number.to_string())?;
+    }
+    // A deploy that only undoes a manual change takes no further place in the history.
+    host.shoal(&["service", "update", "-d", "--label-add=by=hand", "app_web"])?;
+    deploy(&host, &idle, "7")?;
+    let numbers = history(&host, "Revision")?;
+    ensure!(numbers == ["8", "6", "5", "4", "3", "2"], "{numbers:?}");
+    expect_refusal(&host, &["--to=1"], "has no revision 1")?;
+    host.shoal(&["stack", "rollback", "-q", "--to=2", "app"])?;
+    deploy(&host, &idle.replace("[password]", "[]"), "unused")?;
+    expect_refusal(&host, &[], "\"app_password\" had in revision 9 is no longer kept")?;
+    host.finish()
+}
