@@ -126,7 +126,9 @@ fn what_docker_has_no_words_for_stays() -> Result<()> {
     host.finish()
 }
 
-const STACK: &str = "services:\n  web:\n    image: busybox:1\n    command: sh -c 'cat /page; exec sleep 1000'\n    \
+/// Docker 20.10 reads no file without a version.
+const STACK: &str = "version: '3.8'\n\
+    services:\n  web:\n    image: busybox:1\n    command: sh -c 'cat /page; exec sleep 1000'\n    \
     stop_signal: KILL\n    configs: [page]\nconfigs: {page: {file: ./page}}\n";
 
 #[test]
