@@ -47,7 +47,7 @@ pub fn container_spec(
     spec.user.clone_from(&wanted.user);
     spec.groups.clone_from(&wanted.groups);
     spec.mounts = mounts(&files_of(id, task), task);
-    spec.volumes = volumes(task);
+    spec.volumes = volumes(&files_of(id, task), task);
     spec.limits = limits(wanted);
     spec.cap_add.clone_from(&wanted.cap_add);
     spec.cap_drop.clone_from(&wanted.cap_drop);
@@ -318,20 +318,17 @@ fn device(device: &model::Device) -> Device {
     }
 }
 
-/// What the named volumes are made with, if they are not there yet.
-fn volumes(task: &AssignedTask) -> BTreeMap<String, VolumeSpec> {
-    let mounts = task.spec.container.mounts.iter();
-    let named = mounts.filter_map(|mount| match &mount.source {
+/// What the volumes are made with, if they are not there yet. Anonymous ones are named after `files`.
+fn volumes(files: &ContainerId, task: &AssignedTask) -> BTreeMap<String, VolumeSpec> {
+    let mounts = task.spec.container.mounts.iter().enumerate();
+    let named = mounts.filter_map(|(place, mount)| match &mount.source {
         MountSource::Volume {
-            name: Some(name),
-            driver,
-            labels,
-            ..
-        } => Some((name, driver, labels)),
-        MountSource::Volume { .. }
-        | MountSource::Bind { .. }
-        | MountSource::Tmpfs { .. }
-        | MountSource::Image { .. } => None,
+            name, driver, labels, ..
+        } => {
+            let name = name.clone().unwrap_or_else(|| anonymous_name(files, place));
+            Some((name, driver, labels))
+        }
+        MountSource::Bind { .. } | MountSource::Tmpfs { .. } | MountSource::Image { .. } => None,
     });
     let said = named.filter(|(_, driver, labels)| **driver != VolumeDriver::default() || !labels.is_empty());
     said.map(|(name, driver, labels)| {
@@ -340,7 +337,7 @@ fn volumes(task: &AssignedTask) -> BTreeMap<String, VolumeSpec> {
             options: driver.options.clone(),
             labels: labels.clone(),
         };
-        (name.clone(), spec)
+        (name, spec)
     })
     .collect()
 }

@@ -88,3 +88,31 @@ fn nocopy_leaves_a_new_volume_empty() -> Result<()> {
     }
     host.finish()
 }
+
+/// These options need an anonymous volume of the local driver.
+const TMPFS: &str = "
+services:
+  web:
+    image: busybox:1
+    command: [sleep, '100000']
+    network_mode: none
+    stop_signal: SIGKILL
+    tmpfs: ['/cache:exec,uid=5,noatime,size=10%']
+";
+
+#[test]
+fn a_tmpfs_with_options_is_in_memory_and_goes_with_its_task() -> Result<()> {
+    let host = Host::with_busybox("tmpfs")?;
+    let file = super::compose_file(&host, TMPFS)?;
+    host.shoal(&["stack", "deploy", "-q", "-c", &file, "app"])?;
+    let script = "stat -f -c %T /cache; stat -c %u /cache; cp /bin/busybox /cache/echo; /cache/echo runs";
+    let found = host.shoal(&["exec", "app_web.1", "sh", "-c", script])?;
+    ensure!(found == "tmpfs\n5\nruns\n", "{found}");
+    host.shoal(&["stack", "rm", "--detach=false", "app"])?;
+    until("the volume to be removed", PATIENCE, || {
+        let volumes = host.shoal(&["volume", "ls", "-q"])?;
+        ensure!(volumes.is_empty(), "{volumes}");
+        Ok(())
+    })?;
+    host.finish()
+}
