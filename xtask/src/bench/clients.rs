@@ -20,8 +20,8 @@ const FILES: usize = 10_000;
 /// Steps that do nothing: what is left is what a step costs.
 const STEPS: usize = 20;
 
-/// A step that writes this much, in bytes, of which nothing can be left out.
-const LARGE: &str = "RUN head -c 500000000 /dev/urandom > /large\n";
+/// A step that writes 500 MB of which nothing can be left out. Busybox's `head` would copy them byte by byte.
+const LARGE: &str = "RUN dd if=/dev/urandom of=/large bs=1000000 count=500\n";
 
 pub(crate) fn measure(dist: &Path, report: &mut Report) -> Result<()> {
     let cluster = Cluster::with_image(dist)?;
