@@ -426,12 +426,10 @@ mod tests {
             ("n1", NetworkDriver::Bridge, true)
         );
         assert_eq!(spec.subnets, ["10.9.0.0/24"]);
-        for (body, expect) in [(
-            json!({"Driver": "weave"}),
-            "the network driver \"weave\" is not supported by Shoal",
-        )] {
-            assert_eq!(spec_of(body).unwrap_err().message, expect);
-        }
+        assert_eq!(
+            spec_of(json!({"Driver": "weave"})).unwrap_err().message,
+            "the network driver \"weave\" is not supported by Shoal"
+        );
     }
 
     #[test]

@@ -585,7 +585,11 @@ fn metrics_say_what_the_command_line_says_and_logs_are_searched() -> Result<()> 
     let mut syncs = page.samples.iter();
     let found = syncs.any(|s| s.metric == "shoal_raft_disk_sync_seconds" && is_histogram(&s.value));
     ensure!(found, "no times of the disk");
+    logs_are_filtered(&host)?;
+    host.finish()
+}
 
+fn logs_are_filtered(host: &Host) -> Result<()> {
     let logs = |flags: &[&str]| host.shoal(&[&["service", "logs", "--raw"], flags, &["web"]].concat());
     ensure!(
         logs(&["--stdout", "--grep", "err.r$"])? == "one error\none error\n",
@@ -597,7 +601,7 @@ fn metrics_say_what_the_command_line_says_and_logs_are_searched() -> Result<()> 
     ensure!(logs(&["--since", "0s"])?.is_empty(), "lines before that time");
     ensure!(!logs(&["--since", "1h"])?.is_empty(), "no lines of the last hour");
     host.shoal_fails(2, &["service", "logs", "--grep", "(open", "web"])?;
-    host.finish()
+    Ok(())
 }
 
 /// In the form that drivers' tools write.
