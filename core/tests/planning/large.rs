@@ -1,12 +1,13 @@
-//! What planning costs on a large cluster. The bounds are for builds without optimisation on a busy
+//! What planning costs on a large cluster. The bounds are for builds without optimisation on a slow
 //! machine; `cargo test --release -p shoal-core --test planning large -- --nocapture` prints the figures.
 
 use super::world::{self, World};
+use rustix::time::{ClockId, clock_gettime};
 use shoal_core::{
     model::*,
     request::{Request, Response},
 };
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 const NODES: usize = 5000;
 const TASKS: u32 = 10_000;
@@ -33,14 +34,15 @@ fn cluster(nodes: usize) -> World {
     world
 }
 
-#[expect(
-    clippy::disallowed_methods,
-    reason = "the test measures; core itself reads no clock"
-)]
+/// The CPU time of this thread, which does not count the time that other programs run.
+fn cpu_time() -> Duration {
+    clock_gettime(ClockId::ThreadCPUTime).try_into().unwrap()
+}
+
 fn timed(what: &str, work: impl FnOnce()) -> Duration {
-    let before = Instant::now();
+    let before = cpu_time();
     work();
-    let took = before.elapsed();
+    let took = cpu_time() - before;
     println!("{what}: {took:?}");
     took
 }

@@ -174,7 +174,9 @@ impl World {
     /// Lets the sessions hear of everything.
     pub(crate) fn deliver(&mut self) {
         let view = self.store.snapshot();
-        self.absence.record(&view, &self.unheard);
+        if self.checked {
+            self.absence.record(&view, &self.unheard);
+        }
         for (node, assignments) in self.sessions.handle(&view, &std::mem::take(&mut self.unheard)) {
             self.workers.get_mut(&node).unwrap().take(assignments);
         }
