@@ -23,6 +23,19 @@ asking_far() { # until /tmp/enough is there: a line for each request
         if seen '^far$' page > /dev/null; then echo answered; else echo lost; fi
     done > /tmp/asked
 }
+wide_stack() { # two tasks with 64 addresses each; the published port makes them known to every node
+    echo "networks: {$(seq 32 | sed 's/.*/n&: {},/' | tr '\n' ' ')}"
+    echo "services:
+  web:
+    image: box:1
+    command: [sh, -c, 'mkdir -p /www; echo wide > /www/index.html; exec httpd -f -p 80 -h /www']
+    ports: ['8080:80']
+    networks: [$(seq 32 | sed 's/.*/n&,/' | tr '\n' ' ')]
+    deploy: {replicas: 2, placement: {constraints: [node.hostname==host2]}}"
+}
+many_addresses() { # each route into the mesh is an allowed IP, and `network verify` compares those with the kernel's
+    [ "$(on 1 nsenter -n/run/shoal/net/router /opt/demo/ip route show table all dev nodes-inner | grep -v table | grep -c via)" -gt 128 ]
+}
 
 host 1; host 2
 within test -s /tmp/host1 && within test -s /tmp/host2
@@ -50,5 +63,13 @@ touch /tmp/enough && wait $!
 check "requests were made meanwhile" grep -q answered /tmp/asked
 check "none of them was lost" sh -c '! grep lost /tmp/asked'
 check "all is as it should be still" within on 1 shoal network verify
+check "an ipvlan network is made" on 1 shoal network create -d ipvlan --subnet 10.77.0.0/24 --ip-range 10.77.0.128/25 -o parent=eth0 lan
+check "a server runs in it" on 1 shoal service create --name beside --network name=lan,ip=10.77.0.130 --constraint node.hostname==host2 --stop-signal KILL box:1 sh -c "mkdir -p /www; echo beside > /www/index.html; exec httpd -f -p 80 -h /www"
+check "the other host reaches it by its own address" within seen '^beside$' on 1 wget -q -O- http://10.77.0.130:80/
+wide_stack > /tmp/wide.yaml
+check "a stack with many addresses runs on the other host" on 1 shoal stack deploy -c /tmp/wide.yaml wide
+check "one peer has more than 128 allowed IPs" within many_addresses
+check "a published port leads through the mesh" within seen '^wide$' on 1 wget -q -O- http://10.77.0.1:8080/
+check "the kernel has all of them" within on 1 shoal network verify
 [ $failed = 0 ] || tail -n 40 /tmp/shoald1.log /tmp/shoald2.log
 since_boot "the encrypted network is done"

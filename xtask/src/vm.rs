@@ -35,9 +35,10 @@ const IP: &str = "ip";
 
 /// Single modules that the test needs, and folders of which it needs those of nftables and its connection tracking. The
 /// kernel asks for them by itself. Whatever else it needs is in Debian's kernel itself.
-const MODULES: [&str; 16] = [
+const MODULES: [&str; 17] = [
     "kernel/fs/overlayfs/overlay.ko",
     "kernel/drivers/net/veth.ko",
+    "kernel/drivers/net/ipvlan/ipvlan.ko",
     "kernel/drivers/net/vxlan/vxlan.ko",
     "kernel/net/ipv4/udp_tunnel.ko",
     "kernel/net/ipv6/ip6_udp_tunnel.ko",
