@@ -129,7 +129,7 @@ fn mount_packages(host: &Host) -> Result<()> {
         .canonicalize()
         .context("run `cargo xtask firewalls`")?;
     host.run("mount", "-t tmpfs log /var/log")?;
-    for folder in ["usr", "etc", "opt"] {
+    for folder in ["usr", "etc", "opt", "var/lib"] {
         let (upper, work) = (format!("/run/upper/{folder}"), format!("/run/work/{folder}"));
         host.run("mkdir", &format!("-p {upper} {work}"))?;
         let lower = match packages.join(folder) {
