@@ -83,7 +83,8 @@ pub(super) fn table_network(network: &Network) -> TableNetwork {
         ingress: network.spec.ingress,
         ipv6_names: network.spec.without_ipv4 || network.spec.ipv6_names.unwrap_or(true),
         encrypted: network.spec.is_encrypted(),
-        local: network.spec.is_local(),
+        // Compose files written for one machine often name this driver, and their services are spread over all nodes.
+        local: network.spec.is_local() && network.stack.is_none(),
     }
 }
 

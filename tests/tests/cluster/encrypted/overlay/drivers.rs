@@ -41,7 +41,7 @@ fn hosts_that_have_only_ipv6_carry_both_kinds_of_networks() -> Result<()> {
 }
 
 #[test]
-fn a_bridge_network_joins_the_members_of_each_node_only() -> Result<()> {
+fn a_bridge_network_joins_the_members_of_each_node_only_unless_it_is_a_stacks() -> Result<()> {
     let lan = Lan::new()?;
     let hosts = cluster(&lan, &["one"], &["two"])?;
     let tasks = deploy(&hosts, "web", &["--driver", "bridge"], &["-p", "8080:80"])?;
@@ -53,6 +53,20 @@ fn a_bridge_network_joins_the_members_of_each_node_only() -> Result<()> {
         tasks[0].get(&web_address(&tasks[1])?).is_err(),
         "the other node's task answers"
     );
+
+    let file = hosts[0].folder().join("compose.yaml");
+    let stack = serde_json::json!({
+        "networks": {"default": {"driver": "bridge"}},
+        "services": {"page": {
+            "image": "busybox:1",
+            "command": shoal_tests::WEB.map(|word| word.replace('$', "$$")),
+            "stop_signal": "KILL",
+            "deploy": {"mode": "global"},
+        }},
+    });
+    std::fs::write(&file, stack.to_string())?;
+    hosts[0].shoal(&["stack", "deploy", "-c", &file.display().to_string(), "app"])?;
+    all_meet(&crate::encrypted::task_on_each(&hosts, "app_page")?, "page")?;
     wait_verified(&hosts[0])?;
     finish(hosts)
 }
