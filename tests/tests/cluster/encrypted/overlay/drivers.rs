@@ -66,7 +66,7 @@ fn a_bridge_network_joins_the_members_of_each_node_only_unless_it_is_a_stacks() 
     });
     std::fs::write(&file, stack.to_string())?;
     hosts[0].shoal(&["stack", "deploy", "-c", &file.display().to_string(), "app"])?;
-    all_meet(&crate::encrypted::task_on_each(&hosts, "app_page")?, "page")?;
+    all_meet(&task_on_each(&hosts, "app_page")?, "page")?;
     wait_verified(&hosts[0])?;
     finish(hosts)
 }
