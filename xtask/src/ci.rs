@@ -22,22 +22,13 @@ pub(crate) fn run() -> Result<()> {
     run_command(cargo(["fmt", "--all", "--check"])).context("format")?;
     lints::run().context("lints")?;
     unit_tests().context("unit tests")?;
-    for (planted, seeds) in [(false, CI_SEEDS), (true, PLANTED_SEEDS)] {
-        sim::run(&sim::SimArgs {
-            seeds,
-            start: 1,
-            planted,
-            rest: Vec::new(),
-        })
-        .context("simulation")?;
-    }
     build::run(&BuildArgs {
         dev: true,
         ..BuildArgs::default()
     })
     .context("build")?;
     image::run().context("demo image")?;
-    hosts::run().context("host tests")?;
+    hosts::run_beside(simulate).context("host tests and simulation")?;
     vm::run(&vm::VmArgs { dev: true }).context("second kernel")
 }
 
@@ -52,4 +43,17 @@ fn unit_tests() -> Result<()> {
         .args(["--exclude", "shoal-tests", "--features", TEST_FEATURES])
         .env("SHOAL_TEST_BINARIES", programs);
     run_command(tests)
+}
+
+fn simulate() -> Result<()> {
+    for (planted, seeds) in [(false, CI_SEEDS), (true, PLANTED_SEEDS)] {
+        sim::run(&sim::SimArgs {
+            seeds,
+            start: 1,
+            planted,
+            rest: Vec::new(),
+        })
+        .context("simulation")?;
+    }
+    Ok(())
 }

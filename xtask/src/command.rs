@@ -6,6 +6,7 @@ use anyhow::{Context, Result, bail};
 use std::{
     ffi::OsStr,
     fs,
+    io::{self, BufRead, BufReader},
     path::PathBuf,
     process::{ChildStdout, Command, ExitStatus, Stdio},
     time::Instant,
@@ -60,7 +61,26 @@ pub(crate) fn run_with_output<T>(command: Command, read: impl FnOnce(ChildStdout
     value.context("the program has no standard output")?
 }
 
-fn timed(mut command: Command, run: impl FnOnce(&mut Command) -> std::io::Result<ExitStatus>) -> Result<()> {
+/// Runs `cargo test`, and beside it `background` at the lowest priority. That begins with the tests' first output, when cargo
+/// has released its lock on the target folder.
+pub(crate) fn run_with_background(tests: Command, background: fn() -> Result<()>) -> Result<()> {
+    run_with_output(tests, |output| {
+        let mut output = BufReader::new(output);
+        output.fill_buf()?;
+        let thread = std::thread::spawn(move || {
+            // On Linux this affects the calling thread and the programs that it starts.
+            rustix::process::setpriority_process(None, 19)?;
+            background()
+        });
+        // Line by line, so that the standard output is not locked while the tests are silent.
+        for line in output.split(b'\n') {
+            println!("{}", String::from_utf8_lossy(&line?));
+        }
+        thread.join().ok().context("the background work panicked")?
+    })
+}
+
+fn timed(mut command: Command, run: impl FnOnce(&mut Command) -> io::Result<ExitStatus>) -> Result<()> {
     let words: Vec<_> = std::iter::once(command.get_program())
         .chain(command.get_args())
         .map(|word| word.to_string_lossy().into_owned())
@@ -90,4 +110,16 @@ fn children_cpu_seconds() -> Result<f64> {
     let ticks = after_name.split_whitespace().skip(13).take(2);
     let ticks: Vec<f64> = ticks.map(str::parse).collect::<Result<_, _>>()?;
     Ok(ticks.iter().sum::<f64>() / TICKS_A_SECOND)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_failure_of_either_side_fails_the_run() {
+        assert!(run_with_background(Command::new("echo"), || Ok(())).is_ok());
+        assert!(run_with_background(Command::new("false"), || Ok(())).is_err());
+        assert!(run_with_background(Command::new("echo"), || bail!("failed")).is_err());
+    }
 }

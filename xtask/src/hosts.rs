@@ -6,7 +6,7 @@
 use crate::{
     build::TEST_FEATURES,
     clients,
-    command::{cargo_for_tests, root, run as run_command},
+    command::{cargo_for_tests, root, run_with_background},
     firewalls,
 };
 use anyhow::{Context, Result, bail};
@@ -25,10 +25,15 @@ const SETTLE: Duration = Duration::from_secs(10);
 const CGROUP_DEPTH: usize = 6;
 
 pub(crate) fn run() -> Result<()> {
+    run_beside(|| Ok(()))
+}
+
+/// These tests often wait; `background` gets the processor time that they leave.
+pub(crate) fn run_beside(background: fn() -> Result<()>) -> Result<()> {
     clients::run()?;
     firewalls::run()?;
     let before = Machine::look()?;
-    run_command(tests(&names()?))?;
+    run_with_background(tests(&names()?), background)?;
     let deadline = Instant::now() + SETTLE;
     loop {
         let left = Machine::look()?.beyond(&before);
