@@ -150,6 +150,7 @@ async fn start(app: App, mut request: Request) -> Result<Answer, Refusal> {
         ));
     }
     let upgrade = request.upgrade.take();
+    let gap = session::header_gap(&request);
     let mut fields = request.fields().await?;
     let detach: bool = fields.take("Detach")?;
     let size: Option<[u32; 2]> = fields.take_optional("ConsoleSize")?;
@@ -195,6 +196,7 @@ async fn start(app: App, mut request: Request) -> Result<Answer, Refusal> {
         let Some(mut connection) = connection.await else {
             return execs.ended(&id, None);
         };
+        gap.await;
         let exit = connection.talk(&speaker, program, wishes).await;
         execs.ended(&id, exit.as_ref());
         connection.close().await;
