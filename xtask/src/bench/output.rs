@@ -15,7 +15,7 @@ const RUNS: usize = 9;
 const IMAGE: &str = "shoal-example/web:1";
 
 /// Prints 20 MB.
-const LINES: [&str; 3] = ["seq", "1", "2700000"];
+const LINES: [&str; 3] = ["sh", "-c", "seq 1 2700000"];
 
 pub(super) fn measure(dist: &Path, report: &mut Report) -> Result<()> {
     let cluster = Cluster::with_image(dist)?;
