@@ -9,6 +9,7 @@ mod archive;
 mod compress;
 mod download;
 mod keep;
+mod layer_file;
 
 use std::fs::File;
 use std::io::Read;

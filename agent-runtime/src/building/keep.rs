@@ -4,11 +4,10 @@
 //! need nothing new.
 
 use std::fs::File;
-use std::io::BufWriter;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use super::{BuildingError, FINISHED, adopt::StepFiles, archive};
+use super::{BuildingError, FINISHED, adopt::StepFiles, archive, layer_file};
 use crate::container::id::ContainerId;
 use crate::content::disk::{DiskError, DiskResult};
 use crate::image::config::{ConfigBlob, ContainerConfig, HistoryBlob, ImageConfig, RootfsBlob};
@@ -18,9 +17,6 @@ use crate::image::staging::{NewImage, Staging, plan_layers};
 use crate::image::store::ImageStore;
 use crate::image::{Digest, Reference, find, platform};
 use crate::snapshot::SnapshotError;
-
-/// Written to a layer's archive at once; the tar writer's own pieces are 8 KiB and less.
-const WRITE_BYTES: usize = 256 << 10;
 
 /// From this size on, a step's files go to the disk while their archive is hashed. Below it a second sync costs more.
 const EARLY_SYNC_BYTES: u64 = 32 << 20;
@@ -156,15 +152,15 @@ fn add_layer(
     let layer = staging.dir().fresh();
     let moved = layered.consume.then(|| files.move_to(&layer)).transpose()?;
     let source = if moved.is_some() { &layer } else { &upper };
-    let mut writer = staging.dir().blob_writer()?;
-    let has_changes = std::thread::scope(|scope| {
+    let (blob, has_changes) = std::thread::scope(|scope| {
         let is_large = moved
             .as_ref()
             .is_some_and(|moved| moved.bytes >= EARLY_SYNC_BYTES);
         let syncing =
             is_large.then(|| std::thread::Builder::new().spawn_scoped(scope, || sync_file_system(source)));
-        let buffered = BufWriter::with_capacity(WRITE_BYTES, &mut writer);
-        let written = archive::write(source, files.mounted, files.latest, buffered);
+        let written = layer_file::stage(staging.dir(), |writer| {
+            archive::write(source, files.mounted, files.latest, writer)
+        });
         // The commit syncs again, but the kernel reports a failed write only once.
         if let Some(Ok(thread)) = syncing {
             thread
@@ -176,7 +172,6 @@ fn add_layer(
     if !has_changes {
         return Ok(false);
     }
-    let blob = writer.finish();
     layers.push((blob.digest.clone(), blob.digest.clone()));
     staging.add_blob(blob);
     if let Some(plan) = plan_layers(layers).pop()

@@ -1,0 +1,183 @@
+//! Stores the archive of a new layer: one thread produces it, a second hashes it and a third writes it.
+//!
+//! Whole blocks bypass the page cache. The archive is rarely read again soon, and a second copy of the layer in memory costs
+//! more time than hashing it. Nothing is synced here; the commit does that.
+
+use std::fs::File;
+use std::io::{self, Write};
+use std::os::fd::AsFd;
+use std::panic::resume_unwind;
+use std::sync::mpsc::{Receiver, Sender, SyncSender, channel, sync_channel};
+use std::thread;
+
+use rustix::fs::{OFlags, fcntl_setfl};
+use sha2::{Digest as _, Sha256};
+
+use super::BuildingError;
+use crate::content::disk::DiskResult;
+use crate::content::{StageDir, StagedBlob};
+use crate::image::Digest;
+use crate::sys::start_writeback;
+
+/// Large enough for a disk to reach its speed with one write at a time. At most five blocks exist: one in each thread and queue.
+const BLOCK_BYTES: usize = 2 << 20;
+
+/// Direct writes need memory that is aligned to the disk's sectors.
+const ALIGNMENT: usize = 4096;
+
+/// Stages what `produce` writes as a blob.
+pub(super) fn stage<T>(
+    directory: &StageDir,
+    produce: impl FnOnce(&mut BlockWriter) -> Result<T, BuildingError>,
+) -> Result<(StagedBlob, T), BuildingError> {
+    let path = directory.fresh();
+    let file = File::create_new(&path).on("create", &path)?;
+    let (to_hasher, unhashed) = sync_channel(1);
+    let (to_disk, unwritten) = sync_channel(1);
+    let (recycle, spare) = channel();
+    thread::scope(|scope| {
+        let hashing = thread::Builder::new().spawn_scoped(scope, move || hash(&unhashed, &to_disk));
+        let writing = thread::Builder::new().spawn_scoped(scope, move || store(&file, &unwritten, &recycle));
+        let mut writer = BlockWriter {
+            block: Block::new(),
+            to_hasher,
+            spare,
+        };
+        let (hashing, writing) = (hashing.on("write", &path)?, writing.on("write", &path)?);
+        let produced = produce(&mut writer);
+        writer.finish();
+        let digest = hashing.join().unwrap_or_else(|panic| resume_unwind(panic));
+        let written = writing.join().unwrap_or_else(|panic| resume_unwind(panic));
+        // The disk's error comes first: the producer only saw a closed queue.
+        let size = written.on("write", &path)?;
+        Ok((StagedBlob { digest, size, path }, produced?))
+    })
+}
+
+/// Collects bytes into blocks for the other threads.
+pub(super) struct BlockWriter {
+    block: Block,
+    to_hasher: SyncSender<Block>,
+    spare: Receiver<Block>,
+}
+
+impl BlockWriter {
+    fn finish(self) {
+        // A thread that has ended early returns its error.
+        drop(self.to_hasher.send(self.block));
+    }
+}
+
+impl Write for BlockWriter {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        if self.block.bytes().len() == BLOCK_BYTES {
+            let sent = self.to_hasher.send(std::mem::take(&mut self.block));
+            self.block = self.spare.try_recv().unwrap_or_else(|_none| Block::new());
+            sent.map_err(|_closed| io::ErrorKind::BrokenPipe)?;
+        }
+        let length = bytes.len().min(BLOCK_BYTES - self.block.bytes().len());
+        self.block.memory.extend_from_slice(&bytes[..length]);
+        Ok(length)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+#[derive(Default)]
+struct Block {
+    /// Never grows beyond its first capacity, so it does not move.
+    memory: Vec<u8>,
+    /// The first aligned position.
+    start: usize,
+}
+
+impl Block {
+    fn new() -> Self {
+        let mut memory: Vec<u8> = Vec::with_capacity(BLOCK_BYTES + ALIGNMENT);
+        let start = memory.as_ptr().align_offset(ALIGNMENT);
+        memory.resize(start, 0);
+        Self { memory, start }
+    }
+
+    fn bytes(&self) -> &[u8] {
+        &self.memory[self.start..]
+    }
+}
+
+fn hash(blocks: &Receiver<Block>, to_disk: &SyncSender<Block>) -> Digest {
+    let mut hasher = Sha256::new();
+    for block in blocks {
+        hasher.update(block.bytes());
+        if to_disk.send(block).is_err() {
+            break;
+        }
+    }
+    Digest::from_hasher(hasher)
+}
+
+/// Returns the size of the file.
+fn store(mut file: &File, blocks: &Receiver<Block>, recycle: &Sender<Block>) -> io::Result<u64> {
+    let mut is_direct = fcntl_setfl(file, OFlags::DIRECT).is_ok();
+    let mut size = 0;
+    for mut block in blocks {
+        let mut rest = block.bytes();
+        if is_direct && rest.len() == BLOCK_BYTES {
+            // After a failure the ordinary write either succeeds, where only direct ones are refused, or reports the error.
+            rest = &rest[file.write(rest).unwrap_or(0)..];
+        }
+        if is_direct && !rest.is_empty() {
+            fcntl_setfl(file, OFlags::empty())?;
+            is_direct = false;
+        }
+        file.write_all(rest)?;
+        if rest.len() == BLOCK_BYTES {
+            start_writeback(file.as_fd());
+        }
+        size += block.bytes().len() as u64;
+        block.memory.truncate(block.start);
+        // The producer may have finished.
+        drop(recycle.send(block));
+    }
+    Ok(size)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::content::Content;
+
+    #[test]
+    fn the_file_and_the_digest_are_those_of_the_bytes() {
+        let scratch = tempfile::tempdir().expect("temporary directory");
+        let content = Content::open(scratch.path()).expect("open");
+        let directory = content.stage().expect("stage");
+        let pattern: Vec<u8> = (0..251).collect();
+        let all = pattern.repeat(7 * BLOCK_BYTES / 251);
+        for length in [0, 512, BLOCK_BYTES, BLOCK_BYTES + 1, all.len()] {
+            let bytes = &all[..length];
+            let write = |writer: &mut BlockWriter| {
+                let written = bytes
+                    .chunks(100_000)
+                    .try_for_each(|piece| writer.write_all(piece));
+                Ok(written.on("write", scratch.path())?)
+            };
+            let (blob, ()) = stage(&directory, write).expect("staged");
+            assert_eq!((blob.digest, blob.size), (Digest::of(bytes), length as u64));
+            assert!(std::fs::read(blob.path).expect("read") == bytes, "{length}");
+        }
+    }
+
+    #[test]
+    fn a_failed_write_is_reported() {
+        let full = File::options().write(true).open("/dev/full").expect("open");
+        let (sender, blocks) = sync_channel(1);
+        let mut block = Block::new();
+        block.memory.resize(block.start + BLOCK_BYTES, 1);
+        assert!(sender.send(block).is_ok());
+        drop(sender);
+        let error = store(&full, &blocks, &channel().0).expect_err("no space");
+        assert_eq!(error.kind(), io::ErrorKind::StorageFull);
+    }
+}
