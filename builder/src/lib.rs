@@ -10,6 +10,7 @@ mod copy;
 mod fetch;
 mod files;
 mod fingerprint;
+mod git;
 mod mounts;
 mod network;
 mod settings;

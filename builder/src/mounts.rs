@@ -185,6 +185,7 @@ impl StageBuilder<'_> {
             sources: vec![copy::literal(source)],
             urls: Vec::new(),
             checksum: None,
+            repositories: Vec::new(),
             files: Vec::new(),
             target: "/files/".to_owned(),
             chown: String::new(),

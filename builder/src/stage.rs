@@ -77,6 +77,9 @@ impl StageBuilder<'_> {
             self.remember(step.created_by, false);
             return Ok(());
         }
+        if let Action::Copy(copy) = &mut step.action {
+            self.pin_repositories(copy).await?;
+        }
         // What a checksum vouches for is fetched only if the step is carried out.
         let fetched = match &step.action {
             Action::Copy(copy) if copy.checksum.is_none() => self.fetch(copy).await?,
@@ -227,6 +230,7 @@ impl StageBuilder<'_> {
             Some(fetched) => Some(fetched),
             None => self.fetch(step).await?,
         };
+        let checkouts = self.check_out(step).await?;
         let images = self.builder.runtime.images().clone();
         let source = self.source(&step.from).await?;
         let changing = images.change(&self.built.image, container.id()).await;
@@ -244,6 +248,9 @@ impl StageBuilder<'_> {
             };
             if !step.sources.is_empty() || !step.files.is_empty() {
                 copy::copy(&copying)?;
+            }
+            for checkout in &checkouts {
+                checkout.copy(&copying)?;
             }
             match fetched {
                 Some(fetched) => fetched.copy(&copying),

@@ -405,3 +405,102 @@ async fn a_file_of_the_web_is_added_as_it_is() {
     }
     assert_eq!(world.remains(), Vec::<String>::new());
 }
+
+/// Runs a script that makes or changes repositories in this directory.
+fn in_repositories(directory: &Path, script: &str) -> String {
+    let output = std::process::Command::new("sh")
+        .args(["-ec", script])
+        .current_dir(directory)
+        .envs([("GIT_CONFIG_GLOBAL", "/dev/null"), ("GIT_CONFIG_NOSYSTEM", "1")])
+        .envs(["GIT_AUTHOR_NAME", "GIT_COMMITTER_NAME", "EMAIL"].map(|name| (name, "test")))
+        .output()
+        .unwrap();
+    assert!(output.status.success(), "{output:?}");
+    String::from_utf8(output.stdout).unwrap().trim().to_owned()
+}
+
+/// Serves the repositories of a directory on a port of its own; its address.
+fn serve_repositories(directory: &Path) -> String {
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = listener.local_addr().unwrap();
+    let base = format!("--base-path={}", directory.display());
+    std::thread::spawn(move || {
+        for stream in listener.incoming() {
+            let stream = std::os::fd::OwnedFd::from(stream.unwrap());
+            std::process::Command::new("git")
+                .args([
+                    "daemon",
+                    "--inetd",
+                    "--export-all",
+                    "--log-destination=none",
+                    &base,
+                ])
+                .stdin(stream.try_clone().unwrap())
+                .stdout(stream)
+                .status()
+                .unwrap();
+        }
+    });
+    format!("git://{address}")
+}
+
+/// `app` has the submodule `lib` and the tag `v1`, one commit behind `main`. Prints the commit of `v1`.
+const REPOSITORIES: &str = "git init -qb main lib; cd lib; echo lib > file; git add .; git commit -qm lib; cd ..
+git init -qb main app; cd app; mkdir docs; echo one > docs/page; echo true > run; chmod 755 run
+git -c protocol.file.allow=always submodule -q add ../lib lib; git add .; git commit -qm one; git tag -am v1 v1
+git rev-parse HEAD; echo two > docs/page; git commit -qam two";
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_repository_is_added_and_fetched_again_when_its_branch_moves() {
+    let (world, context) = (World::new().await, context());
+    let first = in_repositories(context.path(), REPOSITORIES);
+    let app = format!("{}/app", serve_repositories(context.path()));
+    let dockerfile = format!(
+        "FROM busybox:test\nARG URL={app}\nADD --keep-git-dir --checksum={} $URL#v1 /tag\n\
+         ADD $URL#{first}:docs /commit\nADD --chown=7:8 $URL /head",
+        &first[..10]
+    );
+    let build = async || {
+        let done = run(&world, context.path(), &dockerfile, BuildSpec::default()).await;
+        let fetched = done.said.iter().filter(|said| said.starts_with("fetching"));
+        (fetched.count(), done.result.unwrap())
+    };
+    let (fetched, built) = build().await;
+    assert_eq!(fetched, 3);
+    let script = "cat /tag/docs/page /commit/page /head/docs/page /head/lib/file /tag/.git/HEAD; \
+        ls /tag/.git/refs/tags; stat -c %a-%u /head/run /head/docs/page; find /head /commit -name .git";
+    assert_eq!(
+        printed(&world, &built.digest, script).await,
+        format!("one\none\ntwo\nlib\n{first}\nv1\n755-7\n644-7\n")
+    );
+    assert_eq!(build().await, (0, built));
+    in_repositories(
+        context.path(),
+        "cd app; echo three > docs/page; git commit -qam three",
+    );
+    let (fetched, built) = build().await;
+    assert_eq!(fetched, 1);
+    assert_eq!(
+        printed(&world, &built.digest, "cat /head/docs/page").await,
+        "three\n"
+    );
+
+    let local = "cd app; git checkout -qb local; git config -f .gitmodules submodule.lib.url $PWD/../lib; git commit -qam local";
+    in_repositories(context.path(), local);
+    for (source, expect) in [
+        (format!("{app}#nosuch"), "has no branch or tag nosuch"),
+        (format!("{app}#main:nosuch"), "has no directory nosuch"),
+        (format!("{app}/nosuch"), "cannot fetch git://"),
+        (format!("--checksum={first} {app}#main"), "is the commit"),
+        (format!("{app}#local"), "transport 'file' not allowed"),
+    ] {
+        let dockerfile = format!("FROM busybox:test\nADD {source} /");
+        let done = run(&world, context.path(), &dockerfile, BuildSpec::default()).await;
+        let error = done.result.unwrap_err().to_string();
+        assert!(
+            error.starts_with("Dockerfile:2: ") && error.contains(expect),
+            "{source}: {error}"
+        );
+    }
+    assert_eq!(world.remains(), Vec::<String>::new());
+}

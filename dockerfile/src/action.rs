@@ -2,7 +2,7 @@
 //!
 //! Plain values: everything in them is expanded, joined and checked.
 
-use crate::{mode::ModeChange, mount::Mount, plan::Source};
+use crate::{mode::ModeChange, mount::Mount, plan::Source, repository::Repository};
 
 /// One instruction, ready to be carried out.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -45,6 +45,7 @@ pub struct Copy {
     pub urls: Vec<String>,
     /// What the file behind the URL must have: `sha256:…`.
     pub checksum: Option<String>,
+    pub repositories: Vec<Repository>,
     /// Files that stand in the Dockerfile.
     pub files: Vec<AddedFile>,
     /// Absolute and clean; a slash at its end says that it is a directory.

@@ -260,18 +260,6 @@ fn copy(flags: &Flags, arguments: &str, statement: &Statement) -> Result<Read, P
             found.is_none()
         });
     }
-    let mut refusal = None;
-    let git = |path: &&String| {
-        let path = path.split('#').next().unwrap_or_default();
-        path.starts_with("git@")
-            || path.starts_with("git://")
-            || path.contains("://") && path.ends_with(".git")
-    };
-    if let Some(path) = paths.iter().find(git).filter(|_path| add) {
-        refusal = Some(format!(
-            "ADD of a git repository is not supported; clone {path} with RUN"
-        ));
-    }
     let copy = CopySpec {
         add,
         from,
@@ -281,11 +269,12 @@ fn copy(flags: &Flags, arguments: &str, statement: &Statement) -> Result<Read, P
         exclude: flags.all("exclude")?,
         parents: flags.truth("parents")?.unwrap_or(false),
         unpack: flags.truth("unpack")?,
+        keep_git_dir: flags.truth("keep-git-dir")?.unwrap_or(false),
         sources: paths,
         contents,
         target,
     };
-    Ok((Instruction::Copy(copy), refusal))
+    Ok((Instruction::Copy(copy), None))
 }
 
 fn run(flags: &Flags, arguments: &str, statement: &Statement) -> Result<Read, Problem> {

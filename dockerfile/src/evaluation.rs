@@ -16,6 +16,7 @@ use crate::{
     parse::trigger,
     path,
     plan::{Plan, Source},
+    repository::{Repository, without_login},
     settings::StageSettings,
 };
 use std::collections::{BTreeSet, VecDeque};
@@ -299,16 +300,8 @@ impl<'p> Evaluation<'p> {
     fn copy(&self, copy: &CopySpec) -> Result<(String, Action), Problem> {
         let expander = self.expander();
         let word = if copy.add { "ADD" } else { "COPY" };
-        let (mut sources, mut urls) = (Vec::new(), Vec::new());
         let given = self.expanded(&copy.sources)?;
-        for source in &given {
-            let is_url = source.starts_with("http://") || source.starts_with("https://");
-            match (is_url, copy.add) {
-                (true, true) => urls.push(source.clone()),
-                (true, false) => return Err(format!("COPY fetches nothing; write ADD {source}")),
-                (false, _) => sources.push((path::clean(source), left_out(source))),
-            }
-        }
+        let sources = CopySources::sort(copy, &given, &expander.word(&copy.checksum)?)?;
         let file = |content: &crate::heredoc::Heredoc| {
             let text = content.text();
             Ok(AddedFile {
@@ -329,7 +322,7 @@ impl<'p> Evaluation<'p> {
             exclude: self.expanded(&copy.exclude)?,
             parents: copy
                 .parents
-                .then(|| sources.iter().map(|(_, left_out)| *left_out).collect()),
+                .then(|| sources.paths.iter().map(|(_, left_out)| *left_out).collect()),
             unpack: copy.unpack,
         };
         // A pattern that is none is found out now.
@@ -341,23 +334,25 @@ impl<'p> Evaluation<'p> {
             }
         }
         let names = copy.contents.iter().map(|content| format!("<<{}", content.name));
-        for part in given.iter().cloned().chain(names).chain([target.clone()]) {
+        for part in given
+            .iter()
+            .map(|source| without_login(source))
+            .chain(names)
+            .chain([target.clone()])
+        {
             line.push_str(&format!(" {part}"));
         }
         let chmod = Some(chmod).filter(|chmod| !chmod.is_empty());
-        let checksum = Some(expander.word(&copy.checksum)?).filter(|checksum| !checksum.is_empty());
-        if let Some(checksum) = &checksum {
-            check_sum(checksum, (given.len(), urls.len()))?;
-        }
         let copy = Copy {
             add: copy.add,
             from: match &copy.from {
                 Some(name) => self.source(name)?,
                 None => Source::Context,
             },
-            sources: sources.into_iter().map(|(source, _)| source).collect(),
-            urls,
-            checksum,
+            sources: sources.paths.into_iter().map(|(source, _)| source).collect(),
+            urls: sources.urls,
+            checksum: sources.checksum,
+            repositories: sources.repositories,
             files: copy.contents.iter().map(file).collect::<Result<_, Problem>>()?,
             target: path::join_target(&self.settings.image.working_dir, &target),
             chown,
@@ -416,6 +411,44 @@ impl<'p> Evaluation<'p> {
             hosts: Vec::new(),
         };
         Ok((line, Action::Run(run)))
+    }
+}
+
+/// The sources of a COPY or ADD, by where they come from.
+#[derive(Default)]
+struct CopySources {
+    /// Each with the number of directories that `--parents` leaves out.
+    paths: Vec<(String, usize)>,
+    urls: Vec<String>,
+    /// Of the only URL.
+    checksum: Option<String>,
+    repositories: Vec<Repository>,
+}
+
+impl CopySources {
+    fn sort(copy: &CopySpec, given: &[String], checksum: &str) -> Result<Self, Problem> {
+        let checksum = Some(checksum).filter(|checksum| !checksum.is_empty());
+        let mut sorted = Self::default();
+        for source in given {
+            let is_url = source.starts_with("http://") || source.starts_with("https://");
+            if copy.add
+                && let Some(repository) = Repository::parse(source, checksum, copy.keep_git_dir)?
+            {
+                sorted.repositories.push(repository);
+                continue;
+            }
+            match (is_url, copy.add) {
+                (true, true) => sorted.urls.push(source.clone()),
+                (true, false) => return Err(format!("COPY fetches nothing; write ADD {source}")),
+                (false, _) => sorted.paths.push((path::clean(source), left_out(source))),
+            }
+        }
+        let is_one_repository = given.len() == 1 && sorted.repositories.len() == 1;
+        if let Some(checksum) = checksum.filter(|_| !is_one_repository) {
+            check_sum(checksum, (given.len(), sorted.urls.len()))?;
+            sorted.checksum = Some(checksum.to_owned());
+        }
+        Ok(sorted)
     }
 }
 

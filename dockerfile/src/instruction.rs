@@ -67,6 +67,7 @@ pub(crate) struct CopySpec {
     pub(crate) exclude: Vec<String>,
     pub(crate) parents: bool,
     pub(crate) unpack: Option<bool>,
+    pub(crate) keep_git_dir: bool,
     pub(crate) sources: Vec<String>,
     pub(crate) contents: Vec<Heredoc>,
     pub(crate) target: String,

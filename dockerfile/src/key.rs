@@ -110,6 +110,13 @@ impl Key {
             parts.list(step.options.exclude.iter().map(String::as_str));
             parts.text(&format!("{:?} {:?}", step.options.parents, step.options.unpack));
         }
+        for git in &step.repositories {
+            parts.text(&git.url).text(&git.reference).text(&git.directory);
+            parts.list(git.checksum.iter().map(String::as_str));
+            parts
+                .number(git.keep_git_dir.into())
+                .number(git.submodules.into());
+        }
         parts.key()
     }
 

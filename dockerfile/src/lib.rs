@@ -20,6 +20,7 @@ mod mount;
 mod parse;
 mod path;
 mod plan;
+mod repository;
 mod settings;
 mod words;
 
@@ -38,4 +39,5 @@ pub use mode::ModeChange;
 pub use mount::{CacheSharing, Mount, MountKind};
 pub use parse::{Dockerfile, parse};
 pub use plan::{Options, Plan, Platform, Source};
+pub use repository::Repository;
 pub use settings::{HealthCheck, ImageSettings, StageSettings};

@@ -233,6 +233,36 @@ fn an_interrupted_build_leaves_nothing() -> Result<()> {
     host.finish()
 }
 
+#[test]
+fn git_ends_with_its_build_and_with_the_daemon() -> Result<()> {
+    let mut host = Host::with_busybox("git")?;
+    let (sender, connections) = std::sync::mpsc::channel();
+    // A server that never answers.
+    host.net()?
+        .listen("127.0.0.1:8000", move |stream| drop(sender.send(stream)))?;
+    let (_, path) = context(
+        &host,
+        "FROM busybox:1\nADD http://127.0.0.1:8000/app.git /\n",
+        &[],
+    )?;
+    for daemon_dies in [false, true] {
+        let mut build = host
+            .shoal_command(&["build", &path])
+            .stderr(Stdio::null())
+            .spawn()?;
+        let mut connection = connections.recv_timeout(PATIENCE)?;
+        match daemon_dies {
+            true => host.kill_daemon()?,
+            false => build.kill()?,
+        }
+        ensure!(!build.wait()?.success(), "an interrupted build succeeded");
+        connection.set_read_timeout(Some(PATIENCE))?;
+        std::io::copy(&mut connection, &mut std::io::sink()).context("git still waits for the server")?;
+    }
+    host.start_daemon()?;
+    host.finish()
+}
+
 const ALL_KINDS: &str = "FROM busybox:1
 COPY file /t/copied
 RUN cd /t && mkdir -p replaced/old kept && echo a > gone && echo b > kept/changed && mkfifo pipe
