@@ -13,7 +13,7 @@ pub use error::CallError;
 use crate::identity::{
     IdentityError, JoinToken, LiveCredentials, client_config, joining_config, server_name_of,
 };
-use connect::Target;
+use connect::{Target, Timeouts};
 use shoal_core::model::ClusterId;
 use std::{
     collections::BTreeSet,
@@ -136,7 +136,16 @@ impl Managers {
 
     /// Connects to the manager at this address.
     pub async fn connect_to(&self, address: &str) -> Result<Connection, CallError> {
-        self.0.target.connect(address.to_owned()).await
+        self.0
+            .target
+            .connect(address.to_owned(), Timeouts::FAILOVER)
+            .await
+    }
+
+    /// Connects to the manager at this address for a stream that cannot be resumed, such as that of `shoal exec`. The
+    /// connection survives a longer stall of the manager than others do.
+    pub async fn connect_for_stream(&self, address: &str) -> Result<Connection, CallError> {
+        self.0.target.connect(address.to_owned(), Timeouts::STREAM).await
     }
 
     /// This manager answers and cannot help, for example because it has no leader: others are tried first.
@@ -157,7 +166,7 @@ impl Managers {
             let next = untried.next();
             if let Some(address) = next.cloned() {
                 let target = self.0.target.clone();
-                tries.spawn(async move { target.connect(address).await });
+                tries.spawn(async move { target.connect(address, Timeouts::FAILOVER).await });
             }
             tokio::select! {
                 done = tries.join_next() => match done? {

@@ -170,11 +170,7 @@ impl Manager {
             outbox: outbox.clone(),
         })?;
         let addresses = Addresses::default();
-        let others = Others {
-            raft_id,
-            managers: managers.clone(),
-            addresses: addresses.clone(),
-        };
+        let others = Others::new(raft_id, &handle, &managers, &addresses);
         let broker = Broker::new(IdGen::new(rand::random())).with_others(others);
         let parts = Parts {
             cluster,

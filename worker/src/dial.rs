@@ -15,7 +15,7 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(5);
 pub trait Dial: Send + Sync + 'static {
     /// Connects to any manager.
     fn dial(&self) -> BoxFuture<'_, Result<Connection, CallError>>;
-    /// Connects to this very manager.
+    /// Connects to this very manager, for a stream that it asked for.
     fn dial_back(&self, address: String) -> BoxFuture<'_, Result<Connection, CallError>>;
     /// This manager keeps no session with this node: others are tried first.
     fn avoid(&self, address: &str);
@@ -27,7 +27,7 @@ impl Dial for Managers {
     }
 
     fn dial_back(&self, address: String) -> BoxFuture<'_, Result<Connection, CallError>> {
-        Box::pin(async move { self.connect_to(&address).await })
+        Box::pin(async move { self.connect_for_stream(&address).await })
     }
 
     fn avoid(&self, address: &str) {

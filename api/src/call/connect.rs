@@ -10,9 +10,29 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tonic::transport::Endpoint;
 
-/// A connection that is silent for so long is asked whether it lives, and given so long to answer.
+/// A connection that is silent for this long is pinged.
 const KEEP_ALIVE: Duration = Duration::from_secs(2);
-const KEEP_ALIVE_ANSWER: Duration = Duration::from_secs(3);
+
+/// How long a manager may take to accept a connection and to answer a ping.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Timeouts {
+    connect: Duration,
+    ping: Duration,
+}
+
+impl Timeouts {
+    /// For calls that another manager can take over: giving up early costs only a reconnect.
+    pub(super) const FAILOVER: Self = Self {
+        connect: CONNECT_PATIENCE,
+        ping: Duration::from_secs(3),
+    };
+
+    /// For streams that end with their connection. An overloaded or swapping machine can stall for many seconds.
+    pub(super) const STREAM: Self = Self {
+        connect: Duration::from_secs(30),
+        ping: Duration::from_secs(30),
+    };
+}
 
 /// Whom to expect at an address, and what to show to them.
 #[derive(Clone, Debug)]
@@ -26,12 +46,12 @@ impl Target {
         Self { tls, name }
     }
 
-    pub(super) async fn connect(&self, address: String) -> Result<Connection, CallError> {
+    pub(super) async fn connect(&self, address: String, timeouts: Timeouts) -> Result<Connection, CallError> {
         let endpoint = Endpoint::from_shared(format!("http://{address}"))
             .map_err(|_unreadable| CallError::Address(address.clone()))?
-            .connect_timeout(CONNECT_PATIENCE)
+            .connect_timeout(timeouts.connect)
             .http2_keep_alive_interval(KEEP_ALIVE)
-            .keep_alive_timeout(KEEP_ALIVE_ANSWER)
+            .keep_alive_timeout(timeouts.ping)
             .keep_alive_while_idle(true);
         let (to, target) = (address.clone(), self.clone());
         let connector = tower::service_fn(move |_: http::Uri| {

@@ -66,7 +66,10 @@ impl Remote {
 
     async fn answer(self, request: Request<Body>) -> Result<Response<Body>, BoxError> {
         if STREAMS.contains(&request.uri().path()) {
-            return self.ask(request).await;
+            // A stream cannot move to another manager, so it gets a connection that waits longer for this one.
+            let address = self.connected().await?.address;
+            let connection = self.0.managers.connect_for_stream(&address).await?;
+            return Ok(connection.channel.oneshot(request).await?);
         }
         let (head, body) = request.into_parts();
         let body = body.collect().await?.to_bytes();
@@ -94,15 +97,20 @@ impl Remote {
     }
 
     async fn ask(&self, request: Request<Body>) -> Result<Response<Body>, BoxError> {
+        let answer = self.connected().await?.channel.oneshot(request).await?;
+        self.follow(answer.headers());
+        Ok(answer)
+    }
+
+    /// The connection to the manager that answered last, or a new one to any manager.
+    async fn connected(&self) -> Result<Connection, BoxError> {
         let kept = self.connection().clone();
         let connection = match kept {
             Some(connection) => connection,
             None => self.0.managers.connect().await?,
         };
         *self.connection() = Some(connection.clone());
-        let answer = connection.channel.oneshot(request).await?;
-        self.follow(answer.headers());
-        Ok(answer)
+        Ok(connection)
     }
 
     /// The next request goes to another manager, if there is one.

@@ -17,12 +17,15 @@ use std::{
 };
 use tokio::{
     sync::{mpsc, oneshot},
-    time::timeout,
+    time::{Instant, sleep, timeout},
 };
 use tonic::{Status, Streaming};
 
 /// A worker has a session open: it dials back within a round trip or something is wrong with it.
 const PATIENCE: Duration = Duration::from_secs(10);
+
+/// Between looks for the session of a node that is reconnecting. Each look asks all other managers.
+const LOOK_AGAIN: Duration = Duration::from_millis(250);
 
 /// Requests on their way into one session; more are refused, since nobody reads that many logs at once.
 const REQUESTS: usize = 256;
@@ -55,6 +58,8 @@ struct Inner {
 struct Waiting {
     node: NodeId,
     pipe: oneshot::Sender<Pipe>,
+    /// The request, once it was put into a session of this manager.
+    sent: Option<StreamRequest>,
 }
 
 /// A stream to a worker.
@@ -108,9 +113,18 @@ impl Broker {
     }
 
     /// What to ask of this node in its session; a later session takes the place of an earlier one.
+    ///
+    /// Requests that the earlier one may have lost are repeated. That is safe, since a stream's id counts once.
     pub fn requests_for(&self, node: &NodeId) -> mpsc::Receiver<StreamRequest> {
         let (sender, requests) = mpsc::channel(REQUESTS);
-        self.lock().nodes.insert(node.clone(), sender);
+        let mut inner = self.lock();
+        let unanswered = inner.waiting.values().filter(|waiting| waiting.node == *node);
+        for request in unanswered.filter_map(|waiting| waiting.sent.clone()) {
+            if sender.try_send(request).is_err() {
+                break;
+            }
+        }
+        inner.nodes.insert(node.clone(), sender);
         requests
     }
 
@@ -122,15 +136,7 @@ impl Broker {
             request: Some(request),
             manager: String::new(),
         };
-        if let Err(error) = self.pass_on(node, request.clone()) {
-            let elsewhere = match (&error, &self.others) {
-                (OpenError::NotConnected { .. }, Some(others)) => others.ask(node, request).await,
-                (_, Some(_) | None) => false,
-            };
-            if !elsewhere {
-                return Err(error);
-            }
-        }
+        self.ask(node, &request).await?;
         match timeout(self.patience, pipe).await {
             Ok(Ok(pipe)) => Ok(pipe),
             Ok(Err(_)) | Err(_) => Err(OpenError::NoAnswer {
@@ -140,13 +146,36 @@ impl Broker {
         }
     }
 
+    /// Puts the request into the node's session on any manager. Waits for a ready node that is between two sessions.
+    async fn ask(&self, node: &NodeId, request: &StreamRequest) -> Result<(), OpenError> {
+        let give_up = Instant::now() + self.patience;
+        loop {
+            let passed = self.pass_on(node, request.clone());
+            let (Err(OpenError::NotConnected { .. }), Some(others)) = (&passed, &self.others) else {
+                return passed;
+            };
+            if others.ask(node, request.clone()).await {
+                return Ok(());
+            }
+            if !others.is_ready(node) || Instant::now() >= give_up {
+                return passed;
+            }
+            sleep(LOOK_AGAIN).await;
+        }
+    }
+
     /// Says to a node whose session is here which stream to open.
     pub(crate) fn pass_on(&self, node: &NodeId, request: StreamRequest) -> Result<(), OpenError> {
         let mut inner = self.lock();
         let not_connected = || OpenError::NotConnected { node: node.clone() };
         let session = inner.nodes.get(node).ok_or_else(not_connected)?;
-        match session.try_send(request) {
-            Ok(()) => Ok(()),
+        match session.try_send(request.clone()) {
+            Ok(()) => {
+                if let Some(waiting) = inner.waiting.get_mut(&request.stream) {
+                    waiting.sent = Some(request);
+                }
+                Ok(())
+            }
             Err(mpsc::error::TrySendError::Full(_)) => Err(OpenError::Busy { node: node.clone() }),
             Err(mpsc::error::TrySendError::Closed(_)) => {
                 inner.nodes.remove(node);
@@ -163,6 +192,7 @@ impl Broker {
         let waiting = Waiting {
             node: node.clone(),
             pipe,
+            sent: None,
         };
         inner.waiting.insert(stream.clone(), waiting);
         let asked = Asked {

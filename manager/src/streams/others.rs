@@ -2,12 +2,12 @@
 //!
 //! All are asked at once; the one that has the session tells the node to dial this manager.
 
-use crate::transport::Addresses;
+use crate::{driver::Handle, transport::Addresses};
 use shoal_api::{
     call::Managers,
     v1::{OpenStreamRequest, StreamRequest, members_client::MembersClient},
 };
-use shoal_core::model::NodeId;
+use shoal_core::model::{NodeId, NodeState};
 use std::time::Duration;
 use tokio::{task::JoinSet, time::timeout};
 
@@ -16,12 +16,29 @@ const PATIENCE: Duration = Duration::from_secs(3);
 
 #[derive(Debug)]
 pub(crate) struct Others {
-    pub(crate) raft_id: u64,
-    pub(crate) managers: Managers,
-    pub(crate) addresses: Addresses,
+    raft_id: u64,
+    handle: Handle,
+    managers: Managers,
+    addresses: Addresses,
 }
 
 impl Others {
+    pub(crate) fn new(raft_id: u64, handle: &Handle, managers: &Managers, addresses: &Addresses) -> Self {
+        Self {
+            raft_id,
+            handle: handle.clone(),
+            managers: managers.clone(),
+            addresses: addresses.clone(),
+        }
+    }
+
+    /// Whether the cluster takes the node for alive. If it has no session, it is about to open one or to be marked down.
+    pub(super) fn is_ready(&self, node: &NodeId) -> bool {
+        let view = self.handle.view();
+        view.node(node)
+            .is_some_and(|node| node.status.state == NodeState::Ready)
+    }
+
     /// True once a manager has passed the request on to the node.
     pub(super) async fn ask(&self, node: &NodeId, stream: StreamRequest) -> bool {
         let Some(own) = self.addresses.of(self.raft_id) else {

@@ -48,6 +48,20 @@ async fn requests_beyond_the_bound_are_refused() {
 }
 
 #[tokio::test]
+async fn a_request_that_a_lost_session_took_is_repeated_in_the_next() {
+    let broker = Broker::new(IdGen::from_number(1));
+    let [node, other] = [2, 3].map(|seed| NodeId::mint(&mut IdGen::from_number(seed)));
+    let mut lost = broker.requests_for(&node);
+    let mut open = Box::pin(broker.open(&node, exec()));
+    assert!(futures::poll!(&mut open).is_pending());
+    let request = lost.try_recv().unwrap();
+    assert!(broker.requests_for(&other).is_empty());
+    assert_eq!(broker.requests_for(&node).try_recv(), Ok(request));
+    drop(open);
+    assert!(broker.requests_for(&node).is_empty());
+}
+
+#[tokio::test]
 async fn who_goes_away_while_waiting_leaves_nothing() {
     let broker = Broker::new(IdGen::from_number(1));
     let node = NodeId::mint(&mut IdGen::from_number(2));

@@ -4,6 +4,7 @@
 
 mod drivers;
 mod firewalls;
+mod keys;
 mod mtu;
 mod peers;
 mod power_cut;
