@@ -250,6 +250,10 @@ fn measure_changes() -> io::Result<()> {
     let nodes = 100;
     let mut fleet = Fleet::prepare(nodes, ENDPOINTS).map_err(io::Error::other)?;
     fleet.connect(0..nodes);
+    // The sessions' first messages are no part of a change.
+    let begun = Instant::now();
+    fleet.catch_up().map_err(io::Error::other)?;
+    print_time("open", begun.elapsed())?;
     for node in 0..20 {
         let begun = Instant::now();
         let ended = fleet.fail_task(node).map_err(io::Error::other)?;

@@ -107,9 +107,26 @@ impl Fleet {
         Ok(task.id.clone())
     }
 
-    /// Does what sessions do outside the loop, and counts the nodes that learn of this endpoint's end.
+    /// Delivers all that waits, such as the first messages of new sessions, and counts the messages.
+    pub fn catch_up(&mut self) -> Outcome<usize> {
+        let mut messages = 0;
+        self.send_waiting(|_, _| messages += 1)?;
+        Ok(messages)
+    }
+
+    /// Delivers all that waits, and counts the nodes that learn of this endpoint's end.
     pub fn deliver(&mut self, ended: &TaskId) -> Outcome<usize> {
         let mut informed = BTreeSet::new();
+        self.send_waiting(|node, received| {
+            if received.tables.endpoints.get(ended) == Some(&None) {
+                informed.insert(node);
+            }
+        })?;
+        Ok(informed.len())
+    }
+
+    /// Does what sessions do outside the manager's loop.
+    fn send_waiting(&mut self, mut receive: impl FnMut(NodeId, Assignments)) -> Outcome<()> {
         for output in self.cluster.collected.replace(Vec::new()).unwrap_or_default() {
             let (node, sent) = match output {
                 Output::Opening { node, opening } => (node, opening.since(self.held, &self.missed)),
@@ -120,11 +137,9 @@ impl Fleet {
                 }
                 _ => continue,
             };
-            if over_the_wire(sent)?.tables.endpoints.get(ended) == Some(&None) {
-                informed.insert(node);
-            }
+            receive(node, over_the_wire(sent)?);
         }
-        Ok(informed.len())
+        Ok(())
     }
 
     fn send_reports(&mut self, number: usize, reports: Vec<TaskReport>) {
@@ -171,6 +186,7 @@ mod tests {
     fn nodes_learn_of_a_change_when_it_happens_or_when_they_reconnect() {
         let mut fleet = Fleet::prepare(10, 30).unwrap();
         fleet.connect(0..4);
+        assert_eq!(fleet.catch_up().unwrap(), 4, "one message for each session");
         let ended = fleet.fail_task(0).unwrap();
         assert_eq!(fleet.deliver(&ended).unwrap(), 4);
         fleet.connect(4..10);
