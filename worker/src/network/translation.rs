@@ -200,6 +200,16 @@ impl Translation {
             let users = self.known.services.iter().filter(|(_, service)| in_them(service));
             touched.extend(users.map(|(id, _)| id.clone()));
         }
+        if !diff.nodes.is_empty() {
+            let names_an_address =
+                |service: &TableService| service.ports.iter().any(|port| port.host_ip.is_some());
+            let services = self
+                .known
+                .services
+                .iter()
+                .filter(|(_, service)| names_an_address(service));
+            touched.extend(services.map(|(id, _)| id.clone()));
+        }
         touched
     }
 
@@ -247,7 +257,22 @@ impl Translation {
         };
         let tasks = self.members.get(id).into_iter().flatten();
         let members: Vec<Member<'_>> = tasks.filter_map(|task| self.member(task)).collect();
-        build(id, service, &self.known.networks, &members)
+        let mut made = build(id, service, &self.known.networks, &members);
+        let ingress = service
+            .ports
+            .iter()
+            .filter(|port| port.mode == model::PortMode::Ingress);
+        for address in ingress.filter_map(|port| port.host_ip) {
+            // That node publishes the port, and leads to the tasks here as well.
+            if self.is_another_nodes(address) {
+                made.ports.retain(|key, _| key.address != Some(address));
+            }
+        }
+        made
+    }
+
+    fn is_another_nodes(&self, address: IpAddr) -> bool {
+        self.tables.others.nodes.contains_key(&address)
     }
 
     fn member(&self, task: &TaskId) -> Option<Member<'_>> {

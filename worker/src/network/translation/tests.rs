@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::testing::network::{INGRESS, NET, Sketch, at, attachment, network, node, service, task};
+use shoal_core::dispatcher::TableNode;
 use shoal_core::model::{PortMode, PublishedPort, Slot};
 use shoal_overlay_net::desired::Published;
 use std::net::{IpAddr, SocketAddr};
@@ -262,6 +263,35 @@ fn published_ports_lead_to_all_tasks_or_to_this_nodes_own() {
     let without = translated_from(&sketch);
     let keys: Vec<String> = without.tables().ports.keys().map(PortKey::to_string).collect();
     assert_eq!(keys, ["8080/tcp"], "no task here has the host's port");
+}
+
+#[test]
+fn a_port_on_another_nodes_address_is_left_to_that_node() {
+    let mut sketch = Sketch::new();
+    sketch.service(1, "web", &[NET, INGRESS], &[]);
+    for last in 1..=3 {
+        sketch.port(1, 80, 8080, PortMode::Ingress, Some([192, 0, 2, last].into()));
+    }
+    let held = sketch.tables();
+    let mut translation = translated_from(&sketch);
+    let mut next = held.clone();
+    for last in [1, 2] {
+        let described = TableNode {
+            address: [192, 0, 2, last].into(),
+            key: None,
+            next_key: None,
+        };
+        next.nodes.insert(node(last.into()), described);
+    }
+    translation.update(at(2), &difference(&held, &whole(&next)));
+    let keys: Vec<String> = translation
+        .tables()
+        .ports
+        .keys()
+        .map(PortKey::to_string)
+        .collect();
+    // An address that no node is known to have is tried, so that a mistyped one is reported.
+    assert_eq!(keys, ["192.0.2.1:8080/tcp", "192.0.2.3:8080/tcp"]);
 }
 
 #[test]

@@ -1,10 +1,15 @@
-//! Kinds of networks across hosts: over an IPv6 underlay, `bridge`, `--attachable`, and a replaced `ingress`.
+//! Kinds of networks across hosts: over an IPv6 underlay, `bridge`, `--attachable`, a replaced `ingress`, and the
+//! network options of a compose file.
 //!
 //! Those that one host can show are in `tests/tests/network`.
 
 use super::{HOSTS, all_meet, deploy, task_on_each, wait_verified, web_address};
 use anyhow::{Context, Result, ensure};
-use shoal_tests::{Host, HostOptions, Lan, PATIENCE, cluster, finish, join, until, wait_nodes};
+use rustix::net::{
+    AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, ipproto, recv, sendto, socket_with,
+};
+use shoal_tests::{Host, HostOptions, Lan, Netns, PATIENCE, cluster, finish, join, until, wait_nodes};
+use std::{collections::BTreeSet, net::SocketAddr};
 
 #[test]
 fn hosts_that_have_only_ipv6_carry_both_kinds_of_networks() -> Result<()> {
@@ -128,6 +133,83 @@ fn the_ingress_network_is_replaced_while_nobody_uses_it() -> Result<()> {
     let refused = hosts[0].shoal_fails(1, &create)?;
     ensure!(refused.contains("service \"web\""), "{refused}");
     finish(hosts)
+}
+
+#[test]
+fn a_stacks_chosen_addresses_round_robin_names_and_ports_work_across_hosts() -> Result<()> {
+    let lan = Lan::new()?;
+    let hosts = cluster(&lan, &["one"], &["two"])?;
+    let command = shoal_tests::WEB.map(|word| word.replace('$', "$$"));
+    let subnets = serde_json::json!([{"subnet": "10.9.0.0/24"}, {"subnet": "fd00:9::/64"}]);
+    let stack = serde_json::json!({
+        "networks": {"default": {"ipam": {"config": subnets}}},
+        "services": {
+            "fixed": {
+                "image": "busybox:1", "command": command, "stop_signal": "KILL",
+                "networks": {"default": {"ipv4_address": "10.9.0.77", "ipv6_address": "fd00:9::77"}},
+                "ports": [
+                    {"target": 80, "published": "8080", "host_ip": HOSTS[0]},
+                    "8090-8091:79-80",
+                    "3868:38/sctp",
+                ],
+                "deploy": {"placement": {"constraints": ["node.hostname==two"]}},
+            },
+            "each": {
+                "image": "busybox:1", "command": command, "stop_signal": "KILL",
+                "deploy": {"mode": "global", "endpoint_mode": "dnsrr"},
+            },
+        },
+    });
+    let file = crate::compose_file(&hosts[0], &stack.to_string())?;
+    hosts[0].shoal(&["stack", "deploy", "-c", &file, "app"])?;
+    let each = task_on_each(&hosts, "app_each")?;
+    let fixed = hosts[1].task_net(&hosts[0].running("app_fixed", 1)?[0])?;
+    let page = until("the page", PATIENCE, || fixed.get("127.0.0.1:80"))?;
+    for (from, to) in [
+        (&each[0], "10.9.0.77:80".to_owned()),
+        (&each[0], "[fd00:9::77]:80".to_owned()),
+        (&lan.net, format!("{}:8080", HOSTS[0])),
+        (&lan.net, format!("{}:8091", HOSTS[0])),
+    ] {
+        ensure!(until(&to, PATIENCE, || from.get(&to))? == page, "{to}");
+    }
+    let elsewhere = lan.net.get(&format!("{}:8080", HOSTS[1]));
+    ensure!(
+        elsewhere.is_err(),
+        "the port answers on another address than its host_ip"
+    );
+    until("the name to stand for both tasks", PATIENCE, || {
+        let found = each[0].lookup("each")?.into_iter();
+        let pages = found.map(|address| each[0].get(&SocketAddr::new(address, 80).to_string()));
+        let pages = pages.collect::<Result<BTreeSet<_>>>()?;
+        ensure!(pages.len() == 2, "{pages:?}");
+        Ok(())
+    })?;
+    sctp_arrives(&lan.net, &fixed)?;
+    finish(hosts)
+}
+
+/// Sends the first packet of an association to port 3868 of the first host. Raw sockets need no SCTP in the kernel.
+fn sctp_arrives(client: &Netns, task: &Netns) -> Result<()> {
+    /// From port 5000, with its CRC32c, without which it would not be tracked: one INIT chunk.
+    const INIT: [u8; 32] = [
+        19, 136, 15, 28, 0, 0, 0, 0, 229, 103, 81, 7, 1, 0, 0, 20, 0, 0, 0, 1, 0, 1, 0, 0, 0, 1, 0, 1, 0, 0,
+        0, 1,
+    ];
+    let flags = SocketFlags::NONBLOCK | SocketFlags::CLOEXEC;
+    let open = || socket_with(AddressFamily::INET, SocketType::RAW, flags, Some(ipproto::SCTP));
+    let (from, to) = (client.inside(open)??, task.inside(open)??);
+    let host = SocketAddr::new(HOSTS[0].parse()?, 0);
+    sendto(&from, &INIT, SendFlags::empty(), &host)?;
+    let mut packet = [0; 128];
+    until("the SCTP packet", PATIENCE, || {
+        Ok(recv(&to, &mut packet, RecvFlags::empty())?)
+    })?;
+    ensure!(
+        packet[12..16] == [198, 51, 100, 1] && packet[22..24] == [0, 38],
+        "{packet:?}"
+    );
+    Ok(())
 }
 
 fn wait_pages(lan: &Lan, address: &str, count: usize) -> Result<()> {
