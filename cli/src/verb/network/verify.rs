@@ -10,7 +10,7 @@ use crate::{
     output::print,
     verb::{node::list_nodes, service::list_tasks},
     view::{
-        network::verified::{Checked, Fault, missing, report},
+        network::verified::{Checked, Fault, missing, report, shared_address},
         node::Summary,
     },
     wire::refused,
@@ -46,7 +46,7 @@ pub(crate) async fn run(client: &Client, _: VerifyArgs) -> Result<()> {
     // Those that came or went meanwhile are no fault.
     let after = tasks().await?;
     let checked = answers.into_iter().map(|(node, answer)| {
-        let faults = match answer {
+        let mut faults = match answer {
             Ok(answer) => {
                 let mut faults = missing(&node.node.id, [&before, &after], &answer.addresses);
                 faults.extend(Fault::all_of(answer));
@@ -54,6 +54,7 @@ pub(crate) async fn run(client: &Client, _: VerifyArgs) -> Result<()> {
             }
             Err(why) => vec![Fault::new(why, "")],
         };
+        faults.extend(shared_address(node, &nodes));
         Checked {
             node: node.hostname().to_owned(),
             faults,

@@ -2,7 +2,7 @@
 //!
 //! Pure: the verb asks the nodes and the managers, and ends with the exit code.
 
-use crate::view::task::Summary;
+use crate::view::{node, task::Summary};
 use shoal_api::v1;
 use shoal_core::model::{NodeId, TaskState};
 use std::collections::BTreeSet;
@@ -69,6 +69,21 @@ pub(crate) fn missing(node: &NodeId, [before, after]: [&[Summary]; 2], there: &[
         })
     });
     faults.collect()
+}
+
+/// Another node with this node's address. Joining refuses that, but a member may get another address when it restarts.
+/// The managers take an address away only from a node that is down.
+pub(crate) fn shared_address(node: &node::Summary, nodes: &[node::Summary]) -> Option<Fault> {
+    let address = &node.node.description.as_ref()?.address;
+    let mut others = nodes.iter().filter(|other| other.node.id != node.node.id);
+    let other = others.find(|other| {
+        let description = other.node.description.as_ref();
+        description.is_some_and(|other| !address.is_empty() && other.address == *address)
+    })?;
+    Some(Fault::new(
+        format!("node {} has the same address, {address}", other.hostname()),
+        "give one of the two hosts another address, and restart its daemon",
+    ))
 }
 
 pub(crate) fn report(nodes: &[Checked]) -> String {

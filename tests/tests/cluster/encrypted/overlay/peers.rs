@@ -1,10 +1,10 @@
-//! WireGuard peers that are hard to reach: one whose clock is behind, and one behind NAT.
+//! WireGuard peers that are hard to reach: one whose clock is behind, one behind NAT, and one with another's address.
 //!
 //! The containers keep running, so that only the mesh is measured.
 
-use super::{all_meet, deploy, wait_verified, web_address};
+use super::{HOSTS, all_meet, deploy, task_on_each, wait_verified, web_address};
 use anyhow::{Result, ensure};
-use shoal_tests::{Host, HostOptions, Lan, PATIENCE, cluster, cluster_with, finish, text, until};
+use shoal_tests::{Host, HostOptions, Lan, PATIENCE, cluster, cluster_with, finish, text, until, wait_nodes};
 use std::time::{Duration, Instant};
 
 #[test]
@@ -96,6 +96,57 @@ fn a_peer_behind_nat_that_roams_is_left_where_it_is() -> Result<()> {
     let missed = hosts[1].run("nft", "list counter ip gateway missed")?;
     ensure!(missed.contains("packets 0 "), "{missed}");
     finish(hosts)
+}
+
+#[test]
+fn a_dead_nodes_address_is_handed_over_and_one_that_two_nodes_claim_is_named() -> Result<()> {
+    let lan = Lan::new()?;
+    let mut hosts = cluster(&lan, &["one"], &["two"])?;
+    deploy(&hosts, "web", &[], &["--constraint", "node.hostname!=three"])?;
+    let mut three = lan.host("three")?;
+    let token = hosts[0].shoal(&["cluster", "join-token", "-q", "worker"])?;
+    let token = token.trim_end();
+    three.shoal(&[
+        "cluster",
+        "join",
+        "--token",
+        token,
+        "--advertise-addr",
+        HOSTS[2],
+        HOSTS[0],
+    ])?;
+    wait_nodes(&hosts[0], 3)?;
+    // As a DHCP server may do it.
+    renumber(&mut three, "198.51.100.14")?;
+    renumber(&mut hosts[1], HOSTS[2])?;
+    hosts[0].run("ip", "neighbour flush dev lan")?;
+    let verify_says = |manager: &Host, expected: &dyn Fn(&str) -> bool| {
+        until("network verify to name the fault", PATIENCE, || {
+            let said = String::from_utf8(manager.shoal_output(&["network", "verify"])?.stdout)?;
+            ensure!(expected(&said), "{said}");
+            Ok(())
+        })
+    };
+
+    hosts[1].start_daemon()?;
+    verify_says(&hosts[0], &|said| {
+        said == "three: it is not ready, and cannot be asked\n"
+    })?;
+    all_meet(&task_on_each(&hosts, "web")?, "web")?;
+
+    three.start_daemon()?;
+    let named = format!("two: node three has the same address, {}", HOSTS[2]);
+    verify_says(&hosts[0], &|said| said.contains(&named))?;
+    three.finish()?;
+    finish(hosts)
+}
+
+/// Kills the host's daemon and gives the host another address.
+fn renumber(host: &mut Host, address: &str) -> Result<()> {
+    host.kill_daemon()?;
+    host.run("ip", "-4 address flush dev lan")?;
+    host.run("ip", &format!("address add {address}/24 dev lan"))?;
+    host.run("ip", "route replace default via 198.51.100.1").map(drop)
 }
 
 /// Shows the host's WireGuard port as another one, and counts and drops what is sent to the real one.
