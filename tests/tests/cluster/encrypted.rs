@@ -99,6 +99,13 @@ fn an_encrypted_network_is_one_across_hosts_and_nobody_between_them_reads_it() -
         node["PublicKey"].as_str().is_some_and(|key| key.len() == 44),
         "{node}"
     );
+    let link = hosts[1].router()?.run("ip", "-details link show nodes-wg")?;
+    let kind = if link.contains(" tun ") {
+        "shoal-net"
+    } else {
+        "kernel"
+    };
+    ensure!(node["WireGuard"] == kind, "{node} with {link}");
 
     // Connections go on without any daemon.
     hosts.iter_mut().try_for_each(Host::kill_daemon)?;

@@ -22,11 +22,12 @@ use std::{
 const TWO: &str = "host12";
 const THREE: &str = "host13";
 
-/// Delays each packet of the second host by 5 to 25 ms, so that packets overtake each other.
+/// Delays each packet from and to the second host. Packets with different delays overtake each other.
 struct Jitter(Child);
 
 impl Jitter {
-    fn start(lan: &Lan) -> Result<Self> {
+    /// `delay` is in milliseconds; `15+10` is 5 to 25.
+    fn start(lan: &Lan, delay: &str) -> Result<Self> {
         let ip = |words: &str| lan.net.run("ip", words);
         ip("link add side up type bridge")?;
         for (tap, bridge) in [("near", "lan"), ("far", "side")] {
@@ -34,7 +35,8 @@ impl Jitter {
             ip(&format!("link set {tap} master {bridge} up"))?;
         }
         let mut command = Command::new("dpipe");
-        command.args("vde_plug tap://near = wirefilter -d 15+10 -N = vde_plug tap://far".split(' '));
+        command
+            .args(format!("vde_plug tap://near = wirefilter -d {delay} -N = vde_plug tap://far").split(' '));
         command
             .process_group(0)
             .stdin(Stdio::null())
@@ -122,12 +124,34 @@ fn a_connection_outlasts_losses_a_one_way_cut_delay_and_reordering() -> Result<(
     })
     .context("after a cut in one direction")?;
 
-    let _jitter = Jitter::start(&lan)?;
+    let _jitter = Jitter::start(&lan, "15+10")?;
     let datagrams = Datagrams::start(&nets[0], &nets[1])?;
     transfer(&one, &two, || transfer(&two, &one, || Ok(()))).context("with delay")?;
     // The defence against replayed packets must not take late ones for replays.
     let count = datagrams.finish()?;
     ensure!(count.lost == 0 && count.early > 0, "{count:?}");
+    finish(hosts)
+}
+
+#[test]
+fn slow_and_lossy_paths_are_shown_with_what_would_help() -> Result<()> {
+    let lan = Lan::new()?;
+    let hosts = cluster(&lan, &["one"], &["two"])?;
+    let shown = |listed: &str, remedy: &str| {
+        until(listed, PATIENCE, || {
+            // It makes the nodes probe at once instead of every ten seconds.
+            hosts[0].shoal_output(&["network", "verify"])?;
+            let nodes = hosts[0].shoal(&["node", "ls"])?;
+            ensure!(nodes.contains(listed), "{nodes}");
+            let node = hosts[0].shoal(&["node", "inspect", "one"])?;
+            ensure!(node.contains(remedy), "{node}");
+            Ok(())
+        })
+    };
+    let _delay = Jitter::start(&lan, "55")?;
+    shown("slow: two", "on nodes that are close")?;
+    drop_from(&lan, TWO, "udp dport 51877 numgen inc mod 5 == 0")?;
+    shown("lossy: two", "look at the links and switches")?;
     finish(hosts)
 }
 
