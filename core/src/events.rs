@@ -5,12 +5,14 @@
 
 mod derive;
 mod filter;
+mod removed;
 #[cfg(test)]
 mod tests;
 mod words;
 
 pub use derive::of_changes;
 pub use filter::{EventFilter, FilterError};
+pub use removed::RemovedOwners;
 
 use crate::model::{Labels, WallTime};
 use std::{collections::BTreeMap, sync::Arc};

@@ -3,7 +3,7 @@
 //! Most changes are none: addresses that rest, requests that are remembered, states on a task's way to its start. Objects
 //! are named as they were at that time, also when they are gone by now.
 
-use super::{Action, ClusterEvent, Reference, Subject, words};
+use super::{Action, ClusterEvent, Reference, RemovedOwners, Subject, words};
 use crate::{
     model::{
         Cluster, HealthTest, Labels, Mode, Network, Node, NodeId, OUT_OF_MEMORY, Payload, PayloadKind,
@@ -16,17 +16,28 @@ use std::{cell::RefCell, collections::BTreeMap, sync::Arc};
 type Attributes = BTreeMap<&'static str, String>;
 
 /// What happened, in its order. `before` and `after` are the states around all of these changes.
-pub fn of_changes(changes: &[Event], before: &StoreView, after: &StoreView) -> Vec<ClusterEvent> {
+pub fn of_changes(
+    changes: &[Event],
+    before: &StoreView,
+    after: &StoreView,
+    removed: &mut RemovedOwners,
+) -> Vec<ClusterEvent> {
+    removed.remember(changes);
     let names = Names {
         changes,
         before,
         after,
+        removed,
         last: RefCell::default(),
     };
-    changes
+    let events = changes
         .iter()
         .flat_map(|change| names.events_of(change))
-        .collect()
+        .collect();
+    if changes.iter().any(|change| change.kind == EventKind::Removed) {
+        removed.forget_unused(after);
+    }
+    events
 }
 
 /// Finds what an object belongs to, which may have been made or removed by the same changes.
@@ -34,6 +45,7 @@ struct Names<'a> {
     changes: &'a [Event],
     before: &'a StoreView,
     after: &'a StoreView,
+    removed: &'a RemovedOwners,
     /// The service that was found last, and its labels: an entry has all tasks of one beside each other.
     last: RefCell<Option<(Arc<Service>, Arc<Labels>)>>,
 }
@@ -104,6 +116,10 @@ impl Names<'_> {
         let plain = |action| (action, Attributes::new());
         match (kind, old) {
             (EventKind::Created, _) => vec![plain(Action::Create)],
+            // The entry that takes the report of its end removes it too, so its last status is never stored.
+            (EventKind::Removed, _) if has_run(&task.status) && !task.status.state.is_terminal() => {
+                vec![plain(Action::Die), plain(Action::Remove)]
+            }
             (EventKind::Removed, _) => vec![plain(Action::Remove)],
             (EventKind::Updated, None) => Vec::new(),
             (EventKind::Updated, Some(old)) => {
@@ -228,6 +244,7 @@ impl Names<'_> {
             })
         };
         let known = self.after.service(id).or_else(|| self.before.service(id));
+        let known = known.or_else(|| self.removed.services.get(id));
         let service = Arc::clone(known.or_else(made)?);
         let labels = Arc::new(service.spec.labels.clone());
         self.last
@@ -245,6 +262,7 @@ impl Names<'_> {
     fn stack(&self, id: Option<&StackId>) -> Vec<Reference> {
         let Some(id) = id else { return Vec::new() };
         let known = self.after.stack(id).or_else(|| self.before.stack(id));
+        let known = known.or_else(|| self.removed.stacks.get(id));
         let made = || {
             self.changes.iter().find_map(|change| match &change.object {
                 Object::Stack(stack) if stack.id == *id => Some(stack),

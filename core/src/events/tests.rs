@@ -14,6 +14,7 @@ use crate::{
 struct World {
     store: Store,
     index: u64,
+    removed: RemovedOwners,
 }
 
 impl World {
@@ -31,7 +32,7 @@ impl World {
         let Applied::Took(changes) = self.store.apply(self.index, 1, entry) else {
             panic!("dropped");
         };
-        of_changes(&changes, &before, &self.store.snapshot())
+        of_changes(&changes, &before, &self.store.snapshot(), &mut self.removed)
     }
 
     /// As a line each: `TYPE NAME ACTION (attributes)`.
@@ -138,6 +139,7 @@ fn world() -> (World, Service, Node, Task) {
     let mut world = World {
         store: Store::new(),
         index: 0,
+        removed: RemovedOwners::default(),
     };
     assert_eq!(world.told(service.clone()), ["service web create ()"]);
     assert_eq!(world.told(node.clone()), ["node host create ()"]);
@@ -196,6 +198,17 @@ fn the_life_of_a_task() {
     assert_eq!(names, ["web", "web.2"]);
     assert!(events.iter().all(|event| event.action == Action::Remove));
     assert_eq!(events[1].shown()["node"], "host");
+}
+
+#[test]
+fn a_task_that_outlives_its_service_ends_under_its_name() {
+    let (mut world, service, _, mut task) = world();
+    task.status.state = TaskState::Running;
+    world.told(task.clone());
+    world.told(Change::Delete(ObjectKey::Service(service.id)));
+    let last = world.told(Change::Delete(ObjectKey::Task(task.id)));
+    assert_eq!(last, ["task web.2 die ()", "task web.2 remove ()"]);
+    assert!(world.removed.services.is_empty());
 }
 
 #[test]

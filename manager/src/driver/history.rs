@@ -3,7 +3,7 @@
 //! Kept under the lock of the published state. Beside the store's changes it is small, so that it reaches further back.
 
 use shoal_core::{
-    events::{ClusterEvent, of_changes},
+    events::{ClusterEvent, RemovedOwners, of_changes},
     model::WallTime,
     store::{Event, StoreView},
 };
@@ -24,6 +24,7 @@ pub(super) struct History {
     known_since: WallTime,
     /// Nothing was seen since `floor`.
     fresh: bool,
+    removed: RemovedOwners,
 }
 
 /// Events that were asked for are not kept any more; from `index` and `known_since` on they are.
@@ -55,6 +56,7 @@ impl History {
                 now
             },
             fresh: true,
+            removed: RemovedOwners::default(),
         }
     }
 
@@ -64,7 +66,7 @@ impl History {
             self.known_since = self.known_since.min(first.wall);
             self.fresh = false;
         }
-        for event in of_changes(changes, before, after) {
+        for event in of_changes(changes, before, after, &mut self.removed) {
             self.bytes += event.weight();
             self.kept.push_back(Arc::new(event));
         }

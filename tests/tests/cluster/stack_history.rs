@@ -1,4 +1,5 @@
 //! `stack history` lists the deploys of a stack, and `stack rollback` repeats one without its files.
+//! `service rollback` does the same for one service, and `events` tells how a stack ended.
 
 use super::compose_file;
 use anyhow::{Result, ensure};
@@ -105,5 +106,33 @@ fn five_earlier_revisions_are_kept_and_no_secret_that_was_removed() -> Result<()
     host.shoal(&["stack", "rollback", "-q", "--to=2", "app"])?;
     deploy(&host, &idle.replace("[password]", "[]"), "unused")?;
     expect_refusal(&host, &[], "\"app_password\" had in revision 9 is no longer kept")?;
+    host.finish()
+}
+
+#[test]
+fn a_service_returns_to_a_numbered_revision_with_its_secret() -> Result<()> {
+    let host = Host::with_busybox("service-rollback")?;
+    for (color, password) in [("red", "first"), ("blue", "second"), ("green", "second")] {
+        let stack = STACK.replace("COLOR: red", &format!("COLOR: {color}"));
+        deploy(&host, &stack, password)?;
+    }
+    let error = host.shoal_fails(1, &["service", "rollback", "--to=9", "app_web"])?;
+    ensure!(error.contains("revision 9"), "{error}");
+    host.shoal(&["service", "rollback", "-q", "--to=1", "app_web"])?;
+    expect_running(&host, "app_web", "red first")?;
+    host.finish()
+}
+
+#[test]
+fn events_of_a_removed_stack_name_it_until_its_last_task_is_gone() -> Result<()> {
+    let host = Host::with_busybox("stack-events")?;
+    let dependent = STACK.to_owned() + "  front: { <<: *web, depends_on: [web] }\n";
+    deploy(&host, &dependent, "first")?;
+    host.shoal(&["stack", "rm", "--detach=false", "app"])?;
+    let words =
+        "events --since=1h --until=0s --filter=stack=app --filter=type=task --filter=event=die --format";
+    let words: Vec<_> = words.split(' ').chain(["{{.Actor.Attributes.name}}"]).collect();
+    let ended = host.shoal(&words)?;
+    ensure!(ended == "app_front.1\napp_web.1\n", "{ended}");
     host.finish()
 }
