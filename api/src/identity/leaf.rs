@@ -106,12 +106,12 @@ impl fmt::Debug for Credentials {
 /// When to renew: between half and four fifths of the certificate's life, where `random` says, so that
 /// members that joined together do not renew together.
 pub fn renewal_time(validity: Validity, random: u64) -> WallTime {
-    let life = u128::from(validity.not_after.0.abs_diff(validity.not_before.0));
+    let life = u128::from(validity.not_after.0.abs_diff(validity.issued().0));
     let earliest = life / 2;
     let spread = life * 4 / 5 - earliest;
     let after = earliest + spread * u128::from(random) / u128::from(u64::MAX);
     let after = i64::try_from(after).unwrap_or(i64::MAX);
-    WallTime(validity.not_before.0.saturating_add(after))
+    WallTime(validity.issued().0.saturating_add(after))
 }
 
 pub(super) fn set_validity(params: &mut CertificateParams, now: WallTime, life: Duration) {
@@ -120,7 +120,8 @@ pub(super) fn set_validity(params: &mut CertificateParams, now: WallTime, life: 
     // Before 1970 nothing was certified; a clock that says so gets the epoch.
     let begins = epoch + Duration::from_secs(u64::try_from(begins).unwrap_or(0));
     params.not_before = begins;
-    params.not_after = begins + life;
+    // The life counts from now, or a certificate of one hour would be expired when it is issued.
+    params.not_after = begins + super::BACKDATED + life;
 }
 
 /// What a leaf says. The SAN's URIs name cluster, holder and role; a manager's DNS names are what its

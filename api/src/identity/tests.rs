@@ -184,7 +184,7 @@ fn renewal_falls_between_half_and_four_fifths() {
     let identity = Identity::admin(cluster.id.clone(), "ann");
     let validity = cluster.credentials(&identity, now()).validity().unwrap();
     let days = |n: u64| i64::try_from(Duration::from_secs(n * 24 * 3600).as_nanos()).unwrap();
-    let offset = |random| renewal_time(validity, random).0 - validity.not_before.0;
+    let offset = |random| renewal_time(validity, random).0 - validity.issued().0;
     assert_eq!(offset(0), days(45));
     assert_eq!(offset(u64::MAX), days(72));
     assert!((days(58)..days(59)).contains(&offset(u64::MAX / 2)));

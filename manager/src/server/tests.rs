@@ -12,17 +12,13 @@ use std::time::{Duration, Instant};
 use tokio::{sync::mpsc, time::timeout};
 use tokio_stream::wrappers::ReceiverStream;
 
-/// Certificates begin an hour before they are made.
-const BACKDATED: Duration = Duration::from_secs(3600);
 /// Long enough to connect on a busy machine.
 const LEFT: Duration = Duration::from_secs(4);
 
 fn short_lived(manager: &TestManager, state: &std::path::Path, identity: &Identity) -> Credentials {
     let root = manager.root(state);
     let key = NewKey::generate().unwrap();
-    let certificate = root
-        .issue(&key.csr_pem, identity, now(), BACKDATED + LEFT)
-        .unwrap();
+    let certificate = root.issue(&key.csr_pem, identity, now(), LEFT).unwrap();
     key.certified(certificate, root.certificate_pem().to_owned())
 }
 
