@@ -1,0 +1,58 @@
+//! A data directory of the first release (commit 390188e) opens whole: services, tasks, networks, image and volume.
+//!
+//! `tests/data/version-1.tar.gz` is that of a one-node cluster. Its image's busybox is left out of the archive, as file and as
+//! blob; this machine's takes its place.
+
+use anyhow::{Context, Result, ensure};
+use shoal_tests::{Host, HostOptions, PATIENCE, install, until};
+use std::{fs, path::Path};
+
+fn unpack(host: &Host) -> Result<()> {
+    let archive = Path::new(env!("CARGO_MANIFEST_DIR")).join("data/version-1.tar.gz");
+    let state = host.state_dir();
+    fs::create_dir(&state)?;
+    let mut tar = host.command("tar");
+    let status = tar.arg("-xzf").arg(archive).arg("-C").arg(&state).status()?;
+    ensure!(status.success(), "tar: {status}");
+    let layer = fs::read_dir(state.join("runtime/layers"))?
+        .next()
+        .context("no layer")??;
+    install(Path::new("/bin/busybox"), &layer.path().join("bin/busybox"))
+}
+
+#[test]
+fn a_cluster_of_the_first_release_runs_again_after_its_certificate_has_expired() -> Result<()> {
+    let options = HostOptions {
+        clock: Some("+400d"),
+        ..HostOptions::default()
+    };
+    let mut host = Host::new("upgraded", options)?;
+    unpack(&host)?;
+    host.start_daemon()?;
+    for (service, replicas) in [("kept_web", 3), ("kept_store", 1), ("every", 1)] {
+        until("the stored tasks to be replaced", PATIENCE, || {
+            for task in host.running(service, replicas)? {
+                host.shoal(&["exec", &task, "hostname"])?;
+            }
+            Ok(())
+        })?;
+    }
+    let page = until("the published port", PATIENCE, || {
+        host.net()?.get("127.0.0.1:18099")
+    })?;
+    ensure!(page.contains("hello"), "{page}");
+    let page = host.shoal(&["exec", "kept_store.1", "wget", "-qO-", "http://site/"])?;
+    ensure!(page == "hello\n", "by its alias: {page}");
+    until("the volume to have both starts", PATIENCE, || {
+        let log = host.shoal(&["exec", "kept_store.1", "cat", "/data/log"])?;
+        ensure!(log == "started\nstarted\n", "{log}");
+        Ok(())
+    })?;
+
+    // The revision before the last update is there too, and new tasks can be made of the image.
+    host.shoal(&["service", "rollback", "--detach", "--to=1", "every"])?;
+    let spec = host.inspect("service", "every")?["Spec"].to_string();
+    ensure!(spec.contains("A=1") && !spec.contains("B=2"), "{spec}");
+    host.shoal(&["service", "scale", "kept_web=4"])?;
+    host.finish()
+}
