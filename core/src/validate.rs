@@ -167,6 +167,13 @@ pub fn is_kind(kind: &str) -> bool {
     is_generic_name(kind) && !kind.contains('=')
 }
 
+/// The checks of the labels that a node is started with.
+pub fn engine_labels(given: &Labels) -> Vec<FieldFault> {
+    let mut faults = Faults::default();
+    labels(&mut faults, "engine_labels", given);
+    faults.found
+}
+
 /// The checks of the cluster's spec.
 pub fn cluster(spec: &ClusterSpec) -> Vec<FieldFault> {
     let mut faults = Faults::default();
@@ -189,10 +196,14 @@ pub fn cluster(spec: &ClusterSpec) -> Vec<FieldFault> {
         );
     }
     let hour = Duration::from_secs(3600);
-    if spec.certificate_life < hour {
+    // A hundred years: users of Swarm ask for 99, and wall time ends in 2262.
+    if !(hour..=hour * 876_000).contains(&spec.certificate_life) {
         faults.invalid(
             "certificate_life",
-            format!("expected at least 1h, found {:?}", spec.certificate_life),
+            format!(
+                "expected at least 1h and at most 100 years, found {:?}",
+                spec.certificate_life
+            ),
         );
     }
     network::pools(&mut faults, &spec.pools);

@@ -45,8 +45,8 @@ const RAFT_ID_BITS: u64 = 63;
 pub struct FoundConfig {
     /// `<state>/raft`. Must be missing or empty.
     pub folder: PathBuf,
-    /// The cluster's name.
-    pub name: String,
+    /// The cluster's settings, validated by the caller. Its pools are replaced by those chosen for `pools`.
+    pub spec: ClusterSpec,
     /// `host:port` at which the manager will be reached.
     pub address: String,
     pub availability: Availability,
@@ -171,9 +171,8 @@ pub async fn found(config: FoundConfig) -> Result<Founded, FoundError> {
     let key = NewKey::generate()?;
     let identity = Identity::node(cluster.clone(), node.clone(), Role::Manager);
     let spec = ClusterSpec {
-        name: config.name.clone(),
         pools: pools.clone(),
-        ..ClusterSpec::default()
+        ..config.spec.clone()
     };
     let certificate = root.issue(&key.csr_pem, &identity, now, spec.certificate_life)?;
     let credentials = key.certified(certificate, root.certificate_pem().to_owned());

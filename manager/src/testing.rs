@@ -85,7 +85,10 @@ impl TestManager {
     pub(crate) async fn found(state: &Path) -> Self {
         let founded = Manager::bootstrap(FoundConfig {
             folder: state.join("raft"),
-            name: "test".to_owned(),
+            spec: shoal_core::model::ClusterSpec {
+                name: "test".to_owned(),
+                ..Default::default()
+            },
             address: "127.0.0.1:2377".to_owned(),
             availability: Availability::Active,
             pools: PoolsAsked::default(),

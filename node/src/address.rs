@@ -5,6 +5,7 @@
 use crate::routes::way_out;
 use shoal_core::model::host_of;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use tokio::net::lookup_host;
 
 /// Any port: nothing is sent there.
 const PORT: u16 = 9;
@@ -68,20 +69,27 @@ pub(crate) fn found(managers: &[String]) -> Option<IpAddr> {
     toward(manager.map(|manager| manager.ip()).or_else(way_out)?)
 }
 
-/// The host by which other nodes reach this one; empty where it listens on this machine alone.
-pub(crate) fn of_node(advertise: Option<&str>, listen: Option<SocketAddr>, found: Option<IpAddr>) -> String {
+/// The IP address by which other nodes reach this one; empty where it listens on this machine alone.
+pub(crate) fn of_node(
+    advertised: Option<IpAddr>,
+    listen: Option<SocketAddr>,
+    found: Option<IpAddr>,
+) -> String {
     let listen = listen.map(|listen| listen.ip()).filter(|ip| !ip.is_unspecified());
-    let host = match (advertise, listen.or(found)) {
-        (Some(advertise), _) => host_of(advertise).to_owned(),
-        (None, Some(ip)) => ip.to_string(),
-        (None, None) => String::new(),
-    };
-    let is_local = |ip: IpAddr| ip.is_loopback() || ip.is_unspecified();
-    if host.parse().is_ok_and(is_local) {
-        String::new()
-    } else {
-        host
+    let ip = advertised.or(listen).or(found);
+    let ip = ip.filter(|ip| !ip.is_loopback() && !ip.is_unspecified());
+    ip.map(|ip| ip.to_string()).unwrap_or_default()
+}
+
+/// The IP address of an advertised `host[:port]`, which tunnels need; of a name's addresses, one of IPv4 first.
+/// Debian maps a machine's own name to 127.0.1.1, so a name's loopback addresses do not count.
+pub(crate) async fn resolve(advertise: &str) -> Option<IpAddr> {
+    let host = host_of(advertise);
+    if let Ok(ip) = advertise.parse().or(host.parse()) {
+        return Some(ip);
     }
+    let found = lookup_host((host, PORT)).await.ok()?.map(|address| address.ip());
+    found.filter(|ip| !ip.is_loopback()).min()
 }
 
 #[cfg(test)]
@@ -118,14 +126,28 @@ mod tests {
             (None, Some("0.0.0.0:2377"), "10.0.0.5"),
             (None, Some("10.0.0.9:2377"), "10.0.0.9"),
             (None, Some("127.0.0.1:2377"), ""),
-            (Some("one.example:99"), Some("0.0.0.0:2377"), "one.example"),
+            (Some("192.0.2.1"), Some("10.0.0.9:2377"), "192.0.2.1"),
+            (Some("127.0.0.1"), None, ""),
         ] {
+            let advertise = advertise.map(|ip| ip.parse().unwrap());
             let listen = listen.map(|listen| listen.parse().unwrap());
             assert_eq!(
                 of_node(advertise, listen, found),
                 expect,
                 "{advertise:?} {listen:?}"
             );
+        }
+    }
+
+    #[tokio::test]
+    async fn an_advertised_host_is_an_ip_address_or_nothing() {
+        for (advertise, expect) in [
+            ("192.0.2.1:99", Some("192.0.2.1")),
+            ("fd00::1", Some("fd00::1")),
+            ("[fd00::1]:99", Some("fd00::1")),
+            ("localhost:99", None),
+        ] {
+            assert_eq!(resolve(advertise).await, expect.map(|ip| ip.parse().unwrap()));
         }
     }
 

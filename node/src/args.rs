@@ -36,7 +36,7 @@ pub struct NodeArgs {
     #[arg(long, env = "SHOAL_LISTEN", value_name = "ADDRESS:PORT")]
     pub listen: Option<SocketAddr>,
 
-    /// The address by which other nodes reach this one [default: the listen address]
+    /// The address or network interface by which other nodes reach this one [default: the listen address]
     #[arg(long, env = "SHOAL_ADVERTISE", value_name = "ADDRESS[:PORT]")]
     pub advertise: Option<String>,
 
@@ -91,6 +91,16 @@ pub struct NodeArgs {
     /// The directory with ca.pem, cert.pem and key.pem for --docker-listen [default: /etc/shoal/docker]
     #[arg(long, env = "SHOAL_DOCKER_CERTS_DIR", value_name = "DIR")]
     pub docker_certs_dir: Option<PathBuf>,
+
+    /// A label of this node, which constraints and spread preferences name as engine.labels.KEY; may be repeated [default:
+    /// none]
+    #[arg(
+        long = "label",
+        env = "SHOAL_LABELS",
+        value_name = "KEY=VALUE",
+        value_delimiter = ','
+    )]
+    pub labels: Vec<String>,
 
     /// A generic resource of this node, KIND=COUNT or KIND=NAME, which services reserve; may be repeated [default: none]
     #[arg(

@@ -2,13 +2,19 @@
 //!
 //! Called by the client, before there is a cluster too; never by another node.
 
+use crate::config::PORT;
+use crate::interfaces::{AddressError, Interfaces};
 use crate::joining::{JoinError, JoinSpec};
 use crate::roles::{InitSpec, Roles, RolesError};
 use shoal_api::convert::{self, Details, Malformed, details_of, status};
 use shoal_api::v1::{self, ErrorCode, bootstrap_server::Bootstrap};
-use shoal_core::model::Availability;
+use shoal_core::model::{Availability, ClusterSpec, host_of};
+use shoal_core::validate;
 use shoal_manager::{FoundError, PoolsAsked};
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
+use std::time::Duration;
+use tokio::net::lookup_host;
 use tonic::{Request, Response, Status};
 
 /// The service.
@@ -21,6 +27,38 @@ impl BootstrapService {
     pub(crate) fn new(roles: Arc<Roles>) -> Self {
         Self { roles }
     }
+
+    /// Reads the addresses of a request, in which an empty one is not given.
+    async fn addresses(&self, listen: &str, advertise: &str, data_path: &str) -> Result<Addresses, Status> {
+        let config = self.roles.config();
+        let interfaces = Interfaces::of_host().map_err(|error| refuse(&error.into()))?;
+        let mut addresses = Addresses::default();
+        if !listen.is_empty() {
+            let listen = interfaces.listen(listen, PORT);
+            addresses.listen = Some(listen.map_err(|error| invalid("listen_address", &error))?);
+        }
+        let advertise = Some(advertise).filter(|text| !text.is_empty());
+        if let Some(text) = advertise.or(config.advertise.as_deref()) {
+            let refused = |error| invalid("advertise_address", &error);
+            let advertise = interfaces.advertise(text).map_err(refused)?;
+            refuse_unknown_name(&interfaces, &advertise)
+                .await
+                .map_err(refused)?;
+            addresses.advertise = Some(advertise);
+        }
+        if !data_path.is_empty() {
+            let data_path = interfaces.data_path(data_path);
+            addresses.data_path = Some(data_path.map_err(|error| invalid("data_path_address", &error))?);
+        }
+        Ok(addresses)
+    }
+}
+
+#[derive(Default)]
+struct Addresses {
+    listen: Option<SocketAddr>,
+    advertise: Option<String>,
+    data_path: Option<IpAddr>,
 }
 
 #[tonic::async_trait]
@@ -28,10 +66,18 @@ impl Bootstrap for BootstrapService {
     async fn init(&self, request: Request<v1::InitRequest>) -> Result<Response<v1::InitResponse>, Status> {
         let request = request.into_inner();
         let availability = availability(request.availability());
+        let addresses = self
+            .addresses(
+                &request.listen_address,
+                &request.advertise_address,
+                &request.data_path_address,
+            )
+            .await?;
         let spec = InitSpec {
-            name: request.name,
-            listen: optional_address(&request.listen_address)?,
-            advertise: Some(request.advertise_address).filter(|address| !address.is_empty()),
+            cluster: cluster_spec(&request)?,
+            listen: addresses.listen,
+            advertise: addresses.advertise,
+            data_path: addresses.data_path,
             availability,
             pools: PoolsAsked::parse(
                 &request.default_addr_pools,
@@ -54,6 +100,13 @@ impl Bootstrap for BootstrapService {
         request: Request<v1::JoinClusterRequest>,
     ) -> Result<Response<v1::JoinClusterResponse>, Status> {
         let request = request.into_inner();
+        let addresses = self
+            .addresses(
+                &request.listen_address,
+                &request.advertise_address,
+                &request.data_path_address,
+            )
+            .await?;
         let spec = JoinSpec {
             availability: availability(request.availability()),
             token: request
@@ -61,8 +114,9 @@ impl Bootstrap for BootstrapService {
                 .parse()
                 .map_err(|error| Malformed::new("token", error))?,
             managers: request.managers,
-            listen: optional_address(&request.listen_address)?,
-            advertise: Some(request.advertise_address).filter(|address| !address.is_empty()),
+            listen: addresses.listen,
+            advertise: addresses.advertise,
+            data_path: addresses.data_path,
         };
         let joined = self.roles.join(spec).await.map_err(|error| refuse(&error))?;
         Ok(Response::new(v1::JoinClusterResponse {
@@ -122,14 +176,42 @@ fn availability(asked: v1::Availability) -> Availability {
     }
 }
 
-fn optional_address(text: &str) -> Result<Option<std::net::SocketAddr>, Status> {
-    if text.is_empty() {
-        return Ok(None);
+/// The settings of a new cluster, checked before anything is made.
+fn cluster_spec(request: &v1::InitRequest) -> Result<ClusterSpec, Status> {
+    let default = ClusterSpec::default();
+    let name = if request.name.is_empty() {
+        &default.name
+    } else {
+        &request.name
+    };
+    let spec = ClusterSpec {
+        name: name.clone(),
+        task_history_limit: request.task_history_limit.unwrap_or(default.task_history_limit),
+        heartbeat_period: request
+            .heartbeat_period_ns
+            .map_or(default.heartbeat_period, Duration::from_nanos),
+        certificate_life: request
+            .certificate_life_ns
+            .map_or(default.certificate_life, Duration::from_nanos),
+        ..default
+    };
+    match validate::cluster(&spec).first() {
+        None => Ok(spec),
+        Some(fault) => Err(invalid(&fault.field, &fault.message)),
     }
-    text.parse().map(Some).map_err(|_unreadable| {
-        let message = format!("expected an address and a port such as 0.0.0.0:2377, found {text:?}");
-        status(Details::of(ErrorCode::Invalid, message).with_field("listen_address"))
-    })
+}
+
+/// A dotless name that this machine cannot look up is taken for a mistyped interface: nobody could reach the node by it.
+async fn refuse_unknown_name(interfaces: &Interfaces, advertise: &str) -> Result<(), AddressError> {
+    let host = host_of(advertise);
+    if host.contains(['.', ':']) || lookup_host((host, 0)).await.is_ok() {
+        return Ok(());
+    }
+    Err(interfaces.unknown("an IP address, a known host name", advertise))
+}
+
+fn invalid(field: &str, reason: &impl ToString) -> Status {
+    status(Details::of(ErrorCode::Invalid, reason.to_string()).with_field(field))
 }
 
 fn refuse(error: &RolesError) -> Status {

@@ -7,8 +7,8 @@ use crate::programs::{NamedPrograms, ProgramError, Programs};
 use serde::Deserialize;
 use shoal_agent_runtime::CDI_DIRS;
 use shoal_agent_runtime::image::{CERTS_DIRS, RegistrySettingError, RegistrySettings};
-use shoal_core::model::{GenericAmount, GenericResources};
-use shoal_core::validate::{MAX_DEVICES, MAX_GENERIC_KINDS, is_generic_name, is_kind};
+use shoal_core::model::{GenericAmount, GenericResources, Labels};
+use shoal_core::validate::{self, MAX_DEVICES, MAX_GENERIC_KINDS, is_generic_name, is_kind};
 use shoal_manager::PoolsAsked;
 use shoal_overlay_net::desired::Protocol;
 use shoal_worker::ImageLimits;
@@ -71,6 +71,8 @@ pub struct NodeConfig {
     pub programs: Programs,
     /// Where Docker's clients are answered.
     pub docker_api: DockerApi,
+    /// The node's engine labels.
+    pub labels: Labels,
     /// What this node has for services to reserve, beside cpus and memory.
     pub generic_resources: GenericResources,
     /// Where CDI files are; a later directory wins.
@@ -137,6 +139,8 @@ struct SettingsFile {
     docker_read_api: Option<bool>,
     docker_listen: Option<SocketAddr>,
     docker_certs_dir: Option<PathBuf>,
+    #[serde(default)]
+    labels: Vec<String>,
     /// Docker's name is read too.
     #[serde(default, alias = "node-generic-resources")]
     generic_resources: Vec<String>,
@@ -183,7 +187,6 @@ impl NodeConfig {
             &given_or(args.registries.mirrors, file.registry_mirrors),
             given_or(args.registries.certs_dirs, file.registry_certs_dirs),
         )?;
-        let generic_resources = given_or(args.generic_resources, file.generic_resources);
         let mut cdi_spec_dirs = given_or(args.cdi_spec_dirs, file.cdi_spec_dirs);
         if cdi_spec_dirs.is_empty() {
             cdi_spec_dirs = CDI_DIRS.iter().map(PathBuf::from).collect();
@@ -228,7 +231,8 @@ impl NodeConfig {
             favordynmods: args.favordynmods.or(file.favordynmods).unwrap_or(false),
             programs: Programs::find(named, own)?,
             docker_api,
-            generic_resources: generic(&generic_resources)?,
+            labels: labels(&given_or(args.labels, file.labels))?,
+            generic_resources: generic(&given_or(args.generic_resources, file.generic_resources))?,
             cdi_spec_dirs,
             open_host_ports: given_or(args.open_host_ports, file.open_host_ports)
                 .iter()
@@ -332,6 +336,29 @@ fn all_of<T: FromStr<Err = RegistrySettingError>>(
 /// The values of a flag that may be repeated; without any, those of the settings file.
 fn given_or<T>(flags: Vec<T>, file: Vec<T>) -> Vec<T> {
     if flags.is_empty() { file } else { flags }
+}
+
+/// Refuses at the start what the managers would refuse in each session.
+fn labels(texts: &[String]) -> Result<Labels, ConfigError> {
+    let mut labels = Labels::new();
+    for text in texts {
+        let parts = text.split_once('=');
+        let (key, given) = parts.ok_or_else(|| value("labels", "KEY=VALUE, such as disk=ssd", text))?;
+        if labels
+            .insert(key.to_owned(), given.to_owned())
+            .is_some_and(|other| other != given)
+        {
+            return Err(value("labels", "one value for a key", text));
+        }
+        if !validate::engine_labels(&labels).is_empty() {
+            return Err(value(
+                "labels",
+                "keys of one line, and at most 64 KiB in all",
+                format!("{text:.64}"),
+            ));
+        }
+    }
+    Ok(labels)
 }
 
 /// `gpu=UUID` for each one, or `ssd=3` for a number of them, as Docker's `node-generic-resources` has them.
@@ -497,6 +524,10 @@ mod tests {
         let config = build(&["--open-host-port", "8080,53/udp"], "open-host-ports = ['1']").unwrap();
         let open = BTreeSet::from([(Protocol::Tcp, 8080), (Protocol::Udp, 53)]);
         assert_eq!(config.open_host_ports, open);
+        let file = "labels = ['disk=ssd', 'note=a=b']";
+        assert_eq!(build(&[], file).unwrap().labels["note"], "a=b");
+        let given = Labels::from([("disk".to_owned(), String::new())]);
+        assert_eq!(build(&["--label", "disk="], file).unwrap().labels, given);
         let file = "node-generic-resources = ['gpu=a', 'ssd=3', 'gpu=b']";
         let config = build(&[], file).unwrap();
         let names = GenericAmount::Names(vec!["a".to_owned(), "b".to_owned()]);
@@ -591,6 +622,9 @@ mod tests {
                 vec!["--registry-mirror", "mirror.example"],
                 "registry-mirrors: expected http[s]://HOST",
             ),
+            (vec!["--label", "ssd"], "labels: expected KEY=VALUE"),
+            (vec!["--label", "=ssd"], "labels: expected keys of one line"),
+            (vec!["--label", "a=1,a=2"], "labels: expected one value"),
             (vec!["--log-level", "=="], "log-level: expected error, warn"),
             (
                 vec!["--generic-resource", "gpu"],

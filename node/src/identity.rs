@@ -7,7 +7,7 @@ use crate::files::{FileError, read_file, write_file};
 use serde::{Deserialize, Serialize};
 use shoal_api::identity::{Credentials, LiveCredentials, Party};
 use shoal_core::model::{ClusterId, NodeId, Role};
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 /// When the directory was made that the identity was first written into.
@@ -31,6 +31,12 @@ pub struct Membership {
     /// `host[:port]` by which others reach this node, where a user said it; otherwise its routes say it at each start.
     #[serde(default)]
     pub advertise: Option<String>,
+    /// The daemon's `advertise` setting at the last start, empty if it had none; absent in files of older versions.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub advertise_setting: Option<String>,
+    /// The address for containers' traffic between nodes, where a user chose another than the advertised one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub data_path: Option<IpAddr>,
 }
 
 /// A member's whole identity.
@@ -84,7 +90,15 @@ impl Membership {
             managers: Vec::new(),
             listen: None,
             advertise: None,
+            advertise_setting: None,
+            data_path: None,
         }
+    }
+
+    /// Whether the daemon's `advertise` setting replaces the stored address: the one that was chosen later counts.
+    pub(crate) fn is_outdated_by(&self, setting: &str) -> bool {
+        let last = self.advertise_setting.as_ref();
+        last.map_or(self.advertise.is_none(), |last| last != setting)
     }
 }
 

@@ -31,6 +31,7 @@ pub(crate) struct JoinSpec {
     pub listen: Option<SocketAddr>,
     /// `host[:port]`.
     pub advertise: Option<String>,
+    pub data_path: Option<IpAddr>,
     pub availability: Availability,
 }
 
@@ -122,6 +123,7 @@ pub(crate) async fn admit(spec: &JoinSpec, listener: Option<SocketAddr>) -> Resu
             managers,
             listen: spec.listen,
             advertise: spec.advertise.clone(),
+            data_path: spec.data_path,
             ..Membership::new(cluster, node, role)
         },
         credentials: key.certified(answer.certificate, answer.root_certificate),

@@ -17,6 +17,7 @@ pub mod file_limit;
 pub mod files;
 mod gate;
 pub mod identity;
+mod interfaces;
 mod joining;
 pub mod lock;
 pub mod log;

@@ -22,7 +22,7 @@ use shoal_agent_runtime::Runtime;
 use shoal_api::convert::details_of;
 use shoal_api::limits::MAX_MESSAGE_BYTES;
 use shoal_api::v1::{bootstrap_server::BootstrapServer, local_server::LocalServer};
-use shoal_core::model::{AddressPools, Availability, ClusterId, NodeId, NodeProblem, Role};
+use shoal_core::model::{AddressPools, Availability, ClusterId, ClusterSpec, NodeId, NodeProblem, Role};
 use shoal_manager::driver::{Ended, Handle};
 use shoal_manager::recover::RecoverError;
 use shoal_manager::{FoundError, PoolsAsked, StartError};
@@ -30,7 +30,7 @@ use shoal_overlay_net::{NetConfig, NetStatus};
 use shoal_worker::WorkerError;
 use shoal_worker::local::{LocalService, WorkerView};
 use start::Running;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::UnixListener;
@@ -46,9 +46,10 @@ const JOIN_PATIENCE: Duration = Duration::from_secs(30);
 /// How a cluster shall begin.
 #[derive(Clone, Debug)]
 pub(crate) struct InitSpec {
-    pub name: String,
+    pub cluster: ClusterSpec,
     pub listen: Option<SocketAddr>,
     pub advertise: Option<String>,
+    pub data_path: Option<IpAddr>,
     pub availability: Availability,
     pub pools: PoolsAsked,
 }
@@ -79,6 +80,8 @@ pub(crate) struct NodeStatus {
 /// A role could not be started, or a cluster not made.
 #[derive(Debug, thiserror::Error)]
 pub enum RolesError {
+    #[error("the address to advertise cannot be used")]
+    Address(#[from] crate::interfaces::AddressError),
     #[error("this node already belongs to cluster {cluster}")]
     Member { cluster: ClusterId },
     #[error("this node is becoming a member of a cluster already")]
@@ -180,7 +183,8 @@ impl Roles {
 
     /// Starts what the identity on disk says; with `--dev` makes one if there is none.
     pub(crate) async fn take_up(self: &Arc<Self>) -> Result<(), RolesError> {
-        if let Some(identity) = Identity::load(&self.config.state("node"))? {
+        if let Some(mut identity) = Identity::load(&self.config.state("node"))? {
+            self.follow_advertise_setting(&mut identity)?;
             let mut running = self.running.lock().await;
             let membership = &identity.membership;
             let listener = match membership.role {
@@ -192,9 +196,10 @@ impl Roles {
         }
         if self.config.dev {
             let spec = InitSpec {
-                name: String::new(),
+                cluster: ClusterSpec::default(),
                 listen: None,
-                advertise: None,
+                advertise: self.config.advertise.clone(),
+                data_path: None,
                 availability: Availability::Active,
                 pools: PoolsAsked::default(),
             };

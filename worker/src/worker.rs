@@ -58,6 +58,8 @@ pub struct WorkerConfig {
     /// The address by which other nodes reach this one; empty where it listens locally only.
     pub address: String,
     pub node: NodeId,
+    /// The node's engine labels.
+    pub labels: BTreeMap<String, String>,
     /// What its operator says that it has.
     pub generic: GenericResources,
     /// What is the node's own in its network.
@@ -344,7 +346,7 @@ async fn describe(runtime: &Runtime, config: &WorkerConfig, volumes: BTreeSet<St
         generic: config.generic.clone(),
         devices: cdi_devices(runtime).await,
         engine_version: config.facts.version.clone(),
-        engine_labels: BTreeMap::new(),
+        engine_labels: config.labels.clone(),
         address: config.address.clone(),
         routes: Vec::new(),
         problems: Vec::new(),

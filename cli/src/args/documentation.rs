@@ -46,6 +46,11 @@ const COMMANDS: &[(&str, &str, &str)] = &[
         "advertise-addr availability data-path-addr listen-addr token",
     ),
     ("swarm join-token", "cluster join-token", "quiet rotate"),
+    (
+        "swarm update",
+        "cluster update",
+        "autolock cert-expiry dispatcher-heartbeat external-ca max-snapshots snapshot-interval task-history-limit",
+    ),
     ("swarm leave", "cluster leave", "force"),
     ("node ls", "node ls", "filter format quiet"),
     ("node ps", "node ps", "filter format no-resolve no-trunc quiet"),

@@ -10,6 +10,7 @@ mod join_token;
 mod leave;
 mod recover;
 mod rotate_keys;
+mod settings;
 mod update;
 
 pub(crate) use join_token::RoleArg;

@@ -296,6 +296,7 @@ pub(crate) fn pretty(summary: &Summary, now: WallTime) -> String {
         );
         let (memory, taken) = (human_size(has.memory.0), human_size(reserved.memory.0));
         add("Memory", format!("{memory}, {taken} reserved"));
+        add("Engine labels", labels_text(&description.engine_labels));
         add("Generic", generic_text(&description.generic));
         add("CDI devices", description.devices.join(", "));
         add("Version", description.engine_version.clone());

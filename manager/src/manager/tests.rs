@@ -213,7 +213,10 @@ async fn a_crash_between_founding_and_start_is_finished() {
     let state = tempfile::tempdir().unwrap();
     let config = FoundConfig {
         folder: state.path().join("raft"),
-        name: "test".to_owned(),
+        spec: shoal_core::model::ClusterSpec {
+            name: "test".to_owned(),
+            ..Default::default()
+        },
         address: String::new(),
         availability: shoal_core::model::Availability::Active,
         pools: crate::PoolsAsked::default(),

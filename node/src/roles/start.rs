@@ -117,11 +117,16 @@ impl Roles {
             run_dir: self.config.run_dir.clone(),
         };
         let found = address::found(&membership.managers);
+        let advertised = match (membership.data_path, &membership.advertise) {
+            (None, Some(advertise)) => address::resolve(advertise).await,
+            (data_path, _) => data_path,
+        };
         let config = WorkerConfig {
             state_dir: self.config.state("worker"),
             facts,
-            address: address::of_node(membership.advertise.as_deref(), listen, found),
+            address: address::of_node(advertised, listen, found),
             node: membership.node.clone(),
+            labels: self.config.labels.clone(),
             generic: self.config.generic_resources.clone(),
             side: NodeSide {
                 tag: self.net.tag.clone(),

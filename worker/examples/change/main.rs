@@ -93,6 +93,7 @@ async fn in_session(folder: &Path, programs: &Path, net: NetConfig) -> Outcome<(
         },
         address: String::new(),
         node: node(),
+        labels: BTreeMap::new(),
         generic: BTreeMap::new(),
         side: NodeSide {
             tag: tag().parse()?,

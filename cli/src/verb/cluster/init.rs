@@ -6,6 +6,8 @@ use super::{
     Client, PoolArgs,
     join_token::{command, manager_address},
     pools_text,
+    recover::recover,
+    settings::SettingArgs,
 };
 use crate::{output::print, spec::not_built, verb::node::AvailabilityArg, wire::refused};
 use anyhow::Result;
@@ -16,15 +18,23 @@ pub(crate) struct InitArgs {
     /// The cluster's name
     #[arg(long, default_value = "default")]
     name: String,
-    /// Address to listen on, HOST:PORT (the daemon's setting if not given)
+    /// Address to listen on, IP|INTERFACE[:PORT] (the daemon's setting if not given)
     #[arg(long, value_name = "ADDRESS", default_value = "", hide_default_value = true)]
     listen_addr: String,
-    /// Address by which others reach this node, HOST:PORT
+    /// Address by which others reach this node, HOST|INTERFACE[:PORT]
     #[arg(long, value_name = "ADDRESS", default_value = "", hide_default_value = true)]
     advertise_addr: String,
+    /// Address or interface for containers' traffic between nodes (the advertised address if not given)
+    #[arg(long, value_name = "ADDRESS", default_value = "", hide_default_value = true)]
+    data_path_addr: String,
     /// May this node take tasks?
     #[arg(long, default_value = "active")]
     availability: AvailabilityArg,
+    /// Go on with this manager alone, as `cluster recover --force` does
+    #[arg(long, conflicts_with_all = ["name", "listen_addr", "advertise_addr", "data_path_addr", "availability", "PoolArgs", "SettingArgs"])]
+    force_new_cluster: bool,
+    #[command(flatten)]
+    settings: SettingArgs,
     #[command(flatten)]
     pools: PoolArgs,
     #[command(flatten)]
@@ -34,29 +44,22 @@ pub(crate) struct InitArgs {
 /// Flags of `docker swarm init` that are known and not carried out.
 #[derive(Clone, Debug, clap::Args)]
 struct Refused {
-    #[arg(long, hide = true, num_args = 0..=1, default_missing_value = "true", value_parser = not_built("`shoal cluster recover` on a manager that is left makes a cluster of it alone"))]
-    force_new_cluster: Option<String>,
     #[arg(long, hide = true, num_args = 0..=1, default_missing_value = "true", value_parser = not_built("a manager's data is sealed with the node's own key, and there is none to be typed in"))]
     autolock: Option<String>,
-    #[arg(long, hide = true, value_parser = not_built("containers' packets travel by the address of --advertise-addr"))]
-    data_path_addr: Option<String>,
     #[arg(long, hide = true, value_parser = not_built("the ports between nodes are fixed (docs/networks.md)"))]
     data_path_port: Option<String>,
     #[arg(long, hide = true, value_parser = not_built("a cluster has a certificate authority of its own"))]
     external_ca: Option<String>,
-    #[arg(long, hide = true, value_parser = not_built("the cluster decides it"))]
-    task_history_limit: Option<String>,
-    #[arg(long, hide = true, value_parser = not_built("the cluster decides it"))]
-    cert_expiry: Option<String>,
-    #[arg(long, hide = true, value_parser = not_built("the cluster decides it"))]
-    dispatcher_heartbeat: Option<String>,
-    #[arg(long, hide = true, value_parser = not_built("the cluster decides it"))]
+    #[arg(long, hide = true, value_parser = not_built("a manager keeps its newest snapshot only"))]
     max_snapshots: Option<String>,
-    #[arg(long, hide = true, value_parser = not_built("the cluster decides it"))]
+    #[arg(long, hide = true, value_parser = not_built("managers take snapshots by the size of their log"))]
     snapshot_interval: Option<String>,
 }
 
 pub(crate) async fn run(client: &Client, args: InitArgs) -> Result<()> {
+    if args.force_new_cluster {
+        return recover(client).await;
+    }
     let connection = client.connect().await?;
     let request = v1::InitRequest {
         name: args.name,
@@ -66,6 +69,10 @@ pub(crate) async fn run(client: &Client, args: InitArgs) -> Result<()> {
         default_addr_pools: args.pools.v4(),
         default_addr_pool_mask_length: args.pools.default_addr_pool_mask_length.unwrap_or(0),
         default_addr_pool_v6: args.pools.v6(),
+        data_path_address: args.data_path_addr,
+        task_history_limit: args.settings.task_history_limit,
+        heartbeat_period_ns: args.settings.dispatcher_heartbeat,
+        certificate_life_ns: args.settings.cert_expiry,
     };
     let made = connection
         .bootstrap()

@@ -3,7 +3,7 @@
 //! The token decides the role. A refusal leaves the node as it was.
 
 use super::Client;
-use crate::{failure::usage, output::print, spec::not_built, verb::node::AvailabilityArg, wire::refused};
+use crate::{failure::usage, output::print, verb::node::AvailabilityArg, wire::refused};
 use anyhow::Result;
 use shoal_api::{identity::JoinToken, v1};
 
@@ -15,20 +15,21 @@ pub(crate) struct JoinArgs {
     /// Join token, as `shoal cluster join-token` on a manager prints it
     #[arg(long)]
     token: String,
-    /// Address to listen on if this node becomes a manager, HOST:PORT (the daemon's setting if not given)
+    /// Address to listen on if this node becomes a manager, IP|INTERFACE[:PORT] (the daemon's setting if not given)
     #[arg(long, value_name = "ADDRESS", default_value = "", hide_default_value = true)]
     listen_addr: String,
-    /// Address by which others reach this node, HOST[:PORT] (the one that leads to the manager if not given)
+    /// Address by which others reach this node, HOST|INTERFACE[:PORT] (the one that leads to the manager if not given)
     #[arg(long, value_name = "ADDRESS", default_value = "", hide_default_value = true)]
     advertise_addr: String,
+    /// Address or interface for containers' traffic between nodes (the advertised address if not given)
+    #[arg(long, value_name = "ADDRESS", default_value = "", hide_default_value = true)]
+    data_path_addr: String,
     /// May this node take tasks?
     #[arg(long, default_value = "active")]
     availability: AvailabilityArg,
     /// Managers of the cluster; one that answers is enough
     #[arg(required = true, value_name = "HOST[:PORT]", value_parser = manager)]
     managers: Vec<String>,
-    #[arg(long, hide = true, value_parser = not_built("containers' packets travel by the address of --advertise-addr"))]
-    data_path_addr: Option<String>,
 }
 
 /// `host:port`.
@@ -62,6 +63,7 @@ pub(crate) async fn run(client: &Client, args: JoinArgs) -> Result<()> {
         managers: args.managers,
         listen_address: args.listen_addr,
         advertise_address: args.advertise_addr,
+        data_path_address: args.data_path_addr,
         availability: args.availability.wire().into(),
     };
     let joined = connection.bootstrap().join(request).await;

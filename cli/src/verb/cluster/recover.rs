@@ -21,6 +21,10 @@ pub(crate) async fn run(client: &Client, args: RecoverArgs) -> Result<()> {
              It is for a cluster that lost the majority of its managers for good. With --force it is done",
         ));
     }
+    recover(client).await
+}
+
+pub(super) async fn recover(client: &Client) -> Result<()> {
     let connection = client.connect().await?;
     let answer = connection.bootstrap().recover(v1::RecoverRequest {}).await;
     let recovered = answer.map_err(refused)?.into_inner();

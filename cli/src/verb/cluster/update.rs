@@ -2,7 +2,7 @@
 //!
 //! They are read, changed and written back; what a flag does not name stays.
 
-use super::Client;
+use super::{Client, settings::SettingArgs};
 use crate::{
     output::print,
     verb::{request_id, rewrite::rewrite},
@@ -12,11 +12,14 @@ use anyhow::{Context, Result};
 use shoal_api::v1;
 
 #[derive(Clone, Debug, clap::Args)]
+#[command(group = clap::ArgGroup::new("change").required(true).multiple(true).args(["allow_privileged", "task_history_limit", "cert_expiry", "dispatcher_heartbeat"]))]
 pub(crate) struct UpdateArgs {
     /// Whether services may be privileged or have like powers over their nodes: host devices, the host's PID or IPC
     /// namespace, no seccomp or AppArmor profile, further capabilities. What runs goes on
-    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", required = true)]
+    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     allow_privileged: Option<bool>,
+    #[command(flatten)]
+    settings: SettingArgs,
 }
 
 pub(crate) async fn run(client: &Client, args: UpdateArgs) -> Result<()> {
@@ -27,6 +30,7 @@ pub(crate) async fn run(client: &Client, args: UpdateArgs) -> Result<()> {
         let cluster = cluster.context("the manager sent no cluster")?;
         let mut spec = cluster.spec.unwrap_or_default();
         spec.allow_privileged = args.allow_privileged.or(spec.allow_privileged);
+        args.settings.apply(&mut spec);
         let request = v1::UpdateClusterRequest {
             version: cluster.meta.unwrap_or_default().version,
             spec: Some(spec),

@@ -24,7 +24,7 @@ pub(crate) struct LsArgs {
 
 pub(crate) async fn run(client: &Client, args: LsArgs) -> Result<()> {
     args.filter
-        .check(&["id", "label", "name", "node.label", "role"])?;
+        .check(&["id", "label", "membership", "name", "node.label", "role"])?;
     let connection = client.connect().await?;
     let mut nodes = list_nodes(&connection).await?;
     nodes.retain(|summary| args.filter.pass(|key, value| matches(summary, key, value)));
@@ -59,7 +59,17 @@ fn matches(summary: &Summary, key: &str, value: &str) -> bool {
     let node = &summary.node;
     match key {
         "id" => node.id.as_str().starts_with(value),
-        "label" | "node.label" => label_matches(&node.spec.labels, value),
+        "node.label" => label_matches(&node.spec.labels, value),
+        // Docker's `label` means engine labels alone; scripts written for Shoal expect node labels too.
+        "label" => {
+            let mut engine = node
+                .description
+                .iter()
+                .map(|description| &description.engine_labels);
+            label_matches(&node.spec.labels, value) || engine.any(|labels| label_matches(labels, value))
+        }
+        // A node is accepted by its token: none is ever pending.
+        "membership" => value == "accepted",
         "role" => {
             value
                 == if node.spec.role == Role::Manager {
