@@ -3,7 +3,12 @@
 use super::{cluster, finish, join, managers::wait_manager, nodes, wait_nodes};
 use anyhow::{Context, Result, ensure};
 use shoal_tests::{Host, Lan, PATIENCE, SLEEP, busybox_root, dist, json_lines, text, until};
-use std::{fs::File, path::Path, process::Command};
+use std::{
+    fs::File,
+    io::{BufRead, BufReader},
+    path::Path,
+    process::{Command, Stdio},
+};
 
 /// `shoal` as somebody on the switch runs it, who has a folder for contexts and no daemon.
 fn outside_command(home: &Host, words: &[&str]) -> Command {
@@ -153,5 +158,53 @@ fn a_removed_node_ends_its_tasks_and_stays_out() -> Result<()> {
     join(&hosts[1], &hosts[0], "worker")?;
     let rows = wait_nodes(&hosts[0], 2)?;
     ensure!(text(&rows["two"], "Availability") == "Active", "{rows:#?}");
+    finish(hosts)
+}
+
+#[test]
+fn exec_attach_and_logs_reach_a_worker_through_every_manager() -> Result<()> {
+    let lan = Lan::new()?;
+    let mut hosts = cluster(&lan, &["one"], &["two"])?;
+    hosts.push(lan.host("three")?);
+    let (one, three) = (&hosts[0], &hosts[2]);
+    let token = one.shoal(&["cluster", "join-token", "-q", "manager"])?;
+    let words = [
+        "cluster",
+        "join",
+        "--availability=drain",
+        "--token",
+        token.trim(),
+        "198.51.100.11",
+    ];
+    three.shoal(&words)?;
+    // No waiting: a manager has its vote when `join` returns.
+    let row = &nodes(three)?["three"];
+    ensure!(
+        row["ManagerStatus"] == "Reachable" && row["Availability"] == "Drain",
+        "{row:#}"
+    );
+    let ticks = ["sh", "-c", "while :; do echo tick; sleep 0.1; done"];
+    three.create("clock", &["--constraint=node.role==worker"], &ticks)?;
+    // The worker has a session with one of them.
+    for manager in [one, three] {
+        ensure!(manager.shoal(&["exec", "clock.1", "echo", "here"])? == "here\n");
+        for words in [
+            &["attach", "--no-stdin", "clock.1"][..],
+            &["service", "logs", "--follow", "--raw", "--tail=0", "clock"],
+        ] {
+            let mut client = manager.shoal_command(words).stdout(Stdio::piped()).spawn()?;
+            let mut line = String::new();
+            let read = BufReader::new(client.stdout.take().context("no output")?).read_line(&mut line);
+            client.kill()?;
+            client.wait()?;
+            ensure!(
+                read.is_ok() && line == "tick\n",
+                "{words:?} on {}: {line:?}",
+                manager.name()
+            );
+        }
+    }
+    three.shoal(&["node", "update", "--role=worker", "three"])?;
+    wait_manager(one, "three", &[""])?;
     finish(hosts)
 }
