@@ -22,6 +22,7 @@ use crate::board::Board;
 use crate::network::{NetworkCare, StepPlaces};
 use crate::pauses::Pauses;
 use crate::session::Contact;
+use crate::streams::{TaskStreams, direct};
 use context::KnownContexts;
 use futures::stream::BoxStream;
 use shoal_agent_runtime::Runtime;
@@ -105,6 +106,14 @@ impl LocalService {
             .as_ref()
             .map(|worker| Arc::clone(&worker.board))
     }
+
+    fn task_streams(&self) -> TaskStreams {
+        TaskStreams {
+            board: self.board().unwrap_or_default(),
+            clients: None,
+            runtime: self.runtime.clone(),
+        }
+    }
 }
 
 /// A refusal with its causes on one line.
@@ -130,6 +139,24 @@ impl Local for LocalService {
     type ContainerPathReadStream = files::PathRead;
     type ContainerChangesStream = files::Changes;
     type ContainerExportStream = Blob;
+    type ContainerExecStream = direct::ExecOutput;
+    type ContainerLogsStream = direct::LogOutput;
+
+    async fn container_exec(
+        &self,
+        request: Request<Streaming<v1::ExecRequest>>,
+    ) -> Result<Response<direct::ExecOutput>, Status> {
+        let output = self.task_streams().exec_directly(request.into_inner());
+        output.await.map(Response::new)
+    }
+
+    async fn container_logs(
+        &self,
+        request: Request<v1::LogsRequest>,
+    ) -> Result<Response<direct::LogOutput>, Status> {
+        let output = self.task_streams().logs_directly(request.into_inner());
+        output.map(Response::new)
+    }
 
     async fn image_load(
         &self,

@@ -4,6 +4,7 @@
 //! log nobody reads holds back neither heartbeats nor other streams. Dropping the connection ends what runs behind it.
 
 mod attach;
+pub(crate) mod direct;
 mod exec;
 mod local;
 mod logs;
@@ -40,11 +41,18 @@ pub(crate) trait ServeStreams: Send + Sync + 'static {
 #[derive(Clone)]
 pub(crate) struct Streams {
     dial: Arc<dyn Dial>,
-    board: Arc<Board>,
-    clients: Arc<Clients>,
-    runtime: Runtime,
+    tasks: TaskStreams,
     local: LocalService,
     places: Arc<Semaphore>,
+}
+
+/// Serves the logs, commands and programs of this node's tasks, to a manager or directly.
+#[derive(Clone)]
+pub(crate) struct TaskStreams {
+    pub(crate) board: Arc<Board>,
+    /// Absent for direct streams: a task that waits for its client waits for one that came through a manager.
+    pub(crate) clients: Option<Arc<Clients>>,
+    pub(crate) runtime: Runtime,
 }
 
 impl std::fmt::Debug for Streams {
@@ -56,7 +64,22 @@ impl std::fmt::Debug for Streams {
 /// A stream to the manager: what goes up and what comes down.
 pub(crate) struct Attached {
     up: mpsc::Sender<v1::StreamUp>,
-    down: Streaming<v1::StreamDown>,
+    down: Incoming,
+}
+
+/// Where the input of a stream comes from.
+enum Incoming {
+    Manager(Box<Streaming<v1::StreamDown>>),
+    Direct(mpsc::Receiver<v1::StreamDown>),
+}
+
+impl Incoming {
+    async fn message(&mut self) -> Result<Option<v1::StreamDown>, tonic::Status> {
+        match self {
+            Self::Manager(stream) => stream.message().await,
+            Self::Direct(queue) => Ok(queue.recv().await),
+        }
+    }
 }
 
 /// The other side has gone.
@@ -73,9 +96,11 @@ impl Streams {
     ) -> Self {
         Self {
             dial,
-            board,
-            clients,
-            runtime,
+            tasks: TaskStreams {
+                board,
+                clients: Some(clients),
+                runtime,
+            },
             local,
             places: Arc::new(Semaphore::new(MOST_STREAMS)),
         }
@@ -97,9 +122,12 @@ impl Streams {
         up.send(hello).await.map_err(|error| error.to_string())?;
         let down = client.attach(ReceiverStream::new(queue)).await;
         let down = down.map_err(|status| status.message().to_owned())?.into_inner();
+        let down = Incoming::Manager(Box::new(down));
         Ok(Attached { up, down })
     }
+}
 
+impl TaskStreams {
     fn posted(&self, task: &str) -> Option<Posted> {
         self.board.get(&task.parse().ok()?)
     }
@@ -137,9 +165,11 @@ impl ServeStreams for Streams {
                     let message = format!("{MOST_STREAMS} streams are open on this node already");
                     attached.fail(message, "end some of them").await
                 }
-                (Ok(_), Some(Request::Logs(logs))) => streams.logs(&mut attached, logs).await,
-                (Ok(_), Some(Request::Exec(exec))) => streams.exec(&mut attached, exec).await,
-                (Ok(_), Some(Request::Attach(attach))) => streams.attach_to(&mut attached, attach).await,
+                (Ok(_), Some(Request::Logs(logs))) => streams.tasks.logs(&mut attached, logs).await,
+                (Ok(_), Some(Request::Exec(exec))) => streams.tasks.exec(&mut attached, exec).await,
+                (Ok(_), Some(Request::Attach(attach))) => {
+                    streams.tasks.attach_to(&mut attached, attach).await
+                }
                 (Ok(_), Some(Request::Local(_))) => streams.local(&mut attached).await,
                 (Ok(_), None) => {
                     let message = "this version of shoald does not know what was asked for".to_owned();

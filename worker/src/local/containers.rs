@@ -34,6 +34,7 @@ impl LocalService {
             let mut container = of_task(posted, found.remove(posted.container.as_str()).as_ref());
             if request.mounts {
                 container.mounts = self.mounts(posted).await;
+                container.spec = Some(posted.task.spec.container.clone().into());
             }
             containers.push(container);
         }
@@ -120,6 +121,7 @@ fn of_task(posted: &Posted, found: Option<&ContainerStatus>) -> v1::Container {
         paused: found.is_some_and(|status| status.is_paused),
         own: task.layer().map(|id| id.to_string()).unwrap_or_default(),
         mounts: Vec::new(),
+        spec: None,
     }
 }
 

@@ -4,7 +4,7 @@
 //! how the program ended after everything that it wrote. When the client goes, the program goes on.
 
 use super::exec::{RUNTIME_FAILED, exited, send_chunk, terminal_size};
-use super::{Attached, Gone, Streams};
+use super::{Attached, Gone, Incoming, TaskStreams};
 use crate::board::Posted;
 use crate::keeper::chain;
 use futures::StreamExt;
@@ -15,9 +15,8 @@ use shoal_agent_runtime::{
 use shoal_api::v1::{self, stream_down::Down, stream_up::Up};
 use tokio::io::AsyncWriteExt;
 use tokio::sync::mpsc;
-use tonic::Streaming;
 
-impl Streams {
+impl TaskStreams {
     pub(super) async fn attach_to(
         &self,
         attached: &mut Attached,
@@ -43,7 +42,9 @@ impl Streams {
             pid: 0,
         };
         attached.send(Up::ExecStarted(started)).await?;
-        self.clients.came(&posted.task.id);
+        if let Some(clients) = &self.clients {
+            clients.came(&posted.task.id);
+        }
         let Attached { up, down } = attached;
         let input = Input {
             runtime: &self.runtime,
@@ -110,7 +111,7 @@ struct Input<'a> {
 
 impl Input<'_> {
     /// Returns when the client has gone.
-    async fn pump_down(mut self, down: &mut Streaming<v1::StreamDown>) {
+    async fn pump_down(mut self, down: &mut Incoming) {
         while let Ok(Some(message)) = down.message().await {
             match message.down {
                 Some(Down::Stdin(data)) => {

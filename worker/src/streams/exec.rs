@@ -3,7 +3,7 @@
 //! Down and up are pumped side by side: a command that does not read its input still gets its output out.
 //! When the client goes, the session is dropped, which ends the command, unless it was started detached.
 
-use super::{Attached, Gone, Streams};
+use super::{Attached, Gone, Incoming, TaskStreams};
 use crate::clock;
 use crate::keeper::chain;
 use futures::StreamExt;
@@ -15,7 +15,6 @@ use shoal_api::v1::{self, stream_down::Down, stream_up::Up};
 use std::time::{Duration, Instant};
 use tokio::io::AsyncWriteExt;
 use tokio::sync::mpsc;
-use tonic::Streaming;
 
 /// What a container's runtime answers where the command is not to blame, as Docker.
 pub(super) const RUNTIME_FAILED: i32 = 126;
@@ -26,7 +25,7 @@ const DEFAULT_SIZE: TerminalSize = TerminalSize {
     rows: 24,
 };
 
-impl Streams {
+impl TaskStreams {
     pub(super) async fn exec(
         &self,
         attached: &mut Attached,
@@ -112,7 +111,7 @@ pub(super) fn terminal_size(size: v1::TerminalSize) -> TerminalSize {
 }
 
 /// Returns when the client has gone.
-async fn pump_down(down: &mut Streaming<v1::StreamDown>, stdin: Option<ExecStdin>, control: ExecControl) {
+async fn pump_down(down: &mut Incoming, stdin: Option<ExecStdin>, control: ExecControl) {
     let mut stdin = stdin;
     while let Ok(Some(message)) = down.message().await {
         match message.down {

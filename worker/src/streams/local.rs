@@ -2,7 +2,7 @@
 //!
 //! The stream's input and output carry the bytes of one HTTP/2 connection, on which the manager is the client.
 
-use super::{Attached, Gone, Streams};
+use super::{Attached, Gone, Incoming, Streams};
 use crate::keeper::chain;
 use futures::{StreamExt, stream};
 use shoal_api::limits::{CHUNK_BYTES, MAX_MESSAGE_BYTES};
@@ -10,7 +10,7 @@ use shoal_api::v1::{self, local_server::LocalServer, stream_down::Down, stream_u
 use std::io;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, ReadHalf, WriteHalf};
 use tokio::sync::mpsc;
-use tonic::{Streaming, transport::Server};
+use tonic::transport::Server;
 
 impl Streams {
     pub(super) async fn local(&self, attached: &mut Attached) -> Result<(), Gone> {
@@ -51,7 +51,7 @@ async fn carry_up(mut from: ReadHalf<DuplexStream>, up: &mpsc::Sender<v1::Stream
 }
 
 /// Returns when the manager has gone, or the service.
-async fn carry_down(down: &mut Streaming<v1::StreamDown>, mut to: WriteHalf<DuplexStream>) {
+async fn carry_down(down: &mut Incoming, mut to: WriteHalf<DuplexStream>) {
     while let Ok(Some(message)) = down.message().await {
         match message.down {
             Some(Down::Stdin(bytes)) if to.write_all(&bytes).await.is_ok() => {}

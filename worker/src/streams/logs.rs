@@ -2,7 +2,7 @@
 //!
 //! Called by `streams` for one request; never reads ahead of a slow follower.
 
-use super::{Attached, Gone, Streams};
+use super::{Attached, Gone, TaskStreams};
 use crate::clock;
 use crate::keeper::chain;
 use futures::{FutureExt, Stream, StreamExt};
@@ -13,7 +13,7 @@ use shoal_core::{PatternError, log_pattern};
 use std::pin::pin;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-impl Streams {
+impl TaskStreams {
     pub(super) async fn logs(
         &self,
         attached: &mut Attached,
