@@ -4,7 +4,7 @@
 
 use crate::{
     answer::{Answer, json, json_lines},
-    calls::{App, Call, served},
+    calls::{App, Call, refused, served},
     images::progress::{failure, opened},
     refusal::Refusal,
     request::{Request, decode_url_safe},
@@ -54,6 +54,11 @@ pub(crate) const CALLS: &[Call] = &[
         ["all"],
         "removes all cached steps that no build is using",
         prune
+    ),
+    refused!(
+        "POST",
+        "/build/cancel",
+        "a build ends when its client closes the connection"
     ),
 ];
 

@@ -12,7 +12,7 @@ use crate::{
     containers::{self, Attachments},
     distribution,
     execs::{self, Execs},
-    images, networks, nodes, payloads,
+    images, networks, nodes, payloads, plugins,
     refusal::Refusal,
     request::{Request, not_served},
     services,
@@ -50,7 +50,7 @@ pub(crate) type Answering = Pin<Box<dyn Future<Output = Result<Answer, Refusal>>
 #[derive(Debug)]
 pub(crate) struct Call {
     pub(crate) method: &'static str,
-    /// With placeholders: `{image}` stands for any number of segments, others for one.
+    /// With placeholders: `{image}` and `{plugin}` stand for any number of segments, others for one.
     pub(crate) path: &'static str,
     /// The query parameters that are carried out.
     pub(crate) query: &'static [&'static str],
@@ -60,7 +60,7 @@ pub(crate) struct Call {
 #[derive(Debug)]
 pub(crate) enum Way {
     Served {
-        /// For the documentation: what it does, where that is not what Docker does.
+        /// For the documentation: what it does.
         #[cfg_attr(
             not(test),
             expect(dead_code, reason = "the documentation is written by a test")
@@ -117,6 +117,7 @@ pub(crate) static AREAS: &[(&str, &[Call])] = &[
     ("Tasks", tasks::CALLS),
     ("Secrets and configs", payloads::CALLS),
     ("Distribution", distribution::CALLS),
+    ("Plugins", plugins::CALLS),
 ];
 
 impl Call {
@@ -143,7 +144,9 @@ pub(crate) fn find(method: &Method, path: &[String]) -> Result<(&'static Call, V
 
 fn parameters(pattern: &str, path: &[String]) -> Option<Vec<String>> {
     let pattern: Vec<&str> = pattern.split('/').skip(1).collect();
-    let wide = pattern.iter().position(|part| *part == "{image}");
+    let wide = pattern
+        .iter()
+        .position(|part| matches!(*part, "{image}" | "{plugin}"));
     let spare = path.len().checked_sub(pattern.len())?;
     if spare > 0 && wide.is_none() {
         return None;

@@ -35,92 +35,170 @@ pub(crate) const CALLS: &[Call] = &[
         "GET",
         "/containers/json",
         ["all", "limit", "size", "filters"],
-        "",
+        "lists this node's containers, those of services included",
         list
     ),
     served!(
         "POST",
         "/containers/create",
         ["name", "platform"],
-        "",
+        "creates a container; 409 if the name is in use",
         change::create
     ),
-    served!("GET", "/containers/{id}/json", ["size"], "", inspect),
+    served!(
+        "GET",
+        "/containers/{id}/json",
+        ["size"],
+        "inspects a container",
+        inspect
+    ),
     served!(
         "POST",
         "/containers/{id}/start",
         ["detachKeys"],
-        "",
+        "starts a container, with the files that it wrote before",
         change::start
     ),
-    served!("POST", "/containers/{id}/stop", ["t", "signal"], "", change::stop),
+    served!(
+        "POST",
+        "/containers/{id}/stop",
+        ["t", "signal"],
+        "sends the stop signal, and kills after `t` seconds",
+        change::stop
+    ),
     served!(
         "POST",
         "/containers/{id}/restart",
         ["t", "signal"],
-        "",
+        "stops and starts a container",
         change::restart
     ),
-    served!("POST", "/containers/{id}/kill", ["signal"], "", change::kill),
-    served!("POST", "/containers/{id}/pause", [], "", change::pause),
-    served!("POST", "/containers/{id}/unpause", [], "", change::unpause),
-    served!("POST", "/containers/{id}/rename", ["name"], "", change::rename),
+    served!(
+        "POST",
+        "/containers/{id}/kill",
+        ["signal"],
+        "sends a signal, `KILL` by default",
+        change::kill
+    ),
+    served!(
+        "POST",
+        "/containers/{id}/pause",
+        [],
+        "freezes all processes of a container",
+        change::pause
+    ),
+    served!(
+        "POST",
+        "/containers/{id}/unpause",
+        [],
+        "resumes a paused container",
+        change::unpause
+    ),
+    served!(
+        "POST",
+        "/containers/{id}/rename",
+        ["name"],
+        "renames a container",
+        change::rename
+    ),
     served!(
         "POST",
         "/containers/{id}/update",
         [],
-        "the restart policy and limits",
+        "changes the restart policy and limits",
         change::update
     ),
     served!(
         "DELETE",
         "/containers/{id}",
         ["v", "force"],
-        "anonymous volumes go with it",
+        "removes a container; anonymous volumes go with it",
         change::remove
     ),
     served!(
         "DELETE",
         "/containers/{id}/{link}",
         ["link", "v", "force"],
-        "a link of the default network: `docker rm --link`",
+        "removes a link of the default network: `docker rm --link`",
         links::remove
     ),
-    served!("POST", "/containers/{id}/wait", ["condition"], "", change::wait),
+    served!(
+        "POST",
+        "/containers/{id}/wait",
+        ["condition"],
+        "waits for a container to end, and returns its exit code",
+        change::wait
+    ),
     served!(
         "POST",
         "/containers/{id}/attach",
         ["detachKeys", "logs", "stderr", "stdin", "stdout", "stream"],
-        "",
+        "connects to a container's streams, also before it starts",
         attached::attach
     ),
     served!(
         "POST",
         "/containers/{id}/resize",
         ["h", "w"],
-        "",
+        "resizes a container's terminal",
         attached::resize
     ),
-    served!("GET", "/containers/{id}/logs", logs::PARAMETERS, "", logged),
-    served!("GET", "/containers/{id}/top", ["ps_args"], "", observed::top),
+    served!(
+        "GET",
+        "/containers/{id}/logs",
+        logs::PARAMETERS,
+        "returns or follows a container's log",
+        logged
+    ),
+    served!(
+        "GET",
+        "/containers/{id}/top",
+        ["ps_args"],
+        "lists a container's processes",
+        observed::top
+    ),
     served!(
         "GET",
         "/containers/{id}/stats",
         ["one-shot", "stream"],
-        "",
+        "returns or streams a container's use of resources",
         observed::stats
     ),
-    served!("HEAD", "/containers/{id}/archive", ["path"], "", files::stat),
-    served!("GET", "/containers/{id}/archive", ["path"], "", files::read),
+    served!(
+        "HEAD",
+        "/containers/{id}/archive",
+        ["path"],
+        "describes a file of a container",
+        files::stat
+    ),
+    served!(
+        "GET",
+        "/containers/{id}/archive",
+        ["path"],
+        "returns files of a container as a tar archive",
+        files::read
+    ),
     served!(
         "PUT",
         "/containers/{id}/archive",
         ["copyUIDGID", "noOverwriteDirNonDir", "path"],
-        "",
+        "unpacks a tar archive into a container",
         files::write
     ),
-    served!("GET", "/containers/{id}/changes", [], "", files::changes),
-    served!("GET", "/containers/{id}/export", [], "", files::export),
+    served!(
+        "GET",
+        "/containers/{id}/changes",
+        [],
+        "lists the files that differ from the image",
+        files::changes
+    ),
+    served!(
+        "GET",
+        "/containers/{id}/export",
+        [],
+        "returns all files of a container as a tar archive",
+        files::export
+    ),
     served!(
         "POST",
         "/commit",
@@ -133,12 +211,30 @@ pub(crate) const CALLS: &[Call] = &[
             "repo",
             "tag"
         ],
-        "",
+        "creates an image from a container",
         files::commit
     ),
-    served!("POST", "/containers/prune", ["filters"], "", prune),
-    served!("POST", "/networks/{name}/connect", [], "", change::connect),
-    served!("POST", "/networks/{name}/disconnect", [], "", change::disconnect),
+    served!(
+        "POST",
+        "/containers/prune",
+        ["filters"],
+        "removes stopped containers",
+        prune
+    ),
+    served!(
+        "POST",
+        "/networks/{name}/connect",
+        [],
+        "connects a container to a network, also while it runs",
+        change::connect
+    ),
+    served!(
+        "POST",
+        "/networks/{name}/disconnect",
+        [],
+        "disconnects a container from a network",
+        change::disconnect
+    ),
     refused!(
         "GET",
         "/containers/{id}/attach/ws",
@@ -152,6 +248,11 @@ pub(crate) const CALLS: &[Call] = &[
     refused!(
         "POST",
         "/containers/{id}/checkpoints",
+        "containers cannot be frozen to disk"
+    ),
+    refused!(
+        "DELETE",
+        "/containers/{id}/checkpoints/{name}",
         "containers cannot be frozen to disk"
     ),
 ];
@@ -185,8 +286,9 @@ impl Known {
             tasks: Vec::new(),
             networks: networks::all(app).await?,
         };
-        // A worker knows its processes and no more.
+        // A worker knows its containers and their specs, but no services or networks.
         let Some(own) = own_if_known(app).await? else {
+            known.local = found::with_specs(app).await?;
             return Ok(known);
         };
         known.own = own;
@@ -413,6 +515,7 @@ async fn inspect(app: App, request: Request) -> Result<Answer, Refusal> {
             let local = known.local.iter().find(|container| container.task == ended.task);
             known.task_view(local.unwrap_or(&ended))
         }
+        Found::Local(local) => known.task_view(local),
     };
     let reference = match &view.spec.image_digest {
         Some(digest) => digest.clone(),
@@ -449,9 +552,9 @@ async fn logged(app: App, request: Request) -> Result<Answer, Refusal> {
     let found = Found::get(&app, &request.name()).await?;
     let of = match &found {
         Found::Own(own) => Of::Service(own.service.clone().unwrap_or_default().id),
-        Found::Task(_) => Of::Task(found.task().map(|task| task.id.clone()).unwrap_or_default()),
+        Found::Task(_) | Found::Local(_) => Of::Task(found.task_id().unwrap_or_default()),
     };
-    logs::lines(&app, &request, of, (found.spec().tty, None)).await
+    logs::lines(&app, &request, (of, found.route()), (found.spec().tty, None)).await
 }
 
 async fn prune(app: App, request: Request) -> Result<Answer, Refusal> {

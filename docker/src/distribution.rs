@@ -18,7 +18,7 @@ pub(crate) const CALLS: &[Call] = &[served!(
     "GET",
     "/distribution/{image}/json",
     [],
-    "images of the cluster's nodes come before those of registries",
+    "returns an image's digest and platforms, from the cluster's nodes or else its registry",
     inspect
 )];
 

@@ -10,6 +10,7 @@ use crate::{
     request::Request,
     services::environment,
     session::{self, DetachKeys, Speaker, Wishes},
+    shoald::Route,
 };
 use http::StatusCode;
 use serde_json::{Value, json};
@@ -20,10 +21,34 @@ use std::{
 };
 
 pub(crate) const CALLS: &[Call] = &[
-    served!("POST", "/containers/{id}/exec", [], "", create),
-    served!("POST", "/exec/{id}/start", [], "", start),
-    served!("POST", "/exec/{id}/resize", ["h", "w"], "", resize),
-    served!("GET", "/exec/{id}/json", [], "", inspect),
+    served!(
+        "POST",
+        "/containers/{id}/exec",
+        [],
+        "prepares a command in a running container",
+        create
+    ),
+    served!(
+        "POST",
+        "/exec/{id}/start",
+        [],
+        "runs the command, attached or detached",
+        start
+    ),
+    served!(
+        "POST",
+        "/exec/{id}/resize",
+        ["h", "w"],
+        "resizes the command's terminal",
+        resize
+    ),
+    served!(
+        "GET",
+        "/exec/{id}/json",
+        [],
+        "returns the state and exit code of the command",
+        inspect
+    ),
 ];
 
 /// Described commands at a time. Beyond that the oldest is forgotten.
@@ -36,6 +61,7 @@ struct Exec {
     container: String,
     /// Where it is run.
     task: String,
+    route: Route,
     options: v1::ExecOptions,
     wishes: Wishes,
     speaker: Option<Speaker>,
@@ -122,6 +148,7 @@ async fn create(app: App, request: Request) -> Result<Answer, Refusal> {
         number: 0,
         container: found.id(),
         task,
+        route: found.route(),
         options,
         wishes,
         speaker: None,
@@ -150,7 +177,6 @@ async fn start(app: App, mut request: Request) -> Result<Answer, Refusal> {
         ));
     }
     let upgrade = request.upgrade.take();
-    let gap = session::header_gap(&request);
     let mut fields = request.fields().await?;
     let detach: bool = fields.take("Detach")?;
     let size: Option<[u32; 2]> = fields.take_optional("ConsoleSize")?;
@@ -171,7 +197,10 @@ async fn start(app: App, mut request: Request) -> Result<Answer, Refusal> {
         options: Some(options),
     });
     let (speaker, outgoing) = session::open(first).await;
-    let mut program = app.shoald.exec().run(outgoing).await?.into_inner();
+    let mut program = match exec.route {
+        Route::Manager => app.shoald.exec().run(outgoing).await?.into_inner(),
+        Route::Node => app.shoald.local().container_exec(outgoing).await?.into_inner(),
+    };
     if detach {
         let mut exit = None;
         while let Some(message) = program.message().await? {
@@ -196,7 +225,6 @@ async fn start(app: App, mut request: Request) -> Result<Answer, Refusal> {
         let Some(mut connection) = connection.await else {
             return execs.ended(&id, None);
         };
-        gap.await;
         let exit = connection.talk(&speaker, program, wishes).await;
         execs.ended(&id, exit.as_ref());
         connection.close().await;

@@ -39,21 +39,63 @@ pub(crate) const CALLS: &[Call] = &[
         "pulls an image by its name, all tags of one without a tag, or imports the body (`fromSrc=-`)",
         transfer::create
     ),
-    served!("GET", "/images/{image}/json", [], "", inspect),
-    served!("GET", "/images/{image}/history", [], "", history),
+    served!("GET", "/images/{image}/json", [], "inspects an image", inspect),
+    served!(
+        "GET",
+        "/images/{image}/history",
+        [],
+        "lists the steps that made an image",
+        history
+    ),
     served!(
         "POST",
         "/images/{image}/push",
         ["tag"],
-        "all tags of this node without one",
+        "pushes an image; without a tag, all tags on this node",
         transfer::push
     ),
-    served!("POST", "/images/{image}/tag", ["repo", "tag"], "", tag),
-    served!("GET", "/images/{image}/get", [], "", transfer::save),
-    served!("GET", "/images/get", ["names"], "", transfer::save_many),
-    served!("POST", "/images/load", ["quiet"], "", transfer::load),
-    served!("POST", "/images/prune", ["filters"], "", prune),
-    served!("DELETE", "/images/{image}", ["force", "noprune"], "", remove),
+    served!(
+        "POST",
+        "/images/{image}/tag",
+        ["repo", "tag"],
+        "gives an image another name",
+        tag
+    ),
+    served!(
+        "GET",
+        "/images/{image}/get",
+        [],
+        "saves an image as a tar archive",
+        transfer::save
+    ),
+    served!(
+        "GET",
+        "/images/get",
+        ["names"],
+        "saves several images as one tar archive",
+        transfer::save_many
+    ),
+    served!(
+        "POST",
+        "/images/load",
+        ["quiet"],
+        "loads images from a tar archive",
+        transfer::load
+    ),
+    served!(
+        "POST",
+        "/images/prune",
+        ["filters"],
+        "removes unused images",
+        prune
+    ),
+    served!(
+        "DELETE",
+        "/images/{image}",
+        ["force", "noprune"],
+        "removes a name, and the image with its last one",
+        remove
+    ),
     refused!("GET", "/images/search", "a registry's own pages can be searched"),
 ];
 

@@ -8,6 +8,7 @@ use crate::{
     calls::App,
     refusal::Refusal,
     request::Request,
+    shoald::Route,
 };
 use bytes::{BufMut, Bytes, BytesMut};
 use futures::{Stream, StreamExt};
@@ -48,7 +49,13 @@ pub(crate) async fn of_service(app: App, request: Request) -> Result<Answer, Ref
         .and_then(|task| task.container)
         .is_some_and(|container| container.tty);
     let origin = Some(service.id.clone());
-    lines(&app, &request, Of::Service(service.id), (tty, origin)).await
+    lines(
+        &app,
+        &request,
+        (Of::Service(service.id), Route::Manager),
+        (tty, origin),
+    )
+    .await
 }
 
 pub(crate) async fn of_task(app: App, request: Request) -> Result<Answer, Refusal> {
@@ -64,14 +71,20 @@ pub(crate) async fn of_task(app: App, request: Request) -> Result<Answer, Refusa
     let tty = task_spec
         .and_then(|task| task.container)
         .is_some_and(|container| container.tty);
-    lines(&app, &request, Of::Task(task.id), (tty, Some(task.service))).await
+    lines(
+        &app,
+        &request,
+        (Of::Task(task.id), Route::Manager),
+        (tty, Some(task.service)),
+    )
+    .await
 }
 
 /// `origin` is the id of the service that details name.
 pub(crate) async fn lines(
     app: &App,
     request: &Request,
-    of: Of,
+    of: (Of, Route),
     (tty, origin): (bool, Option<String>),
 ) -> Result<Answer, Refusal> {
     let pieces = pieces(app, request, of, (tty, origin)).await?;
@@ -82,7 +95,7 @@ pub(crate) async fn lines(
 pub(crate) async fn pieces(
     app: &App,
     request: &Request,
-    of: Of,
+    (of, route): (Of, Route),
     (tty, origin): (bool, Option<String>),
 ) -> Result<impl Stream<Item = io::Result<Bytes>> + Send + 'static, Refusal> {
     let (stdout, stderr) = (request.flag("stdout"), request.flag("stderr"));
@@ -111,7 +124,10 @@ pub(crate) async fn pieces(
         of: Some(of),
         options: Some(options),
     };
-    let messages = app.shoald.logs().stream(asked).await?.into_inner();
+    let messages = match route {
+        Route::Manager => app.shoald.logs().stream(asked).await?.into_inner(),
+        Route::Node => app.shoald.local().container_logs(asked).await?.into_inner(),
+    };
     let mut writer = Writer {
         timestamps: request.flag("timestamps"),
         origin: origin.filter(|_| request.flag("details")),

@@ -24,6 +24,7 @@ mod logs;
 mod networks;
 mod nodes;
 mod payloads;
+mod plugins;
 mod reading;
 mod refusal;
 mod request;

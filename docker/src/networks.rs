@@ -21,17 +21,35 @@ use shoal_api::v1::{self, NetworkDriver};
 use std::{collections::BTreeMap, net::IpAddr};
 
 pub(crate) const CALLS: &[Call] = &[
-    served!("GET", "/networks", ["filters"], "", list),
+    served!("GET", "/networks", ["filters"], "lists networks", list),
     served!(
         "POST",
         "/networks/create",
         [],
-        "the gateway is kept free, and nobody has it",
+        "creates a network; the address of a gateway is left unused",
         create
     ),
-    served!("GET", "/networks/{name}", ["verbose", "scope"], "", inspect),
-    served!("DELETE", "/networks/{name}", [], "", remove),
-    served!("POST", "/networks/prune", ["filters"], "", prune),
+    served!(
+        "GET",
+        "/networks/{name}",
+        ["verbose", "scope"],
+        "inspects a network",
+        inspect
+    ),
+    served!(
+        "DELETE",
+        "/networks/{name}",
+        [],
+        "removes a network that is not in use",
+        remove
+    ),
+    served!(
+        "POST",
+        "/networks/prune",
+        ["filters"],
+        "removes unused networks",
+        prune
+    ),
 ];
 
 /// Those that are not the cluster's, with their drivers. Their names are their ids. Containers that name no network are in

@@ -15,10 +15,22 @@ use serde_json::{Value, json};
 use shoal_api::v1::{self, Availability, ManagerReachability, NodeState, Role, generic_amount::Amount};
 
 pub(crate) const CALLS: &[Call] = &[
-    served!("GET", "/nodes", ["filters"], "", list),
-    served!("GET", "/nodes/{id}", [], "", inspect),
-    served!("DELETE", "/nodes/{id}", ["force"], "", remove),
-    served!("POST", "/nodes/{id}/update", ["version"], "", update),
+    served!("GET", "/nodes", ["filters"], "lists nodes", list),
+    served!("GET", "/nodes/{id}", [], "inspects a node", inspect),
+    served!(
+        "DELETE",
+        "/nodes/{id}",
+        ["force"],
+        "removes a node from the cluster",
+        remove
+    ),
+    served!(
+        "POST",
+        "/nodes/{id}/update",
+        ["version"],
+        "changes a node's role, availability and labels",
+        update
+    ),
 ];
 
 pub(crate) async fn all(app: &App) -> Result<Vec<v1::NodeSummary>, Refusal> {

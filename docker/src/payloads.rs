@@ -18,32 +18,56 @@ use shoal_api::v1::{self, PayloadKind};
 use shoal_core::registry::login_of;
 
 pub(crate) const CALLS: &[Call] = &[
-    served!("GET", "/secrets", ["filters"], "", list_secrets),
-    served!("POST", "/secrets/create", [], "", create_secret),
-    served!("GET", "/secrets/{id}", [], "", inspect_secret),
-    served!("DELETE", "/secrets/{id}", [], "", remove_secret),
+    served!(
+        "GET",
+        "/secrets",
+        ["filters"],
+        "lists secrets, without their data",
+        list_secrets
+    ),
+    served!("POST", "/secrets/create", [], "creates a secret", create_secret),
+    served!(
+        "GET",
+        "/secrets/{id}",
+        [],
+        "inspects a secret, without its data",
+        inspect_secret
+    ),
+    served!(
+        "DELETE",
+        "/secrets/{id}",
+        [],
+        "removes a secret that is not in use",
+        remove_secret
+    ),
     served!(
         "POST",
         "/secrets/{id}/update",
         ["version"],
-        "`Data` is updated too, and the services that use it",
+        "changes labels or `Data`; new data updates the services that use it",
         update_secret
     ),
     served!(
         "GET",
         "/configs",
         ["filters"],
-        "without their `Data`",
+        "lists configs, without their `Data`",
         list_configs
     ),
-    served!("POST", "/configs/create", [], "", create_config),
-    served!("GET", "/configs/{id}", [], "", inspect_config),
-    served!("DELETE", "/configs/{id}", [], "", remove_config),
+    served!("POST", "/configs/create", [], "creates a config", create_config),
+    served!("GET", "/configs/{id}", [], "inspects a config", inspect_config),
+    served!(
+        "DELETE",
+        "/configs/{id}",
+        [],
+        "removes a config that is not in use",
+        remove_config
+    ),
     served!(
         "POST",
         "/configs/{id}/update",
         ["version"],
-        "`Data` is updated too, and the services that use it",
+        "changes labels or `Data`; new data updates the services that use it",
         update_config
     ),
 ];

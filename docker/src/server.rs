@@ -3,6 +3,8 @@
 //! The listener stays the standard input: the daemon takes it from there when it starts another build of this program.
 //! After SIGTERM connections that are open are served to their end.
 
+mod barrier;
+
 use crate::{
     API_VERSION,
     answer::{Answer, Body},
@@ -11,6 +13,7 @@ use crate::{
     refusal::Refusal,
     request, tls,
 };
+use barrier::Barrier;
 use http::{HeaderValue, Request, StatusCode};
 use hyper::{body::Incoming, server::conn::http1, service::service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
@@ -110,21 +113,34 @@ pub(crate) async fn run(daemon: PathBuf, kind: Kind) -> io::Result<()> {
 }
 
 async fn serve(client: Client, app: App, reads: bool) {
+    let barrier = Barrier::default();
     match client {
-        Client::Unix(stream) => talk(stream, app, reads).await,
+        Client::Unix(stream) => talk(barrier.wrap(stream), barrier, app, reads).await,
         Client::Tcp(stream, folder) => match tls::accept(&folder, stream).await {
-            Ok(stream) => talk(stream, app, reads).await,
+            Ok(stream) => talk(stream, barrier, app, reads).await,
             Err(error) => tracing::warn!(%error, "a client of another machine is not let in"),
         },
     }
 }
 
-async fn talk(stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static, mut app: App, reads: bool) {
+async fn talk(
+    stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
+    barrier: Barrier,
+    mut app: App,
+    reads: bool,
+) {
     // A client that stops reading must hold up only itself.
     app.shoald = app.shoald.separate();
-    let service = service_fn(move |request| {
+    let service = service_fn(move |request: Request<Incoming>| {
         let app = app.clone();
-        async move { Ok::<_, Infallible>(respond(app, request, reads).await) }
+        let barrier = barrier::is_needed(request.headers()).then(|| barrier.clone());
+        async move {
+            let response = respond(app, request, reads).await;
+            if let Some(barrier) = barrier.filter(|_| response.status() == StatusCode::SWITCHING_PROTOCOLS) {
+                barrier.after_next_write();
+            }
+            Ok::<_, Infallible>(response)
+        }
     });
     let serving = http1::Builder::new()
         .timer(TokioTimer::new())

@@ -31,22 +31,34 @@ use shoal_core::model::{Mode, Service, ServiceSpec};
 pub(crate) use write::{health, port, template};
 
 pub(crate) const CALLS: &[Call] = &[
-    served!("GET", "/services", ["filters", "status"], "", list),
-    served!("POST", "/services/create", [], "", create),
-    served!("GET", "/services/{id}", ["insertDefaults"], "", inspect),
-    served!("DELETE", "/services/{id}", [], "", remove),
+    served!("GET", "/services", ["filters", "status"], "lists services", list),
+    served!("POST", "/services/create", [], "creates a service", create),
+    served!(
+        "GET",
+        "/services/{id}",
+        ["insertDefaults"],
+        "inspects a service",
+        inspect
+    ),
+    served!(
+        "DELETE",
+        "/services/{id}",
+        [],
+        "removes a service and its tasks",
+        remove
+    ),
     served!(
         "POST",
         "/services/{id}/update",
         ["version", "registryAuthFrom", "rollback"],
-        "what Docker does not know of a service stays as it is",
+        "updates a service or rolls it back; settings that only Shoal has are kept",
         update
     ),
     served!(
         "GET",
         "/services/{id}/logs",
         logs::PARAMETERS,
-        "",
+        "returns or follows the logs of a service's tasks",
         logs::of_service
     ),
 ];

@@ -22,16 +22,13 @@ use shoal_api::{
     limits::{CHUNK_BYTES, STREAM_CHUNKS},
     v1::{self, ExecExit, Stdio, exec_request::Request as Said, exec_response::Response as Heard},
 };
-use std::{future::pending, io, time::Duration};
+use std::{future::pending, io};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf, split},
     sync::mpsc,
 };
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
-
-/// Long enough for a client on a busy machine to be woken and read an answer's headers.
-const HEADER_GAP: Duration = Duration::from_millis(100);
 
 /// What the client wants of a program.
 #[derive(Clone, Debug, Default)]
@@ -78,18 +75,6 @@ pub(crate) fn taken(request: &mut Request, tty: bool) -> Option<Taken> {
         .map(|connection| Taken::of(connection, tty))
 }
 
-/// Awaited between the headers and output that may be ready at once. docker-py reads headers through a buffer and the output
-/// from the socket below it, so it loses whatever arrives together with the headers. Other clients do not wait.
-pub(crate) fn header_gap(request: &Request) -> impl Future<Output = ()> + use<> {
-    let agent = request.headers.get(header::USER_AGENT);
-    let needed = agent.is_some_and(|agent| agent.as_bytes().starts_with(b"docker-sdk-python"));
-    async move {
-        if needed {
-            tokio::time::sleep(HEADER_GAP).await;
-        }
-    }
-}
-
 fn answer_of(tty: bool) -> Answer {
     switched("tcp", Some(content_type(tty)))
 }
@@ -118,10 +103,8 @@ pub(crate) fn played(
         return stream(content_type(tty), pieces);
     };
     let (answer, connection) = taken.split();
-    let gap = header_gap(request);
     tokio::spawn(async move {
         if let Some(mut connection) = connection.await {
-            gap.await;
             connection.play(pieces).await;
             connection.close().await;
         }

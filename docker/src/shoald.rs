@@ -41,6 +41,16 @@ pub(crate) struct Shoald {
     channel: Channel,
 }
 
+/// Who serves the logs and streams of a task.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Route {
+    /// The manager on this node, for any task of the cluster.
+    #[default]
+    Manager,
+    /// The node itself, for its own tasks.
+    Node,
+}
+
 macro_rules! clients {
     ($($name:ident: $client:ident),+ $(,)?) => {
         $(pub(crate) fn $name(&self) -> $client<Through> {
@@ -81,6 +91,12 @@ impl Shoald {
         payloads: PayloadsClient,
         watch: WatchClient,
     );
+
+    /// Whether the node is a member of a cluster and no manager: it knows only its own containers then.
+    pub(crate) async fn is_worker(&self) -> Result<bool, Refusal> {
+        let status = self.status().await?;
+        Ok(!status.cluster_id.is_empty() && status.role() == v1::Role::Worker)
+    }
 
     /// How the node stands in its cluster.
     pub(crate) async fn status(&self) -> Result<v1::StatusResponse, Refusal> {

@@ -17,15 +17,27 @@ use serde_json::{Value, json};
 use shoal_api::v1;
 
 pub(crate) const CALLS: &[Call] = &[
-    served!("GET", "/swarm", [], "", inspect),
-    served!("POST", "/swarm/init", [], "", init),
-    served!("POST", "/swarm/join", [], "", join),
-    served!("POST", "/swarm/leave", ["force"], "", leave),
+    served!(
+        "GET",
+        "/swarm",
+        [],
+        "inspects the cluster, with its join tokens",
+        inspect
+    ),
+    served!(
+        "POST",
+        "/swarm/init",
+        [],
+        "creates a cluster with this node as its manager",
+        init
+    ),
+    served!("POST", "/swarm/join", [], "joins a cluster", join),
+    served!("POST", "/swarm/leave", ["force"], "leaves the cluster", leave),
     served!(
         "POST",
         "/swarm/update",
         ["version", "rotateWorkerToken", "rotateManagerToken"],
-        "name, labels, task history, heartbeat and life of certificates",
+        "changes name, labels, task history, heartbeat and life of certificates; rotates tokens",
         update
     ),
     refused!("GET", "/swarm/unlockkey", "managers start without a key"),
@@ -61,7 +73,7 @@ pub(crate) fn cluster(found: &v1::GetClusterResponse) -> Value {
         },
         "TLSInfo": {"TrustRoot": status.root_certificate, "CertIssuerSubject": "", "CertIssuerPublicKey": ""},
         "RootRotationInProgress": false,
-        "DataPathPort": 4789,
+        "DataPathPort": 2378,
         "DefaultAddrPool": pools.v4,
         "SubnetSize": pools.v4_subnet_length,
     })
@@ -107,8 +119,8 @@ async fn init(app: App, request: Request) -> Result<Answer, Refusal> {
         advertise_address: fields.take("AdvertiseAddr")?,
         availability: availability(&mut fields)?,
         default_addr_pools: fields.take("DefaultAddrPool")?,
-        default_addr_pool_mask_length: 0,
-        default_addr_pool_v6: String::new(),
+        data_path_address: fields.take("DataPathAddr")?,
+        ..v1::InitRequest::default()
     };
     // Docker's client always says 24, which means something with pools alone.
     let length = fields.take("SubnetSize")?;
@@ -138,6 +150,7 @@ async fn join(app: App, request: Request) -> Result<Answer, Refusal> {
         managers: fields.take("RemoteAddrs")?,
         listen_address: fields.take("ListenAddr")?,
         advertise_address: fields.take("AdvertiseAddr")?,
+        data_path_address: fields.take("DataPathAddr")?,
         availability: availability(&mut fields)?,
     };
     fields.finish()?;

@@ -19,30 +19,49 @@ use shoal_api::v1;
 use shoal_core::registry::HUB;
 
 pub(crate) const CALLS: &[Call] = &[
-    served!("GET", "/_ping", [], "", ping),
-    served!("GET", "/version", [], "", version),
-    served!("GET", "/info", [], "", info::info),
+    served!(
+        "GET",
+        "/_ping",
+        [],
+        "answers `OK`, with the API version in the headers",
+        ping
+    ),
+    served!(
+        "GET",
+        "/version",
+        [],
+        "the versions of Shoal, the API and the kernel",
+        version
+    ),
+    served!(
+        "GET",
+        "/info",
+        [],
+        "describes the node, and its cluster",
+        info::info
+    ),
     served!(
         "GET",
         "/events",
         ["since", "until", "filters"],
-        "on a manager; a task's events are those of its container",
+        "streams events, on a manager; a task's events are those of its container",
         events::events
     ),
-    served!("GET", "/system/df", ["type"], "", disk::usage),
-    served!("POST", "/auth", [], "asks the registry; nothing is kept", login),
     served!(
         "GET",
-        "/plugins",
-        ["filters"],
-        "always empty: Shoal has no plugins",
-        plugins
+        "/system/df",
+        ["type"],
+        "the disk space of images, containers and volumes",
+        disk::usage
+    ),
+    served!(
+        "POST",
+        "/auth",
+        [],
+        "checks a login with its registry; nothing is stored",
+        login
     ),
 ];
-
-async fn plugins(_: App, _: Request) -> Result<Answer, Refusal> {
-    Ok(json(&json!([])))
-}
 
 /// Clients ask this first, each time: it must be quick, and answer while the daemon is replaced.
 async fn ping(app: App, _: Request) -> Result<Answer, Refusal> {

@@ -18,9 +18,15 @@ use shoal_core::model::{Service, TaskSpec, TaskState};
 use std::collections::BTreeMap;
 
 pub(crate) const CALLS: &[Call] = &[
-    served!("GET", "/tasks", ["filters"], "", list),
-    served!("GET", "/tasks/{id}", [], "", inspect),
-    served!("GET", "/tasks/{id}/logs", logs::PARAMETERS, "", logs::of_task),
+    served!("GET", "/tasks", ["filters"], "lists tasks", list),
+    served!("GET", "/tasks/{id}", [], "inspects a task", inspect),
+    served!(
+        "GET",
+        "/tasks/{id}/logs",
+        logs::PARAMETERS,
+        "returns or follows a task's log",
+        logs::of_task
+    ),
 ];
 
 /// The container's name, as Swarm makes it.

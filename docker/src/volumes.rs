@@ -14,11 +14,29 @@ use serde_json::{Value, json};
 use shoal_api::v1;
 
 pub(crate) const CALLS: &[Call] = &[
-    served!("GET", "/volumes", ["filters"], "", list),
-    served!("POST", "/volumes/create", [], "the driver is `local`", create),
-    served!("GET", "/volumes/{name}", [], "", inspect),
-    served!("DELETE", "/volumes/{name}", ["force"], "", remove),
-    served!("POST", "/volumes/prune", ["filters"], "", prune),
+    served!("GET", "/volumes", ["filters"], "lists this node's volumes", list),
+    served!(
+        "POST",
+        "/volumes/create",
+        [],
+        "creates a volume; the driver is `local`",
+        create
+    ),
+    served!("GET", "/volumes/{name}", [], "inspects a volume", inspect),
+    served!(
+        "DELETE",
+        "/volumes/{name}",
+        ["force"],
+        "removes a volume that is not in use",
+        remove
+    ),
+    served!(
+        "POST",
+        "/volumes/prune",
+        ["filters"],
+        "removes unused volumes",
+        prune
+    ),
     refused!(
         "PUT",
         "/volumes/{name}",

@@ -11,13 +11,18 @@ const END: &str = "<!-- and so far -->\n";
 fn written() -> String {
     let mut out = String::new();
     for (area, calls) in AREAS {
-        writeln!(out, "\n### {area}\n\n| call | parameters | |\n|---|---|---|").unwrap();
+        writeln!(
+            out,
+            "\n### {area}\n\n| call | parameters | what it does |\n|---|---|---|"
+        )
+        .unwrap();
         for call in *calls {
             let query: Vec<String> = call.query.iter().map(|name| format!("`{name}`")).collect();
             let remark = match call.way {
                 Way::Served { remark, .. } => remark.to_owned(),
                 Way::Refused(why) => format!("**refused**: {why}"),
             };
+            assert!(!remark.is_empty(), "say what {} {} does", call.method, call.path);
             writeln!(
                 out,
                 "| `{} {}` | {} | {remark} |",

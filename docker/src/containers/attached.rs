@@ -12,6 +12,7 @@ use crate::{
     refusal::Refusal,
     request::Request,
     session::{self, DetachKeys, Speaker, Wishes},
+    shoald::Route,
 };
 use http::StatusCode;
 use shoal_api::v1::{
@@ -72,12 +73,12 @@ impl Attachments {
 
 pub(super) async fn attach(app: App, mut request: Request) -> Result<Answer, Refusal> {
     let found = Found::get(&app, &request.name()).await?;
-    let spec = found.spec();
+    let (spec, route) = (found.spec(), found.route());
     let replay = request.flag("logs");
     if !request.flag("stream") {
-        let of = found.task().map(|task| Of::Task(task.id.clone()));
+        let of = found.task_id().map(Of::Task);
         let of = of.ok_or_else(|| Refusal::bad("the container has written nothing: it was never started"))?;
-        let pieces = logs::pieces(&app, &request, of, (spec.tty, None)).await?;
+        let pieces = logs::pieces(&app, &request, (of, route), (spec.tty, None)).await?;
         return Ok(session::played(&mut request, spec.tty, pieces));
     }
     let wishes = Wishes {
@@ -89,7 +90,7 @@ pub(super) async fn attach(app: App, mut request: Request) -> Result<Answer, Ref
     };
     let id = found.id();
     let task = found.running_task().ok();
-    if task.is_none() && matches!(found, Found::Task(_)) {
+    if task.is_none() && !matches!(found, Found::Own(_)) {
         return Err(Refusal::new(
             StatusCode::CONFLICT,
             format!("container {id} is not running"),
@@ -98,7 +99,7 @@ pub(super) async fn attach(app: App, mut request: Request) -> Result<Answer, Ref
     let Some(taken) = session::taken(&mut request, spec.tty) else {
         let task =
             task.ok_or_else(|| Refusal::new(StatusCode::CONFLICT, format!("container {id} is not running")))?;
-        let (_, program) = open(&app, &id, (task, replay), &wishes).await?;
+        let (_, program) = open(&app, route, &id, (task, replay), &wishes).await?;
         return Ok(session::listened(program, wishes, |_| {}));
     };
     // Before the client hears that it is attached: it starts the container then.
@@ -119,7 +120,7 @@ pub(super) async fn attach(app: App, mut request: Request) -> Result<Answer, Ref
             // Why there is none, the start says.
             return connection.close().await;
         };
-        match open(&app, &id, task, &wishes).await {
+        match open(&app, route, &id, task, &wishes).await {
             Ok((speaker, program)) => {
                 connection.talk(&speaker, program, wishes).await;
                 app.attachments.inner().speaking.remove(&id);
@@ -134,6 +135,7 @@ pub(super) async fn attach(app: App, mut request: Request) -> Result<Answer, Ref
 /// Attaches to a task; with `replay` what it wrote before comes first.
 async fn open(
     app: &App,
+    route: Route,
     id: &str,
     (task, replay): (String, bool),
     wishes: &Wishes,
@@ -149,7 +151,10 @@ async fn open(
         }),
     });
     let (speaker, outgoing) = session::open(first).await;
-    let program = app.shoald.exec().attach(outgoing).await?.into_inner();
+    let program = match route {
+        Route::Manager => app.shoald.exec().attach(outgoing).await?.into_inner(),
+        Route::Node => app.shoald.local().container_exec(outgoing).await?.into_inner(),
+    };
     let mut inner = app.attachments.inner();
     inner.speaking.insert(id.to_owned(), speaker.clone());
     Ok((speaker, program))

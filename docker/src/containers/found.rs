@@ -2,7 +2,7 @@
 //!
 //! Tasks go by the names and ids that Swarm gives their containers, and by `SERVICE.SLOT`.
 
-use crate::{calls::App, refusal::Refusal};
+use crate::{calls::App, refusal::Refusal, shoald::Route};
 use http::StatusCode;
 use shoal_api::v1;
 
@@ -10,6 +10,8 @@ use shoal_api::v1;
 pub(crate) enum Found {
     Own(Box<v1::OwnContainer>),
     Task(Box<v1::GetTaskResponse>),
+    /// A task on a worker, where no manager can be asked.
+    Local(Box<v1::Container>),
 }
 
 /// The containers of the node that is asked.
@@ -31,6 +33,10 @@ impl Found {
             Err(status)
                 if status.code() == tonic::Code::Unavailable
                     && app.shoald.status().await?.cluster_id.is_empty() => {}
+            Err(status) if status.code() == tonic::Code::Unavailable && app.shoald.is_worker().await? => {
+                let found = choose(with_specs(app).await?, reference)?;
+                return Ok(Self::Local(Box::new(found)));
+            }
             Err(status) => return Err(status.into()),
         }
         for reference in tasks_of(reference) {
@@ -50,7 +56,7 @@ impl Found {
     pub(crate) async fn own(app: &App, reference: &str) -> Result<v1::OwnContainer, Refusal> {
         match Self::get(app, reference).await? {
             Self::Own(own) => Ok(*own),
-            Self::Task(_) => Err(Refusal::new(
+            Self::Task(_) | Self::Local(_) => Err(Refusal::new(
                 StatusCode::CONFLICT,
                 format!(
                     "{reference} is a task of a service: change its service, as with `docker service update`"
@@ -59,10 +65,28 @@ impl Found {
         }
     }
 
-    pub(crate) fn task(&self) -> Option<&v1::Task> {
+    /// Its task, as the managers know it.
+    fn task(&self) -> Option<&v1::Task> {
         match self {
             Self::Own(own) => own.task.as_ref(),
             Self::Task(found) => found.task.as_ref()?.task.as_ref(),
+            Self::Local(_) => None,
+        }
+    }
+
+    /// The id of its last task; none before its first start.
+    pub(crate) fn task_id(&self) -> Option<String> {
+        match self {
+            Self::Local(local) => Some(local.task.clone()),
+            Self::Own(_) | Self::Task(_) => self.task().map(|task| task.id.clone()),
+        }
+    }
+
+    /// Who serves its logs and streams.
+    pub(crate) fn route(&self) -> Route {
+        match self {
+            Self::Local(_) => Route::Node,
+            Self::Own(_) | Self::Task(_) => Route::Manager,
         }
     }
 
@@ -71,6 +95,7 @@ impl Found {
         match self {
             Self::Own(own) => own.id.clone(),
             Self::Task(_) => self.task().map(id_of_task).unwrap_or_default(),
+            Self::Local(local) => local.id.clone(),
         }
     }
 
@@ -85,6 +110,7 @@ impl Found {
                 .revision
                 .as_ref()
                 .and_then(|revision| revision.task.as_ref()),
+            Self::Local(local) => return local.spec.clone().unwrap_or_default(),
         };
         task.and_then(|task| task.container.clone()).unwrap_or_default()
     }
@@ -103,6 +129,7 @@ impl Found {
                     .map(|task| name_of_task(service.unwrap_or_default(), task.slot.as_ref(), &task.id))
                     .unwrap_or_default()
             }
+            Self::Local(local) => name_of_task(&local.service_name, local.slot.as_ref(), &local.task),
         }
     }
 
@@ -114,7 +141,7 @@ impl Found {
                 format!("container {} has no files before its first start", self.id()),
             )
         };
-        self.task().map(|task| task.id.clone()).ok_or_else(never)
+        self.task_id().ok_or_else(never)
     }
 
     /// The id of the task that runs.
@@ -123,14 +150,56 @@ impl Found {
             let status = task.status.clone().unwrap_or_default();
             status.state() <= v1::TaskState::Running && status.pid.is_some()
         };
-        match self.task().filter(running) {
-            Some(task) => Ok(task.id.clone()),
+        let runs = match self {
+            Self::Local(local) => local.state() <= v1::TaskState::Running && local.pid.is_some(),
+            Self::Own(_) | Self::Task(_) => self.task().filter(running).is_some(),
+        };
+        match self.task_id().filter(|_| runs) {
+            Some(task) => Ok(task),
             None => Err(Refusal::new(
                 StatusCode::CONFLICT,
                 format!("container {} is not running", self.id()),
             )),
         }
     }
+}
+
+/// This node's containers with their specs, which a worker can learn from nobody else.
+pub(super) async fn with_specs(app: &App) -> Result<Vec<v1::Container>, Refusal> {
+    let asked = v1::ContainerListRequest {
+        all: true,
+        mounts: true,
+    };
+    Ok(app
+        .shoald
+        .local()
+        .container_list(asked)
+        .await?
+        .into_inner()
+        .containers)
+}
+
+/// The container of a task with this name, else the latest of this slot, else the only one whose id begins so.
+fn choose(mut containers: Vec<v1::Container>, reference: &str) -> Result<v1::Container, Refusal> {
+    let wanted = reference.trim_start_matches('/');
+    containers.retain(|container| container.own.is_empty());
+    let named = containers.iter().filter(|container| {
+        let name = name_of_task(&container.service_name, container.slot.as_ref(), &container.task);
+        name == wanted || name.rsplit_once('.').is_some_and(|(slot, _)| slot == wanted)
+    });
+    if let Some(latest) = named.max_by_key(|container| (container.pid.is_some(), container.created_at)) {
+        return Ok(latest.clone());
+    }
+    containers.retain(|container| {
+        !wanted.is_empty() && (container.id.starts_with(wanted) || container.task.starts_with(wanted))
+    });
+    if containers.len() > 1 {
+        let message = format!("{reference} stands for more than one container; give the whole id");
+        return Err(Refusal::bad(message));
+    }
+    containers
+        .pop()
+        .ok_or_else(|| Refusal::not_found(format!("No such container: {reference}")))
 }
 
 /// What a reference to a task's container may mean, as managers know tasks.

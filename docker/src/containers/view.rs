@@ -132,8 +132,10 @@ impl View {
         owner: Option<&(Service, v1::ServiceSummary)>,
         (task, networks): (Option<&v1::Task>, &[v1::NetworkSummary]),
     ) -> Self {
-        let spec = owner.map(|(service, _)| service.spec.task.clone());
-        let mut spec = spec.unwrap_or_default().container;
+        let spec = owner.map(|(service, _)| service.spec.task.container.clone());
+        let mut spec = spec
+            .or_else(|| local.spec.clone()?.try_into().ok())
+            .unwrap_or_default();
         spec.image.clone_from(&local.image);
         let name = name_of_task(&local.service_name, local.slot.as_ref(), &local.task);
         let mut labels = spec.labels.clone();

@@ -2,9 +2,11 @@
 //!
 //! Other clients must not notice, and nothing may stay behind.
 
-use super::{docker, get_json, request};
+use super::{call, docker, get_json, request};
 use anyhow::{Result, ensure};
-use shoal_tests::{Host, HostOptions, PATIENCE, busybox_root, until};
+use rustix::net::RecvFlags;
+use serde_json::json;
+use shoal_tests::{Host, HostOptions, PATIENCE, busybox_root, text, until};
 use std::{
     io::{Read, Write},
     net::Shutdown,
@@ -93,6 +95,55 @@ fn clients_that_stop_reading_hold_up_nobody() -> Result<()> {
         ],
     )?;
     drop(stalled);
+    host.finish()
+}
+
+/// docker-py loses output that one read returns together with the headers, however late that read is.
+#[test]
+fn a_slow_docker_py_reads_the_headers_alone() -> Result<()> {
+    let host = Host::with_busybox("headers")?;
+    let program = "echo out; exec sleep 1000";
+    docker(
+        &host,
+        &["run", "-d", "--name", "web", "busybox:1", "sh", "-c", program],
+    )?;
+    until("the first line", PATIENCE, || {
+        ensure!(docker(&host, &["logs", "web"])? == "out\n", "no output yet");
+        Ok(())
+    })?;
+    let exec = json!({"Cmd": ["echo", "out"], "AttachStdout": true});
+    let exec = call(&host, "201", "POST /containers/web/exec", &exec)?;
+    for path in [
+        format!("/exec/{}/start", text(&exec, "Id")),
+        "/containers/web/attach?stdout=1&logs=1".to_owned(),
+        "/containers/web/attach?stdout=1&logs=1&stream=1".to_owned(),
+    ] {
+        let mut stream = UnixStream::connect(host.outside(&host.run_dir().join("docker.sock")))?;
+        stream.set_read_timeout(Some(PATIENCE))?;
+        write!(
+            stream,
+            "POST {path} HTTP/1.1\r\nHost: docker\r\nUser-Agent: docker-sdk-python/7.1.0\r\n\
+             Connection: Upgrade\r\nUpgrade: tcp\r\n\r\n"
+        )?;
+        let frame = b"\x01\0\0\0\0\0\0\x04out\n";
+        let mut buffer = [0; 4096];
+        until("output to be queued behind the headers", PATIENCE, || {
+            let queued = usize::try_from(rustix::io::ioctl_fionread(&stream)?)?;
+            let (length, _) = rustix::net::recv(&stream, &mut buffer, RecvFlags::PEEK)?;
+            let end = buffer[..length].windows(4).position(|bytes| bytes == b"\r\n\r\n");
+            ensure!(end.is_some_and(|end| queued > end + 4), "{path}: {queued} bytes");
+            Ok(())
+        })?;
+        let length = stream.read(&mut buffer)?;
+        let first = String::from_utf8_lossy(&buffer[..length]);
+        ensure!(
+            first.starts_with("HTTP/1.1 101") && first.ends_with("\r\n\r\n"),
+            "{path}: {first:?}"
+        );
+        let length = stream.read(&mut buffer)?;
+        ensure!(&buffer[..length] == frame, "{path}: {:?}", &buffer[..length]);
+    }
+    docker(&host, &["rm", "-f", "web"])?;
     host.finish()
 }
 

@@ -135,6 +135,8 @@ fn half_way(host: &Host) -> Result<()> {
     let name = "127.0.0.1:5000/app:1";
     docker(host, &["tag", "busybox:1", name])?;
     docker_fails(host, &["push", name], "quota exceeded")?;
+    let said = host.shoal_fails(1, &["image", "push", name])?;
+    ensure!(said.contains("quota exceeded"), "{said}");
     ensure!(
         inspected(host, "image", name)?["RepoTags"].is_array(),
         "the image is gone"

@@ -1,9 +1,10 @@
 //! Docker's commands for a swarm, against a cluster: nodes, services, stacks, secrets and configs.
 
-use super::{docker, docker_fails, docker_with, inspected, request, rows};
+use super::{docker, docker_fails, docker_with, inspected, output_of, request, rows};
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
-use shoal_tests::{Host, HostOptions, PATIENCE, SLEEP, text, until};
+use shoal_tests::{Host, HostOptions, Lan, PATIENCE, SLEEP, text, until, wait_nodes};
+use std::{io::Read, process::Stdio};
 
 #[test]
 fn services_are_made_changed_and_rolled_back() -> Result<()> {
@@ -231,4 +232,114 @@ fn a_swarm_is_begun_and_left() -> Result<()> {
     docker(&host, &["swarm", "leave", "--force"])?;
     ensure!(state(&host)?.trim() == "inactive", "it is still in the cluster");
     host.finish()
+}
+
+#[test]
+fn a_second_node_joins_runs_a_task_and_is_removed() -> Result<()> {
+    let lan = Lan::new()?;
+    let (one, two) = (lan.host("one")?, lan.host("two")?);
+    one.load_busybox()?;
+    let said = docker(&one, &["swarm", "init"])?;
+    let join = said.lines().find_map(|line| line.trim().strip_prefix("docker "));
+    let join: Vec<&str> = join.with_context(|| said.clone())?.split(' ').collect();
+    let joined = docker(&two, &join)?;
+    ensure!(joined.contains("as a worker"), "{joined}");
+    wait_nodes(&one, 2)?;
+    docker_fails(&two, &["node", "ls"], "manager")?;
+
+    let create = "service create -d --name web --constraint node.hostname==two --stop-signal KILL --container-label a=b busybox:1 sh -c";
+    let mut create: Vec<&str> = create.split(' ').collect();
+    create.push("echo started; exec sleep 1000");
+    docker(&one, &create)?;
+    one.running("web", 1)?;
+    let tasks = rows(&one, &["service", "ps", "web"])?;
+    ensure!(tasks[0]["Node"] == "two", "{tasks:#?}");
+    ensure!(
+        rows(&one, &["ps"])?.is_empty(),
+        "the manager lists another node's container"
+    );
+    a_worker_serves_its_containers(&two)?;
+    until("the task's log on the manager", PATIENCE, || {
+        let logged = docker(&one, &["service", "logs", "--raw", "web"])?;
+        ensure!(logged == "started\n", "{logged}");
+        Ok(())
+    })?;
+
+    docker(&one, &["node", "update", "--availability", "drain", "two"])?;
+    until("the drained node to be empty", PATIENCE, || {
+        ensure!(rows(&two, &["ps"])?.is_empty(), "a container runs");
+        Ok(())
+    })?;
+    docker(&one, &["service", "rm", "web"])?;
+    for (verb, status) in [("promote", "Reachable"), ("demote", "")] {
+        docker(&one, &["node", verb, "two"])?;
+        until(&format!("the node to be {verb}d"), PATIENCE, || {
+            let listed = rows(&one, &["node", "ls", "-f", "name=two"])?;
+            ensure!(listed[0]["ManagerStatus"] == status, "{listed:#?}");
+            let control = docker(&two, &["info", "--format", "{{.Swarm.ControlAvailable}}"])?;
+            ensure!(control.trim() == (verb == "promote").to_string(), "{control}");
+            Ok(())
+        })?;
+    }
+    docker(&two, &["swarm", "leave"])?;
+    docker(&one, &["node", "rm", "--force", "two"])?;
+    ensure!(
+        rows(&one, &["node", "ls"])?.len() == 1,
+        "the node is still listed"
+    );
+    two.finish()?;
+    one.finish()
+}
+
+fn a_worker_serves_its_containers(worker: &Host) -> Result<()> {
+    let listed = rows(worker, &["ps", "-f", "label=a=b"])?;
+    ensure!(listed.len() == 1, "{listed:#?}");
+    let (id, name) = (text(&listed[0], "ID"), text(&listed[0], "Names"));
+    for reference in [id.as_str(), &name, "web.1"] {
+        let found = inspected(worker, "container", reference)?;
+        ensure!(
+            found["State"]["Running"] == true && found["Config"]["Labels"]["a"] == "b",
+            "{found:#}"
+        );
+    }
+    docker_fails(worker, &["logs", "nosuch"], "No such container: nosuch")?;
+    docker_fails(worker, &["stop", &id], "is a task of a service")?;
+    let output = output_of(
+        worker,
+        &["exec", "-i", &id, "sh", "-c", "cat; echo err >&2; exit 4"],
+        b"abc",
+    )?;
+    ensure!(
+        output.status.code() == Some(4) && output.stdout == b"abc" && output.stderr == b"err\n",
+        "{output:?}"
+    );
+    docker(
+        worker,
+        &["exec", "-d", &id, "sh", "-c", "touch /detached; exec sleep 999"],
+    )?;
+    until("the log, and the detached command", PATIENCE, || {
+        ensure!(docker(worker, &["logs", &id])? == "started\n", "another log");
+        ensure!(
+            docker(worker, &["top", &id])?.contains("sleep 999"),
+            "it does not run"
+        );
+        ensure!(docker(worker, &["diff", &id])?.contains("A /detached"), "no file");
+        Ok(())
+    })?;
+    let attach = format!("http://docker/containers/{id}/attach?stream=1&stdout=1&logs=1");
+    let socket = worker.run_dir().join("docker.sock");
+    let mut curl = worker.command("curl");
+    curl.args(["-sN", "--max-time", "30", "-X", "POST", &attach, "--unix-socket"])
+        .arg(socket);
+    let mut attached = curl.stdout(Stdio::piped()).spawn()?;
+    let mut frame = [0; 16];
+    attached
+        .stdout
+        .take()
+        .context("no output")?
+        .read_exact(&mut frame)?;
+    attached.kill()?;
+    attached.wait()?;
+    ensure!(frame.ends_with(b"started\n"), "{frame:?}");
+    Ok(())
 }

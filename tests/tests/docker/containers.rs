@@ -1,6 +1,6 @@
 //! `docker run` and what follows it: containers of the node's own, and those of services where they are looked at.
 
-use super::{docker, docker_command, docker_fails, docker_with, inspected, output_of, rows};
+use super::{call, docker, docker_command, docker_fails, docker_with, inspected, output_of, rows};
 use anyhow::{Context, Result, ensure};
 use shoal_tests::{Host, SLEEP, text};
 use std::process::Stdio;
@@ -128,6 +128,8 @@ fn a_container_is_kept_with_what_it_wrote() -> Result<()> {
         &["create", "--pull=never", "--name", "web", "busybox:1"],
         "the name \"web\" is in use",
     )?;
+    let again = serde_json::json!({"Image": "busybox:1", "Cmd": ["true"]});
+    call(&host, "409", "POST /containers/create?name=web", &again)?;
     it_is_looked_at(&host)?;
 
     host.kill_daemon()?;
@@ -142,6 +144,7 @@ fn a_container_is_kept_with_what_it_wrote() -> Result<()> {
     );
     docker_fails(&host, &["exec", "page", "true"], "is not running")?;
     docker(&host, &["start", "page"])?;
+    docker(&host, &["restart", "-t", "0", "page"])?;
     docker(&host, &["exec", "page", "ls", "/written"])?;
     docker(&host, &["update", "--restart", "no", "--cpus", "0.5", "page"])?;
     docker(&host, &["kill", "page"])?;

@@ -241,6 +241,8 @@ fn what_is_not_understood_is_refused_by_name() -> Result<()> {
         ),
         ("501", "/images/search?term=a", "is not supported by Shoal"),
         ("404", "/volumes/nosuch", "no volume"),
+        ("404", "/plugins/team/sshfs/json", "not found"),
+        ("501", "/plugins/privileges?remote=a", "there are no plugins"),
     ] {
         let said = get(status, path)?;
         ensure!(

@@ -1,0 +1,112 @@
+//! Keeps a program's output out of the read that returns the headers of an upgraded connection.
+//!
+//! docker-py reads headers through a buffer and output from the socket below it, so it loses whatever arrives with the
+//! headers. On a UNIX socket, a read ends after bytes that carry ancillary data (unix(7)), so these headers carry a descriptor
+//! of `/dev/null`, which the kernel closes for a plain read. Over TLS, a read ends with the headers' record anyway.
+
+use http::{HeaderMap, header::USER_AGENT};
+use rustix::net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags, sendmsg};
+use std::{
+    fs::File,
+    io::{self, IoSlice},
+    mem::MaybeUninit,
+    os::fd::AsFd,
+    pin::Pin,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    task::{Context, Poll, ready},
+};
+use tokio::{
+    io::{AsyncRead, AsyncWrite, Interest, ReadBuf},
+    net::UnixStream,
+};
+
+/// Whether the client is docker-py, by its own name or the one in compose 1. Other clients may not expect a descriptor.
+pub(super) fn is_needed(headers: &HeaderMap) -> bool {
+    let agent = headers.get(USER_AGENT).and_then(|agent| agent.to_str().ok());
+    agent.is_some_and(|agent| agent.contains("docker-sdk-python") || agent.contains("docker-py"))
+}
+
+/// The switch of one connection.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Barrier(Arc<AtomicBool>);
+
+impl Barrier {
+    pub(super) fn wrap(&self, stream: UnixStream) -> BarrierStream {
+        BarrierStream {
+            stream,
+            barrier: self.clone(),
+        }
+    }
+
+    /// No read of the client will return both the next write and a later one.
+    pub(super) fn after_next_write(&self) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct BarrierStream {
+    stream: UnixStream,
+    barrier: Barrier,
+}
+
+fn send_with_descriptor(stream: &UnixStream, buffers: &[IoSlice<'_>]) -> io::Result<usize> {
+    let null = File::open("/dev/null")?;
+    let descriptors = [null.as_fd()];
+    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
+    let mut control = SendAncillaryBuffer::new(&mut space);
+    control.push(SendAncillaryMessage::ScmRights(&descriptors));
+    Ok(sendmsg(stream, buffers, &mut control, SendFlags::NOSIGNAL)?)
+}
+
+impl AsyncWrite for BarrierStream {
+    fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        self.poll_write_vectored(context, &[IoSlice::new(bytes)])
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffers: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        while self.barrier.0.load(Ordering::Relaxed) {
+            ready!(self.stream.poll_write_ready(context))?;
+            let send = || send_with_descriptor(&self.stream, buffers);
+            let sent = self.stream.try_io(Interest::WRITABLE, send);
+            if matches!(&sent, Err(error) if error.kind() == io::ErrorKind::WouldBlock) {
+                continue;
+            }
+            self.barrier.0.store(false, Ordering::Relaxed);
+            // A client whose socket refuses descriptors gets the bytes alone.
+            if sent.is_ok() {
+                return Poll::Ready(sent);
+            }
+        }
+        Pin::new(&mut self.stream).poll_write_vectored(context, buffers)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        true
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_flush(context)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_shutdown(context)
+    }
+}
+
+impl AsyncRead for BarrierStream {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_read(context, buffer)
+    }
+}
