@@ -44,6 +44,13 @@ struct Stop {
     signal: Signal,
 }
 
+/// The descriptors that have a packet or an error to read.
+#[derive(Debug, Clone, Copy)]
+struct Ready {
+    tun: bool,
+    udp: bool,
+}
+
 struct Work {
     tun: Arc<OwnedFd>,
     udp: Arc<Udp>,
@@ -89,36 +96,41 @@ impl Worker {
 impl Work {
     fn run(&mut self) {
         while !self.stop.stopped.load(Ordering::Acquire) {
-            let now = clock::now();
-            let sent = self.send(now);
-            let received = self.receive(now);
-            if !sent && !received && !self.wait() {
+            let Some(ready) = self.poll(Some(&IDLE)) else {
                 self.read = Vec::new();
                 self.received = Vec::new();
                 self.outgoing.shrink();
                 self.poll(None);
+                continue;
+            };
+            let now = clock::now();
+            if ready.udp {
+                self.receive(now);
+            }
+            // The kernel often answers a packet within the write that delivers it.
+            if ready.tun || ready.udp {
+                self.send(now);
             }
         }
     }
 
-    /// Waits for something to do; false if there was nothing for a while.
-    fn wait(&self) -> bool {
-        self.poll(Some(&IDLE)) != 0
-    }
-
-    fn poll(&self, timeout: Option<&Timespec>) -> usize {
+    /// Waits for packets or for the signal to stop; none if the time is over first.
+    fn poll(&self, timeout: Option<&Timespec>) -> Option<Ready> {
         let mut ready = [self.tun.as_fd(), self.udp.as_fd(), self.stop.signal.as_fd()]
             .map(|descriptor| PollFd::from_borrowed_fd(descriptor, PollFlags::IN));
-        // Interrupted: there may be something.
-        poll(&mut ready, timeout).unwrap_or(1)
+        // After an interruption nothing is ready, and the caller polls again.
+        (poll(&mut ready, timeout) != Ok(0)).then(|| Ready {
+            tun: !ready[0].revents().is_empty(),
+            udp: !ready[1].revents().is_empty(),
+        })
     }
 
-    /// Takes packets from the device and sends them; whether there was any.
-    fn send(&mut self, now: u64) -> bool {
+    /// Takes packets from the device and sends them.
+    fn send(&mut self, now: u64) {
         if self.read.is_empty() {
             self.read.resize(LONGEST, 0);
         }
-        let (mut any, mut full) = (false, 0);
+        let mut full = 0;
         for _ in 0..IN_A_ROW {
             let length = match rustix::io::read(&*self.tun, &mut self.read) {
                 Ok(length) => length,
@@ -131,7 +143,6 @@ impl Work {
                     break;
                 }
             };
-            any = true;
             self.pass_on(length, now);
             if self.outgoing.is_full() {
                 self.outgoing.flush_full(&self.udp);
@@ -142,7 +153,6 @@ impl Work {
             }
         }
         self.outgoing.flush(&self.udp);
-        any
     }
 
     /// Encrypts a packet for whoever has its address; it waits if there is no session.
@@ -174,26 +184,20 @@ impl Work {
         }
     }
 
-    /// Takes datagrams from the socket; whether there was any.
-    fn receive(&mut self, now: u64) -> bool {
+    /// Takes datagrams from the socket.
+    fn receive(&mut self, now: u64) {
         if self.received.is_empty() {
             self.received.resize(RECEIVED_MOST, 0);
         }
-        let mut any = false;
         for _ in 0..IN_A_ROW {
             match self.udp.receive(&mut self.received) {
                 Ok(Some(burst)) => {
-                    any = true;
                     incoming::take(&self.shared, self.tun.as_fd(), &mut self.received, burst, now);
                 }
                 Ok(None) => break,
                 // A peer's host had refused an earlier datagram.
-                Err(error) => {
-                    tracing::trace!(%error, "nothing was received");
-                    any = true;
-                }
+                Err(error) => tracing::trace!(%error, "nothing was received"),
             }
         }
-        any
     }
 }
