@@ -1,40 +1,65 @@
 //! An encrypted network between containers on two hosts, beside `wireguard-go` between the same hosts.
 //!
-//! Both in turns, since they share this machine's cores: only ratios of one run mean something.
+//! Both in turns, since they share this machine's cores: only ratios of one run mean something. The variable
+//! `SHOAL_BENCH_WIREGUARD_GO` names another build of the program than the one on `PATH`.
 
 use super::{
     Cluster,
     traffic::{Way, between},
 };
 use crate::bench::report::{Better, Figure, Report};
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, ensure};
 use shoal_tests::{Host, PATIENCE, text, until};
-use std::process::{Child, Command, Stdio};
+use std::{
+    env,
+    ffi::{OsStr, OsString},
+    process::{Child, Command, Stdio},
+};
 
 const ROUNDS: usize = 9;
 /// Streams at a time.
 const STREAMS: [usize; 2] = [1, 4];
+
+const PROGRAM_VARIABLE: &str = "SHOAL_BENCH_WIREGUARD_GO";
 
 const LINK: &str = "reference";
 const PORT: u16 = 51_999;
 
 /// Said before anything is built, as for the other peers.
 pub(crate) fn need_peer() -> Result<()> {
-    for program in ["wireguard-go", "wg"] {
-        let mut command = Command::new(program);
-        command
-            .arg("--version")
-            .stdout(Stdio::null())
-            .stderr(Stdio::null());
-        match command.status() {
-            Ok(status) if status.success() => {}
-            _ => bail!(
-                "the measurements compare with wireguard-go; {program} does not run here: `scripts/setup wireguard-go \
-                 wireguard-tools` installs both"
-            ),
-        }
+    for program in [program(), "wg".into()] {
+        version(&program).with_context(|| {
+            format!(
+                "the measurements compare with wireguard-go; {} does not run here: `scripts/setup wireguard-go \
+                 wireguard-tools` installs both programs, and {PROGRAM_VARIABLE} names another wireguard-go",
+                program.display()
+            )
+        })?;
     }
     Ok(())
+}
+
+fn program() -> OsString {
+    env::var_os(PROGRAM_VARIABLE).unwrap_or_else(|| "wireguard-go".into())
+}
+
+/// The first line of `--version`, such as `wireguard-go v0.0.20230223`.
+fn version(program: &OsStr) -> Result<String> {
+    let output = Command::new(program).arg("--version").output()?;
+    ensure!(output.status.success(), "--version: {}", output.status);
+    let printed = String::from_utf8(output.stdout)?;
+    Ok(printed.lines().next().unwrap_or_default().to_owned())
+}
+
+/// Builds with and without offloads print the same version, so the running device is asked as well.
+fn describe_reference(host: &Host) -> Result<String> {
+    let link = host.run("ip", &format!("-details link show {LINK}"))?;
+    let offloads = if link.contains("vnet_hdr on") {
+        "with"
+    } else {
+        "without"
+    };
+    Ok(format!("{} {offloads} offloads", version(&program())?))
 }
 
 pub(super) fn measure(cluster: &Cluster, report: &mut Report) -> Result<()> {
@@ -43,6 +68,7 @@ pub(super) fn measure(cluster: &Cluster, report: &mut Report) -> Result<()> {
     let (from, to, address) = between(cluster, "sealed")?;
     let ours = Way::new(&from, &to, &address)?;
     let reference = Reference::start(one, two)?;
+    let peer = describe_reference(one)?;
     let theirs = Way::new(&one.net()?, &two.net()?, "203.0.113.12")?;
     let node = one.inspect("node", "self")?;
     let whose = text(&node["Description"]["Encryption"], "WireGuard");
@@ -67,7 +93,7 @@ pub(super) fn measure(cluster: &Cluster, report: &mut Report) -> Result<()> {
             samples,
             // On a busy machine wireguard-go loses most packets: then its own rate says that the ratio means nothing.
             remark: format!(
-                "{:.1} Gbit/s, by WireGuard of {whose}; wireguard-go: {:.1} Gbit/s",
+                "{:.1} Gbit/s, by WireGuard of {whose}; {peer}: {:.1} Gbit/s",
                 rates[ROUNDS / 2] * 8e-9,
                 others[ROUNDS / 2] * 8e-9
             ),
@@ -87,7 +113,7 @@ impl Reference {
         let [own, other] = keys;
         let (own, other) = (own?, other?);
         let start = |host: &Host, number: u8, peer: &str, at: u8| -> Result<Child> {
-            let mut command = host.command("wireguard-go");
+            let mut command = host.command(program());
             command.args(["-f", LINK]).stdin(Stdio::null());
             let process = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn()?;
             until("wireguard-go answers", PATIENCE, || {
