@@ -108,8 +108,89 @@ pub(crate) fn report(nodes: &[Checked]) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::{Checked, Fault, report};
+    use super::{Checked, Fault, Summary, missing, report};
     use shoal_api::v1;
+    use shoal_core::model::{
+        Addresses, Attachment, DesiredState, IdGen, Meta, NetworkId, NodeId, ServiceId, Slot, Task, TaskId,
+        TaskState, TaskStatus, Timestamp, WallTime,
+    };
+
+    /// A running task of `web` with the address 10.0.0.`last`.
+    fn running(node: &NodeId, last: u8) -> Summary {
+        let ids = &mut IdGen::from_number(last.into());
+        let attachment = Attachment {
+            network: NetworkId::mint(ids),
+            number: last.into(),
+            addresses: Addresses {
+                v4: Some([10, 0, 0, last].into()),
+                v6: None,
+            },
+        };
+        let task = Task {
+            id: TaskId::mint(ids),
+            meta: Meta::default(),
+            service: ServiceId::mint(ids),
+            revision: 1,
+            slot: Slot::Replica(1),
+            node: Some(node.clone()),
+            attachments: vec![attachment],
+            generic: Default::default(),
+            desired: DesiredState::Running,
+            status: TaskStatus {
+                state: TaskState::Running,
+                attempt: 0,
+                message: String::new(),
+                error: None,
+                exit_code: None,
+                container: None,
+                pid: None,
+                started: None,
+                at: Timestamp::ZERO,
+                wall: WallTime(0),
+            },
+            not_before: None,
+            network_container: None,
+            sequence: 0,
+            restarts: Default::default(),
+            wait: None,
+            stop: Default::default(),
+        };
+        Summary {
+            task,
+            service_name: "web".to_owned(),
+            node_name: String::new(),
+            image: String::new(),
+            ports: Vec::new(),
+            now: Timestamp::ZERO,
+            job: false,
+        }
+    }
+
+    #[test]
+    fn an_address_of_the_store_that_no_container_has_is_named() {
+        let [node, other] = [101, 102].map(|seed| NodeId::mint(&mut IdGen::from_number(seed)));
+        let before = [
+            running(&node, 1),
+            running(&node, 2),
+            running(&other, 3),
+            running(&node, 4),
+        ];
+        // The fourth ended during the check, and the fifth began.
+        let after = [
+            running(&node, 1),
+            running(&node, 2),
+            running(&other, 3),
+            running(&node, 5),
+        ];
+        let faults = missing(&node, [&before, &after], &["10.0.0.1".to_owned()]);
+        let named: Vec<&str> = faults.iter().map(|fault| fault.what.as_str()).collect();
+        assert_eq!(
+            named,
+            [
+                "a task of service web has the address 10.0.0.2 by the managers' store, and no container has it"
+            ]
+        );
+    }
 
     #[test]
     fn faults_are_told_by_node_with_what_would_help() {
