@@ -14,7 +14,7 @@ services:
       - dta:/x
       - data:/y
       - ./z:relative
-      - data:/y
+      - data:/y:ro
       - {source: data, target: /w}
     restart: sometimes
     stop_grace_period: 10

@@ -90,6 +90,7 @@ const KEYS: &[(&str, &[&str])] = &[
     ("task.container.dns.search", &["dns_search"]),
     ("task.container.dns.options", &["dns_opt"]),
     ("task.container.stop_grace", &["stop_grace_period"]),
+    ("task.container.log", &["logging.options"]),
     ("task.container.health", &["healthcheck"]),
     ("task.container", &[""]),
 ];

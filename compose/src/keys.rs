@@ -1,18 +1,20 @@
 //! Every key of the Compose specification, and what is done with it: one table a mapping.
 //!
-//! `Done` is carried out. `Ignored` is a warning with its reason: the service runs without it as it would
-//! with it, or nearly. `Refused` is an error with its reason: without it the service would be another one,
+//! `Done` is carried out. `Noted` is a note with its reason: the services that Docker starts on Linux are the same with
+//! and without it. `Ignored` is a warning with its reason: the service runs without it as it would with it, or nearly.
+//! `Refused` is an error with its reason: without it the service would be another one,
 //! or less confined than the file says. A key in no table is unknown, unless it begins with `x-`.
 
 /// What is done with a known key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Rule {
     Done,
+    Noted(&'static str),
     Ignored(&'static str),
     Refused(&'static str),
 }
 
-use Rule::{Done, Ignored, Refused};
+use Rule::{Done, Ignored, Noted, Refused};
 
 pub(crate) type Keys = &'static [(&'static str, Rule)];
 
@@ -52,8 +54,8 @@ pub(crate) const SERVICE: Keys = &[
     ("command", Done),
     ("configs", Done),
     ("container_name", Done),
-    ("cpu_count", Ignored(WINDOWS)),
-    ("cpu_percent", Ignored(WINDOWS)),
+    ("cpu_count", Noted(WINDOWS)),
+    ("cpu_percent", Noted(WINDOWS)),
     ("cpu_period", Done),
     ("cpu_quota", Done),
     ("cpu_rt_period", Ignored(REAL_TIME)),
@@ -64,7 +66,7 @@ pub(crate) const SERVICE: Keys = &[
     ("credential_spec", Refused(WINDOWS)),
     ("depends_on", Done),
     ("deploy", Done),
-    ("develop", Ignored("`watch` is not built yet")),
+    ("develop", Noted("only `docker compose watch` reads it")),
     ("device_cgroup_rules", Done),
     ("devices", Done),
     ("dns", Done),
@@ -88,7 +90,7 @@ pub(crate) const SERVICE: Keys = &[
     ("image", Done),
     ("init", Done),
     ("ipc", Done),
-    ("isolation", Ignored(WINDOWS)),
+    ("isolation", Noted(WINDOWS)),
     ("label_file", Done),
     ("labels", Done),
     ("links", Done),
@@ -124,7 +126,7 @@ pub(crate) const SERVICE: Keys = &[
     ("pull_policy", Done),
     (
         "pull_refresh_after",
-        Ignored("an image the node has is used, any other is pulled"),
+        Noted("the registry is asked with each deploy"),
     ),
     ("read_only", Done),
     ("restart", Done),
@@ -165,7 +167,7 @@ pub(crate) const BUILD: Keys = &[
         Ignored("a build sees its context, the stages of its file and images"),
     ),
     ("args", Done),
-    ("cache_from", Ignored(OWN_CACHE)),
+    ("cache_from", Noted(OWN_CACHE)),
     ("cache_to", Ignored(OWN_CACHE)),
     ("context", Done),
     ("dockerfile", Done),
@@ -175,7 +177,7 @@ pub(crate) const BUILD: Keys = &[
         Ignored("steps run as containers of services do, without further powers"),
     ),
     ("extra_hosts", Done),
-    ("isolation", Ignored(WINDOWS)),
+    ("isolation", Noted(WINDOWS)),
     ("labels", Done),
     ("network", Done),
     ("no_cache", Done),
@@ -312,7 +314,10 @@ pub(crate) const MOUNT_BIND: Keys = &[
     ("create_host_path", Done),
     ("propagation", Done),
     ("recursive", Done),
-    ("selinux", Ignored("SELinux labels are not built yet")),
+    (
+        "selinux",
+        Noted("containers have no SELinux label, so files need none"),
+    ),
 ];
 
 pub(crate) const MOUNT_VOLUME: Keys = &[("labels", Done), ("nocopy", Done), ("subpath", Done)];

@@ -93,6 +93,8 @@ pub struct Loaded {
     pub stack: Option<StackSpec>,
     /// How the images of services with `build` are made, by service.
     pub builds: BTreeMap<String, Build>,
+    /// Images of services with `pull_policy: never`.
+    pub never_pulled: BTreeSet<String>,
     pub diagnostics: Vec<Diagnostic>,
     /// The files merged and interpolated, as YAML.
     pub merged: String,
@@ -110,7 +112,7 @@ pub fn load(options: &Options, files: &mut dyn Files) -> Loaded {
         loaded.merged = render(&tree, !options.skip_interpolation);
         // With variables left as they stand there is only something to show.
         if !options.skip_interpolation {
-            let found = (&mut *files, &mut loaded.builds);
+            let found = (&mut *files, &mut loaded);
             loaded.stack = stack(options, &environment, &tree, &mut reader, found);
         }
     }
@@ -225,7 +227,7 @@ fn stack(
     environment: &BTreeMap<String, String>,
     tree: &Node,
     reader: &mut Reader<'_>,
-    (files, builds): (&mut dyn Files, &mut BTreeMap<String, Build>),
+    (files, loaded): (&mut dyn Files, &mut Loaded),
 ) -> Option<StackSpec> {
     let root = Field::new(tree, "");
     let fields: BTreeMap<_, _> = reader.entries(&root, keys::TOP).into_iter().collect();
@@ -254,7 +256,7 @@ fn stack(
         containers: &containers,
         profiles: &profiles,
         files: &mut *files,
-        builds,
+        builds: &mut loaded.builds,
     };
     let mut stack = StackSpec {
         name: name.clone(),
@@ -265,6 +267,7 @@ fn stack(
             stack.services.insert((*service_name).to_owned(), spec);
         }
     }
+    loaded.never_pulled = service::pull_policy::settle(reader, &services, &stack, &mut loaded.builds);
     links::own_names(reader, &services, &mut stack);
     links::settle(reader, &services, &mut stack);
     service::dependencies::settle(reader, &services, &mut stack);

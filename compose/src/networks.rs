@@ -220,6 +220,7 @@ fn driver_options(reader: &mut Reader<'_>, field: &Field<'_>) -> BTreeMap<String
                 options.extend(value.map(|value| (name.to_owned(), value)));
             }
             Some(_) if is_default_option(name, &inner) => {}
+            Some(Rule::Noted(reason)) => reader.note(&inner, format!("no effect: {reason}")),
             Some(Rule::Ignored(reason)) => reader.warn(&inner, format!("not carried out: {reason}")),
             Some(Rule::Refused(reason)) => reader.error(&inner, format!("not supported: {reason}")),
             None => {

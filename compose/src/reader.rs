@@ -100,6 +100,9 @@ impl Reader<'_> {
                 Some(Rule::Done) if entry.value.is_null() || is_unset(entry) => {}
                 Some(Rule::Done) => known.push((entry.key.as_str(), inner)),
                 Some(_) if entry.value.asks_nothing() => {}
+                Some(Rule::Noted(reason)) => {
+                    self.report.note(at, &inner.path, format!("no effect: {reason}"));
+                }
                 Some(Rule::Ignored(reason)) => {
                     self.report
                         .warn(at, &inner.path, format!("not carried out: {reason}"));

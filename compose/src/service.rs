@@ -20,6 +20,7 @@ mod payloads;
 mod platform;
 mod ports;
 mod program;
+pub(crate) mod pull_policy;
 
 use crate::{
     keys,
@@ -27,7 +28,6 @@ use crate::{
     networks::Declared,
     payloads::Payloads,
     reader::{Field, Reader},
-    tree::Value,
     volumes::Volume,
 };
 pub(crate) use build::is_address;
@@ -86,7 +86,7 @@ pub(crate) fn read(
     if !is_service_name(name) {
         reader.error(
             field,
-            format!("expected a service name of letters, digits, -, _ and dots, found {name:?}"),
+            format!("expected a service name of at most 63 letters, digits, -, _ and dots, with a letter or digit first, found {name:?}"),
         );
         return None;
     }
@@ -145,9 +145,9 @@ fn take_rest<'a>(reader: &mut Reader<'_>, draft: &mut Draft<'a>, key: &str, fiel
                 .parsed(field, "a number of replicas")
                 .map(|scale| (scale, field.clone()));
         }
-        // `profiles` was read before anything else, `extends` before the files were merged; `depends_on`, `links` and
-        // `volumes_from` are settled once all services are known. In a network every port is reached by its members, so
-        // that `expose` asks for what there is.
+        // `profiles` was read before anything else, `extends` before the files were merged; `depends_on`, `links`,
+        // `pull_policy` and `volumes_from` are settled once all services are known. In a network every port is reached by
+        // its members, so that `expose` asks for what there is.
         _ => {}
     }
 }
@@ -225,11 +225,9 @@ fn image(
     scope: &mut Scope<'_>,
 ) {
     let image = &mut draft.container.image;
-    let policy = field.node.get("pull_policy").map(|policy| &policy.value);
-    let always_built = matches!(policy, Some(Value::Scalar(policy)) if policy.text == "build");
     if let Some(field) = &draft.build {
         let mut build = build::read(reader, field, scope);
-        build.always = image.is_empty() || always_built;
+        build.always = image.is_empty();
         if image.is_empty() {
             *image = format!("{}-{name}", scope.stack).to_ascii_lowercase();
         }

@@ -127,6 +127,9 @@ fn show(loaded: &Loaded) -> String {
         for (service, build) in &loaded.builds {
             writeln!(out, "{service}: {build:#?}").unwrap();
         }
+        for image in &loaded.never_pulled {
+            writeln!(out, "never pulled: {image}").unwrap();
+        }
         writeln!(out, "---\n{}", loaded.merged).unwrap();
     }
     out

@@ -57,9 +57,9 @@ pub(crate) fn volumes(
                     "an external volume is used as it is; driver and driver_opts have no meaning beside external",
                 );
             }
-            reader.warn(
+            reader.note(
                 &inner,
-                "external: it is made empty on a node that does not have it",
+                "external: as in Swarm, it is made empty on a node that does not have it",
             );
         }
         if volume.name.is_empty() {

@@ -84,13 +84,17 @@ fn wrapped(words: impl Iterator<Item = String>) -> String {
 }
 
 fn written() -> String {
+    let noted = |rule| match rule {
+        Noted(reason) => Some(reason),
+        Done | Ignored(_) | Refused(_) => None,
+    };
     let ignored = |rule| match rule {
         Ignored(reason) => Some(reason),
-        Done | Refused(_) => None,
+        Done | Noted(_) | Refused(_) => None,
     };
     let refused = |rule| match rule {
         Refused(reason) => Some(reason),
-        Done | Ignored(_) => None,
+        Done | Noted(_) | Ignored(_) => None,
     };
     let done: Vec<_> = SERVICE.iter().filter(|(_, rule)| *rule == Done).collect();
     let listed = done.iter().enumerate().map(|(index, (key, _))| {
@@ -103,9 +107,11 @@ fn written() -> String {
             .chain(listed),
     );
     out.push('\n');
+    table(&mut out, "A note:", &reasons(&[("", SERVICE)], noted));
     table(&mut out, "A warning:", &reasons(&[("", SERVICE)], ignored));
     table(&mut out, "An error:", &reasons(&[("", SERVICE)], refused));
     out.push_str("\n## Other keys that are not carried out\n");
+    table(&mut out, "A note:", &reasons(&ELSEWHERE, noted));
     table(&mut out, "A warning:", &reasons(&ELSEWHERE, ignored));
     table(&mut out, "An error:", &reasons(&ELSEWHERE, refused));
     out

@@ -29,7 +29,7 @@ pub(super) fn take(
             _ if item.is_mapping() => long(reader, &item, scope),
             _ => short(reader, &item, scope),
         };
-        let Some(mount) = mount else { continue };
+        let Some(mut mount) = mount else { continue };
         if !mount.target.starts_with('/') {
             reader.error(
                 &item,
@@ -38,11 +38,18 @@ pub(super) fn take(
                     mount.target
                 ),
             );
-        } else if let Some(other) = container
-            .mounts
-            .iter_mut()
-            .find(|other| other.target == mount.target)
-        {
+            continue;
+        }
+        let target = paths::absolute(&mount.target, "", "");
+        // Other spellings stay as written: a changed target would replace the tasks of a deployed stack.
+        if mount.target.split('/').any(|part| part == "..") {
+            mount.target.clone_from(&target);
+        }
+        let mut others = container.mounts.iter_mut();
+        if let Some(other) = others.find(|other| paths::absolute(&other.target, "", "") == target) {
+            if (&other.source, other.read_only) == (&mount.source, mount.read_only) {
+                continue;
+            }
             let message = format!(
                 "{} is mounted twice; the last one counts, as with Compose",
                 mount.target
@@ -367,12 +374,17 @@ fn tmpfs_volume(options: &str) -> MountSource {
     }
 }
 
-/// A file mode: `0o1777` and `01777` are octal, and so is any number, as people mean it.
+/// A file mode. `0o1777` and `01777` are octal. People mean `1777` as octal too, but `docker compose config` writes that
+/// mode as the decimal `1023`: a plain number is decimal where only that reading gives the owner every permission.
 fn mode(reader: &mut Reader<'_>, field: &Field<'_>) -> Option<u32> {
     let text = reader.text(field)?;
     let digits = text.trim_start_matches("0o");
-    match u32::from_str_radix(digits, 8) {
-        Ok(mode) if mode <= 0o7777 => Some(mode),
+    let octal = u32::from_str_radix(digits, 8).ok();
+    let decimal = text.parse::<u32>().ok().filter(|_| !text.starts_with('0'));
+    let is_open_to_owner = |mode: &u32| *mode <= 0o7777 && mode & 0o700 == 0o700;
+    let mut readings = octal.into_iter().chain(decimal);
+    match readings.find(is_open_to_owner).or(octal) {
+        Some(mode) if mode <= 0o7777 => Some(mode),
         _ => {
             reader.error(
                 field,

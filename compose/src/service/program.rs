@@ -41,7 +41,6 @@ pub(super) fn take<'a>(reader: &mut Reader<'_>, draft: &mut Draft<'a>, key: &str
         "stop_signal" => container.stop_signal = reader.text(field),
         "stop_grace_period" => container.stop_grace = reader.duration(field),
         "logging" => logging(reader, container, field),
-        "pull_policy" => pull_policy(reader, field),
         "cap_add" => container.cap_add = reader.texts(field),
         "cap_drop" => container.cap_drop = reader.texts(field),
         "sysctls" => container.sysctls = reader.plain_pairs(field),
@@ -99,7 +98,12 @@ fn logging(reader: &mut Reader<'_>, container: &mut ContainerSpec, field: &Field
             continue;
         }
         let driver = reader.text(&inner).unwrap_or_default();
-        if !matches!(driver.as_str(), "" | "json-file" | "local" | "journald") {
+        if driver == "none" {
+            reader.warn(
+                &inner,
+                "not carried out: the node keeps the logs of every container; max-size bounds them",
+            );
+        } else if !matches!(driver.as_str(), "" | "json-file" | "local" | "journald") {
             let message = format!(
                 "not carried out: logs are kept by the node and not handed to {driver}; `shoal service logs` shows them"
             );
@@ -125,20 +129,6 @@ fn log_options(reader: &mut Reader<'_>, field: &Field<'_>) -> LogSpec {
 
 fn is_unbounded(field: &Field<'_>) -> bool {
     matches!(&field.node.value, Value::Scalar(scalar) if scalar.text.trim().starts_with('-'))
-}
-
-/// What a tag stands for is asked with each deploy, and a node pulls what it does not have.
-fn pull_policy(reader: &mut Reader<'_>, field: &Field<'_>) {
-    let policy = reader.text(field).unwrap_or_default();
-    if !matches!(
-        policy.as_str(),
-        "" | "always" | "missing" | "if_not_present" | "build"
-    ) {
-        reader.warn(
-            field,
-            "not carried out: an image the node has is used, any other is pulled",
-        );
-    }
 }
 
 /// A program: a list as it stands, a text split into words. An empty one is asked for explicitly.

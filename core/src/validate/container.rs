@@ -129,12 +129,8 @@ fn program(faults: &mut Faults, spec: &ContainerSpec) {
     if let Some(signal) = &spec.stop_signal {
         names::check_signal(faults, "task.container.stop_signal", signal);
     }
-    if spec.stop_grace.is_some_and(|grace| grace > MAX_GRACE) {
-        faults.expected(
-            "task.container.stop_grace",
-            "at most 1h",
-            format!("{:?}", spec.stop_grace),
-        );
+    if let Some(grace) = spec.stop_grace.filter(|grace| *grace > MAX_GRACE) {
+        faults.expected("task.container.stop_grace", "at most 1h", format!("{grace:?}"));
     }
     // It stands in /etc/hosts, and a host name of Linux has 64 characters at most.
     if let Some(hostname) = &spec.hostname {

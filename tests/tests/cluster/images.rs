@@ -163,3 +163,55 @@ fn an_image_that_nobody_has_is_refused_in_the_registrys_words() -> Result<()> {
     drop(registry);
     finish(hosts)
 }
+
+/// The registry has an image of this name, which has no file `/built`.
+const NEVER_PULLED: &str = r#"
+services:
+  web:
+    image: 127.0.0.1:5000/hello:1
+    pull_policy: never
+    build: { dockerfile_inline: "FROM busybox:1\nRUN echo here > /built", network: none }
+    command: [sleep, '100000']
+    network_mode: none
+    stop_signal: SIGKILL
+"#;
+
+#[test]
+fn pull_policy_never_takes_the_nodes_image_and_not_the_registrys() -> Result<()> {
+    let host = Host::with_busybox("never")?;
+    let registry = Registry::start(&host)?;
+    let context = host.folder().join("context");
+    std::fs::create_dir(&context)?;
+    let without_build = NEVER_PULLED.replace("build:", "x-build:");
+    let file = super::compose_file(&host, &without_build)?;
+    let error = host.shoal_fails(1, &["stack", "deploy", "-c", &file, "app"])?;
+    ensure!(
+        error.contains("the node has no image 127.0.0.1:5000/hello:1"),
+        "{error}"
+    );
+    super::compose_file(&host, NEVER_PULLED)?;
+    let context = format!("--project-directory={}", context.display());
+    host.shoal(&["stack", "deploy", "-q", "--strict", &context, "-c", &file, "app"])?;
+    let found = host.shoal(&["exec", "app_web.1", "cat", "/built"])?;
+    ensure!(found == "here\n", "{found}");
+    super::compose_file(&host, &without_build)?;
+    let again = host.shoal(&["stack", "deploy", "-d", "-c", &file, "app"])?;
+    ensure!(again.contains("Keeping service app_web"), "{again}");
+    drop(registry);
+    host.finish()
+}
+
+#[test]
+fn a_daemon_pulls_from_the_mirror_of_a_registry() -> Result<()> {
+    // Nothing listens on the registry's own port.
+    let options = HostOptions {
+        daemon_args: vec!["--registry-mirror=127.0.0.1:9=http://127.0.0.1:5000".to_owned()],
+        ..HostOptions::default()
+    };
+    let mut host = Host::new("mirror", options)?;
+    host.start_daemon()?;
+    let registry = Registry::start(&host)?;
+    host.shoal(&["run", "--rm", "--network=none", "127.0.0.1:9/hello:1", "about"])?;
+    drop(registry);
+    host.finish()
+}

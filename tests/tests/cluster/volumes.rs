@@ -2,7 +2,7 @@
 
 use super::{cluster, finish, spread};
 use anyhow::{Context, Result, ensure};
-use shoal_tests::{Host, Lan, PATIENCE, until};
+use shoal_tests::{Host, HostOptions, Lan, PATIENCE, until};
 
 /// Every task of the database adds a line to its volume.
 const DATABASE: [&str; 3] = ["sh", "-c", "echo begun >> /data/log; exec sleep 100000"];
@@ -115,4 +115,51 @@ fn a_tmpfs_with_options_is_in_memory_and_goes_with_its_task() -> Result<()> {
         Ok(())
     })?;
     host.finish()
+}
+
+/// A container that only holds data, as files for one machine have them.
+const DATA_CONTAINER: &str = "
+x-all: &all { image: 'busybox:1', network_mode: none, stop_signal: SIGKILL }
+services:
+  data:
+    <<: *all
+    container_name: files
+    command: [sh, -c, 'echo written > /data/file']
+    volumes: [/data]
+  reader:
+    <<: *all
+    command: [sleep, '100000']
+    volumes_from: ['container:files:ro']
+    depends_on: { data: { condition: service_completed_successfully } }
+";
+
+#[test]
+fn volumes_from_shares_an_anonymous_volume_which_outlives_the_stack() -> Result<()> {
+    let host = Host::with_busybox("volumes-from")?;
+    let file = super::compose_file(&host, DATA_CONTAINER)?;
+    host.shoal(&["stack", "deploy", "-q", "--strict", "-c", &file, "app"])?;
+    let script = "cat /data/file; touch /data/new || echo read-only";
+    let found = host.shoal(&["exec", "app_reader.1", "sh", "-c", script])?;
+    ensure!(found == "written\nread-only\n", "{found}");
+    host.shoal(&["stack", "rm", "--detach=false", "app"])?;
+    let volumes = host.shoal(&["volume", "ls", "-q"])?;
+    ensure!(volumes == "app_data_data\n", "{volumes}");
+    host.finish()
+}
+
+#[test]
+fn purging_empties_a_data_directory_that_is_a_mount_point() -> Result<()> {
+    let mut host = Host::new("purge", HostOptions::default())?;
+    let state = host.state_dir().display().to_string();
+    host.run("mkdir", &format!("-p {state}"))?;
+    host.run("mount", &format!("-t tmpfs -o mode=700 state {state}"))?;
+    host.start_daemon()?;
+    host.shoal(&["volume", "create", "data"])?;
+    let run = host.run_dir().display().to_string();
+    host.shoal(&["dev", "down", "--purge", "--state-dir", &state, "--run-dir", &run])?;
+    host.wait_daemon()?;
+    let left = host.run("ls", &format!("-A {state}"))?;
+    ensure!(left.is_empty(), "{left}");
+    host.run("umount", &state)?;
+    host.finish_bare()
 }

@@ -5,6 +5,7 @@
 
 use crate::{
     connect::Connection,
+    failure::hinted,
     output::note,
     verb::{
         build::{Job, secret_file},
@@ -18,8 +19,9 @@ use shoal_api::{
     v1::{self, ErrorCode},
 };
 use shoal_compose::{Build, SecretSource};
+use shoal_core::model::StackSpec;
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     env,
     path::{Path, PathBuf},
 };
@@ -28,6 +30,7 @@ use std::{
 pub(super) async fn images(
     connection: &Connection,
     builds: BTreeMap<String, Build>,
+    never_pulled: &BTreeSet<String>,
     all: bool,
 ) -> Result<()> {
     if builds.is_empty() {
@@ -37,7 +40,7 @@ pub(super) async fn images(
     let cluster = connection.control().get_cluster(v1::GetClusterRequest {}).await;
     cluster.map_err(refused)?;
     for (service, build) in builds {
-        if !all && !build.always && is_there(connection, &build.image).await? {
+        if !all && !build.always && is_there(connection, &build.image, never_pulled).await? {
             continue;
         }
         note(&format!("Building {} for service {service}", build.image));
@@ -47,15 +50,49 @@ pub(super) async fn images(
     Ok(())
 }
 
-/// Whether the node has an image or can pull it.
-async fn is_there(connection: &Connection, image: &str) -> Result<bool> {
+/// Names the images of `pull_policy: never` by the digests that they have on the node, so that no registry is asked what
+/// their tags stand for. Other nodes get them from this one.
+pub(super) async fn pin_never_pulled(
+    connection: &Connection,
+    stack: &mut StackSpec,
+    never_pulled: &BTreeSet<String>,
+) -> Result<()> {
+    for (name, service) in &mut stack.services {
+        let image = &mut service.task.container.image;
+        if !never_pulled.contains(image) {
+            continue;
+        }
+        let Some(digest) = local_digest(connection, image).await? else {
+            return Err(hinted(
+                format!("service {name} has pull_policy: never, and the node has no image {image}"),
+                "Bring it there with `shoal image pull`, `shoal image load` or `shoal build`. Nothing was changed.",
+            ));
+        };
+        if !image.contains('@') {
+            *image = format!("{image}@{digest}");
+        }
+    }
+    Ok(())
+}
+
+async fn local_digest(connection: &Connection, image: &str) -> Result<Option<String>> {
     let request = v1::ImageInspectRequest {
         reference: image.to_owned(),
     };
     match connection.local().image_inspect(request).await {
-        Ok(_) => return Ok(true),
-        Err(status) if details_of(&status).code() == ErrorCode::NotFound => {}
-        Err(status) => return Err(refused(status)),
+        Ok(found) => Ok(found.into_inner().image.map(|image| image.digest)),
+        Err(status) if details_of(&status).code() == ErrorCode::NotFound => Ok(None),
+        Err(status) => Err(refused(status)),
+    }
+}
+
+/// Whether the node has an image or can pull it, where the file allows that.
+async fn is_there(connection: &Connection, image: &str, never_pulled: &BTreeSet<String>) -> Result<bool> {
+    if local_digest(connection, image).await?.is_some() {
+        return Ok(true);
+    }
+    if never_pulled.contains(image) {
+        return Ok(false);
     }
     match pull_image(connection, image).await {
         Ok(()) => Ok(true),

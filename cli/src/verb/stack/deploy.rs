@@ -50,10 +50,11 @@ pub(crate) async fn run(client: &Client, args: DeployArgs) -> Result<()> {
         otherwise: None,
     };
     let loaded = args.compose.load(name, false)?;
-    let spec = loaded.stack.context("the compose file gave no stack")?;
+    let mut spec = loaded.stack.context("the compose file gave no stack")?;
     let connection = client.connect().await?;
     // For a plan too: whether a service would change is known once its image is.
-    super::build::images(&connection, loaded.builds, args.build).await?;
+    super::build::images(&connection, loaded.builds, &loaded.never_pulled, args.build).await?;
+    super::build::pin_never_pulled(&connection, &mut spec, &loaded.never_pulled).await?;
     // A plan changes nothing, what the cluster keeps of logins neither.
     if args.with_registry_auth && !args.plan {
         let services = spec.services.values();
