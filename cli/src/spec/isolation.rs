@@ -117,6 +117,8 @@ enum SecurityOption {
     SystemPathsUnconfined(bool),
     /// A profile, or the usual one.
     Apparmor(Option<String>),
+    /// No container has an SELinux label.
+    NoLabel,
 }
 
 impl SecurityOption {
@@ -126,6 +128,7 @@ impl SecurityOption {
             Self::SeccompUnconfined(on) => container.seccomp_unconfined = on,
             Self::SystemPathsUnconfined(on) => container.system_paths_unconfined = on,
             Self::Apparmor(profile) => container.apparmor = profile,
+            Self::NoLabel => {}
         }
     }
 }
@@ -283,6 +286,7 @@ fn security_option(text: &str) -> Result<SecurityOption, String> {
             Err("expected seccomp=unconfined or seccomp=builtin: other profiles are not built yet".to_owned())
         }
         ("systempaths", "unconfined") => Ok(SecurityOption::SystemPathsUnconfined(true)),
+        ("label", "disable") => Ok(SecurityOption::NoLabel),
         ("apparmor", profile) if !profile.is_empty() => {
             Ok(SecurityOption::Apparmor(Some(profile.to_owned())))
         }

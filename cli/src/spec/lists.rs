@@ -202,9 +202,9 @@ pub(crate) struct UpdateLists {
     /// Add a custom host-to-IP mapping
     #[arg(long, value_name = "NAME:ADDRESS", value_parser = host)]
     host_add: Vec<(String, String)>,
-    /// Remove a custom host-to-IP mapping
-    #[arg(long, value_name = "NAME:ADDRESS", value_parser = host)]
-    host_rm: Vec<(String, String)>,
+    /// Remove a custom host-to-IP mapping, or all of a name
+    #[arg(long, value_name = "NAME[:ADDRESS]", value_parser = removed_host)]
+    host_rm: Vec<(String, Option<String>)>,
     /// Add a custom DNS server
     #[arg(long, value_name = "ADDRESS")]
     dns_add: Vec<IpAddr>,
@@ -223,10 +223,10 @@ pub(crate) struct UpdateLists {
     /// Remove a DNS option
     #[arg(long, value_name = "OPTION")]
     dns_option_rm: Vec<String>,
-    /// Add a Linux capability
+    /// Add a Linux capability; RESET forgets those added before
     #[arg(long, value_name = "CAPABILITY")]
     cap_add: Vec<String>,
-    /// Drop a Linux capability
+    /// Drop a Linux capability; RESET forgets those dropped before
     #[arg(long, value_name = "CAPABILITY")]
     cap_drop: Vec<String>,
     /// Add or update a sysctl option
@@ -276,16 +276,18 @@ impl UpdateLists {
         self.payloads.apply(&mut container.payloads);
         self.isolation.apply(container);
         change(&mut container.groups, &self.group_rm, self.group_add);
-        change(&mut container.extra_hosts, &self.host_rm, self.host_add);
+        for (name, address) in &self.host_rm {
+            container
+                .extra_hosts
+                .retain(|host| host.0 != *name || address.as_ref().is_some_and(|address| host.1 != *address));
+        }
+        change(&mut container.extra_hosts, &[], self.host_add);
         let dns = &mut container.dns;
         change(&mut dns.servers, &self.dns_rm, self.dns_add);
         change(&mut dns.search, &self.dns_search_rm, self.dns_search_add);
         change(&mut dns.options, &self.dns_option_rm, self.dns_option_add);
-        // What is added is no longer dropped, and the other way round.
-        container.cap_drop.retain(|name| !self.cap_add.contains(name));
-        container.cap_add.retain(|name| !self.cap_drop.contains(name));
-        change(&mut container.cap_add, &[], self.cap_add);
-        change(&mut container.cap_drop, &[], self.cap_drop);
+        change_capabilities(&mut container.cap_add, &self.cap_add, &self.cap_drop);
+        change_capabilities(&mut container.cap_drop, &self.cap_drop, &self.cap_add);
         let removed = self.publish_rm;
         spec.ports
             .retain(|port| !removed.iter().any(|pattern| pattern.matches(port)));
@@ -309,6 +311,29 @@ impl UpdateLists {
             self.placement_pref_add,
         );
         networks::change(spec, &self.network_rm, self.network_add)
+    }
+}
+
+/// Updates the added or the dropped capabilities. What the `opposite` flag names leaves the list, in any spelling.
+fn change_capabilities(list: &mut Vec<String>, named: &[String], opposite: &[String]) {
+    let bare = |name: &str| name.to_ascii_uppercase().trim_start_matches("CAP_").to_owned();
+    let has = |names: &[String], name: &str| names.iter().any(|other| bare(other) == bare(name));
+    if has(named, "RESET") {
+        list.clear();
+    }
+    list.retain(|name| !has(opposite, name));
+    for name in named {
+        if bare(name) != "RESET" && !has(list, name) {
+            list.push(name.clone());
+        }
+    }
+}
+
+fn removed_host(text: &str) -> Result<(String, Option<String>), String> {
+    if text.contains([':', '=']) {
+        host(text).map(|(name, address)| (name, Some(address)))
+    } else {
+        Ok((text.to_owned(), None))
     }
 }
 
@@ -421,6 +446,31 @@ mod tests {
             line.lists.apply(&mut spec, &|_| None).unwrap();
             line.flags.apply(&mut spec).unwrap();
             assert_eq!(spec, spec_of(&BASE.replace(from, to)), "{update}");
+        }
+    }
+
+    #[test]
+    fn capabilities_and_hosts_are_removed_in_each_of_dockers_spellings() {
+        const BASE: &str = "--name web --shm-size 1g --host a:192.0.2.1 --host a:192.0.2.2 \
+            --cap-add NET_ADMIN --cap-drop CHOWN img";
+        for (update, from, to) in [
+            ("--shm-size=0", "--shm-size 1g ", ""),
+            ("--host-rm=a:192.0.2.1", "--host a:192.0.2.1 ", ""),
+            ("--host-rm=a", "--host a:192.0.2.1 --host a:192.0.2.2 ", ""),
+            (
+                "--cap-drop=cap_net_admin",
+                "--cap-add NET_ADMIN --cap-drop CHOWN",
+                "--cap-drop CHOWN --cap-drop cap_net_admin",
+            ),
+            ("--cap-add=RESET|--cap-add=BPF", "NET_ADMIN", "BPF"),
+            ("--cap-drop=RESET", "--cap-drop CHOWN ", ""),
+            ("--security-opt-add=label=disable", "", ""),
+        ] {
+            let mut spec = spec_of(BASE).unwrap();
+            let line = Line::try_parse_from(["update"].into_iter().chain(update.split('|'))).unwrap();
+            line.lists.apply(&mut spec, &|_| None).unwrap();
+            line.flags.apply(&mut spec).unwrap();
+            assert_eq!(spec, spec_of(&BASE.replace(from, to)).unwrap(), "{update}");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! How a container uses memory beyond its limit: swap, and what happens when there is none left.
+//! Memory settings beside the limit: swap, shared memory, and what happens when there is none left.
 //!
 //! The words are those of `docker run`; Swarm's services have the first two.
 
@@ -16,6 +16,9 @@ pub(crate) struct MemoryFlags {
     /// Let processes wait at the memory limit instead of killing them; only on nodes with cgroup v1
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     oom_kill_disable: Option<bool>,
+    /// Size of /dev/shm (0 = the default, 64 MiB)
+    #[arg(long, value_name = "BYTES")]
+    shm_size: Option<Bytes>,
 }
 
 impl MemoryFlags {
@@ -28,6 +31,9 @@ impl MemoryFlags {
         }
         if let Some(disable) = self.oom_kill_disable {
             container.oom_kill_disable = disable;
+        }
+        if let Some(size) = self.shm_size {
+            container.shm_size = (size.0 != 0).then_some(size);
         }
     }
 }
