@@ -204,6 +204,11 @@ impl TaskRuntime for NodeRuntime {
         }
         let resolved = self.pinned(task).await?;
         let mut spec = translate::container_spec(id, &resolved, attempt, self.host)?;
+        if !task.own {
+            // A service runs on nodes of any size, and a smaller one keeps the limit anyway.
+            let all = u64::from(self.runtime.facts().cpus) * 1_000_000_000;
+            spec.limits.cpu_nanos = spec.limits.cpu_nanos.map(|limit| limit.min(all));
+        }
         if let Some(config) = self.config_of(task).await {
             let declared = translate::image_volumes(&translate::files_of(id, task), task, &config.volumes);
             spec.mounts.extend(declared);

@@ -2,7 +2,7 @@
 
 use super::compose_file;
 use anyhow::{Result, ensure};
-use shoal_tests::Host;
+use shoal_tests::{Host, SLEEP};
 use std::fs;
 
 /// Keys of the service `web`, the rest of the file, and a part of the refusal.
@@ -67,5 +67,26 @@ fn a_refused_stack_leaves_nothing() -> Result<()> {
         let listed = host.shoal(&[noun, "ls", "--format", "{{.Name}}"])?;
         ensure!(!listed.contains("app"), "{listed}");
     }
+    host.finish()
+}
+
+#[test]
+fn more_cpus_than_the_node_has_are_refused_for_a_container_only() -> Result<()> {
+    let host = Host::with_busybox("limits")?;
+    host.create("web", &["--limit-cpu=1000", "--shm-size=8m"], &SLEEP)?;
+    let mount = host.shoal(&["exec", "web.1", "grep", " /dev/shm ", "/proc/mounts"])?;
+    ensure!(mount.contains("size=8192k"), "{mount}");
+    let error = host.shoal_fails(
+        125,
+        &[
+            "run",
+            "--rm",
+            "--network=none",
+            "--cpus=1000",
+            "busybox:1",
+            "true",
+        ],
+    )?;
+    ensure!(error.contains("this host has"), "{error}");
     host.finish()
 }
