@@ -191,6 +191,12 @@ impl Progress {
             "`shoal service history` shows what was tried, and `shoal service ps` how it failed."
         } else if self.services.values().any(is_paused) {
             "It goes on with `shoal service resume` or another `shoal service update`, or back with `shoal service rollback`; `shoal service ps` says more."
+        } else if self
+            .services
+            .values()
+            .any(|watched| watched.final_failure().is_some())
+        {
+            "The change is stored. `shoal service logs` and `shoal service ps` say more; `shoal service update --force` starts it again."
         } else {
             "The change is stored and the cluster goes on trying. `shoal service ps` and `shoal service why` say more."
         }
@@ -421,19 +427,22 @@ impl Watched {
                 return Some(repeated_failure(&self.slot_name(slot), last));
             }
         }
-        let ended = self.newest().into_iter().find(|(_, task)| {
-            let failed = matches!(task.status.state, TaskState::Failed | TaskState::Rejected);
-            failed && task.revision == service.revision && restart::is_final(policy, task)
-        });
-        if let Some((slot, task)) = ended {
-            return Some(format!(
-                "{} {} and is not restarted",
-                self.slot_name(slot),
-                describe(task)
-            ));
+        if let Some(reason) = self.final_failure() {
+            return Some(reason);
         }
         let since = self.blocked_since?;
         (now >= since + USER_PATIENCE).then(|| self.blocked().unwrap_or_default())
+    }
+
+    /// A failure that the restart policy does not retry.
+    fn final_failure(&self) -> Option<String> {
+        let service = self.service.as_ref()?;
+        let (slot, task) = self.newest().into_iter().find(|(_, task)| {
+            let failed = matches!(task.status.state, TaskState::Failed | TaskState::Rejected);
+            failed && task.revision == service.revision && restart::is_final(&service.spec.task.restart, task)
+        })?;
+        let name = self.slot_name(slot);
+        Some(format!("{name} {} and is not restarted", describe(task)))
     }
 
     fn headline(&self) -> String {

@@ -300,6 +300,7 @@ fn a_failure_without_a_restart_is_final() {
     world.state(&mut task, TaskState::Failed);
     let reason = "web.1 failed and is not restarted".to_owned();
     assert_eq!(world.wait(0), Some(Outcome::Failed(reason)));
+    assert!(world.progress.advice().contains("--force"));
 }
 
 #[test]
