@@ -1,7 +1,7 @@
-//! The processes that secrets pass through write no core dump when they crash.
+//! Secrets stay off the disk: they can be piped in, and the processes that they pass through write no core dump.
 
-use anyhow::{Result, ensure};
-use shoal_tests::{Host, dist};
+use anyhow::{Context, Result, ensure};
+use shoal_tests::{Host, SLEEP, dist};
 use std::{
     io::{Read, Write},
     os::{
@@ -11,7 +11,7 @@ use std::{
             process::ExitStatusExt,
         },
     },
-    process::ExitStatus,
+    process::{ExitStatus, Stdio},
 };
 
 const SIGABRT: i32 = 6;
@@ -50,5 +50,19 @@ fn neither_the_daemon_nor_the_docker_api_dumps_core() -> Result<()> {
     client.read_exact(&mut [0])?;
     abort(&host, api.id())?;
     expect_no_dump(api.wait()?)?;
+    host.finish()
+}
+
+#[test]
+fn a_secret_from_standard_input_arrives_unchanged() -> Result<()> {
+    let host = Host::with_busybox("piped")?;
+    let mut create = host.shoal_command(&["secret", "create", "key", "-"]);
+    let mut create = create.stdin(Stdio::piped()).stdout(Stdio::null()).spawn()?;
+    let content = b"\xff\0two\r\nlines\n";
+    create.stdin.take().context("no input")?.write_all(content)?;
+    ensure!(create.wait()?.success(), "the secret was refused");
+    host.create("web", &["--secret", "key"], &SLEEP)?;
+    let found = host.shoal_output(&["exec", "web.1", "cat", "/run/secrets/key"])?;
+    ensure!(found.stdout == content, "{found:?}");
     host.finish()
 }
