@@ -39,6 +39,9 @@ const MAX_NAME_BYTES: usize = 200;
 /// A prefix that no volume's name can have, for directories that are being made or removed.
 const UNFINISHED: &str = ".unfinished-";
 
+/// An empty file beside `_data`: the volume is not removed with its container.
+const KEPT: &str = "kept";
+
 /// A volume. Keys as in Docker's API.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "PascalCase")]
@@ -84,6 +87,9 @@ pub enum VolumeError {
     /// Containers use it.
     #[error("volume {name:?} is in use by {}; remove the containers first", containers.join(", "))]
     InUse { name: String, containers: Vec<String> },
+    /// It was marked to outlive its container.
+    #[error("volume {name:?} is kept")]
+    Kept { name: String },
     /// What is recorded about it cannot be read.
     #[error("the record of volume {name:?} cannot be read")]
     Record {
@@ -194,7 +200,16 @@ impl Volumes {
         self.with(name, |shared, name| shared.read(name)).await
     }
 
-    /// Removes a volume with its contents, unless `users`, the containers that mount it, are any.
+    /// Sets or clears the mark that makes [`Self::remove`] refuse the volume.
+    ///
+    /// # Errors
+    /// When there is none, or the disk fails.
+    pub async fn set_kept(&self, name: &str, keep: bool) -> Result<(), VolumeError> {
+        self.with(name, move |shared, name| shared.set_kept(name, keep))
+            .await
+    }
+
+    /// Removes a volume with its contents, unless it is kept or `users`, the containers that mount it, are any.
     ///
     /// # Errors
     /// When it is in use, there is none, or the disk fails; calling again goes on where it ended.
@@ -358,6 +373,23 @@ impl Shared {
         Ok(volumes)
     }
 
+    fn set_kept(&self, name: &str, keep: bool) -> Result<(), VolumeError> {
+        let _guard = self.lock();
+        let (directory, name) = (self.dir.join(name), name.to_owned());
+        if !directory.is_dir() {
+            return Err(VolumeError::NotFound { name });
+        }
+        let mark = directory.join(KEPT);
+        let changed = match (keep, mark.exists()) {
+            (true, _) => std::fs::write(&mark, "")
+                .on("create", &mark)
+                .and_then(|()| sync_directory(&directory)),
+            (false, true) => std::fs::remove_file(&mark).on("remove", &mark),
+            (false, false) => Ok(()),
+        };
+        changed.map_err(|source| VolumeError::Disk { name, source })
+    }
+
     fn remove(&self, name: &str, users: Vec<String>) -> Result<(), VolumeError> {
         let _guard = self.lock();
         let path = self.dir.join(name);
@@ -370,6 +402,11 @@ impl Shared {
             return Err(VolumeError::InUse {
                 name: name.to_owned(),
                 containers: users,
+            });
+        }
+        if path.join(KEPT).exists() {
+            return Err(VolumeError::Kept {
+                name: name.to_owned(),
             });
         }
         let going = self.dir.join(format!("{UNFINISHED}{name}"));

@@ -112,7 +112,7 @@ pub(crate) const CALLS: &[Call] = &[
         "DELETE",
         "/containers/{id}",
         ["v", "force"],
-        "removes a container; anonymous volumes go with it",
+        "removes a container; with `v`, also its anonymous volumes that no other container mounts",
         change::remove
     ),
     served!(
@@ -357,6 +357,31 @@ pub(crate) async fn own_of_node(app: &App) -> Result<Vec<v1::OwnContainer>, Refu
     Ok(own_if_known(app).await?.unwrap_or_default())
 }
 
+/// The running containers of the default network, as an inspection of it lists them.
+pub(crate) async fn in_default_network(app: &App) -> Result<Value, Refusal> {
+    let mut listed = json!({});
+    for view in Known::gather(app).await?.views()? {
+        let place = view
+            .places
+            .iter()
+            .find(|place| place.network == view::DEFAULT_NETWORK);
+        if let Some(place) = place.filter(|_| view.is_up() && !view.is_task) {
+            let address = |is_v6: bool| {
+                let found = place
+                    .addresses
+                    .iter()
+                    .find(|address| address.contains(':') == is_v6);
+                found.cloned().unwrap_or_default()
+            };
+            listed[&view.id] = json!({
+                "Name": view.name, "EndpointID": "", "MacAddress": "",
+                "IPv4Address": address(false), "IPv6Address": address(true),
+            });
+        }
+    }
+    Ok(listed)
+}
+
 const KEYS: [&str; 15] = [
     "ancestor",
     "before",
@@ -424,7 +449,7 @@ async fn list(app: App, request: Request) -> Result<Answer, Refusal> {
     };
     let row = |view: &&View| {
         let mut row = view.summary(image_of(view), time::now());
-        put_size(&mut row, &sizes, view);
+        put_size(&mut row, &sizes, view, image_of(view));
         row
     };
     Ok(json(&wanted.iter().map(row).collect()))
@@ -493,7 +518,7 @@ async fn sizes(app: &App) -> Result<Vec<v1::ContainerUsage>, Refusal> {
         .containers)
 }
 
-fn put_size(shown: &mut Value, sizes: &[v1::ContainerUsage], view: &View) {
+fn put_size(shown: &mut Value, sizes: &[v1::ContainerUsage], view: &View, image: Option<&v1::Image>) {
     let is_it = |usage: &&v1::ContainerUsage| {
         let container = usage.container.as_ref();
         container.is_some_and(|container| container.id == view.id || container.own == view.id)
@@ -501,7 +526,7 @@ fn put_size(shown: &mut Value, sizes: &[v1::ContainerUsage], view: &View) {
     if !sizes.is_empty() {
         let bytes = sizes.iter().find(is_it).map_or(0, |usage| usage.bytes);
         shown["SizeRw"] = bytes.into();
-        shown["SizeRootFs"] = bytes.into();
+        shown["SizeRootFs"] = (bytes + image.map_or(0, |image| image.size_bytes)).into();
     }
 }
 
@@ -543,7 +568,8 @@ async fn inspect(app: App, request: Request) -> Result<Answer, Refusal> {
     };
     let mut details = view.details(&around);
     if request.flag("size") {
-        put_size(&mut details, &sizes(&app).await?, &view);
+        let image = around.image.as_ref().and_then(|found| found.image.as_ref());
+        put_size(&mut details, &sizes(&app).await?, &view, image);
     }
     Ok(json(&details))
 }
@@ -571,6 +597,7 @@ async fn prune(app: App, request: Request) -> Result<Answer, Refusal> {
         if !has_ended || !is_older || !filters.labels(&view.labels) || filters.excluded(&view.labels) {
             continue;
         }
+        mounts::keep_anonymous(&app, &own.id, false).await?;
         let asked = v1::RemoveContainerRequest {
             container: Some(self::own(&own.id)),
             request_id: crate::shoald::request_id(),

@@ -278,8 +278,11 @@ async fn inspect(app: App, request: Request) -> Result<Answer, Refusal> {
         }
     };
     if let Some((name, driver)) = NODES_OWN.iter().find(|(own, _)| *own == name) {
-        let network = nodes_own(name, driver);
+        let mut network = nodes_own(name, driver);
         is_in_scope(&network)?;
+        if *name == "bridge" {
+            network["Containers"] = containers::in_default_network(&app).await?;
+        }
         return Ok(json(&network));
     }
     let mut control = app.shoald.control();

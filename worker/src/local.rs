@@ -289,6 +289,13 @@ impl Local for LocalService {
         self.remove_volume(&request.into_inner()).await.map(Response::new)
     }
 
+    async fn volume_keep(
+        &self,
+        request: Request<v1::VolumeKeepRequest>,
+    ) -> Result<Response<v1::VolumeKeepResponse>, Status> {
+        self.keep_volume(request.get_ref()).await.map(Response::new)
+    }
+
     async fn container_list(
         &self,
         request: Request<v1::ContainerListRequest>,

@@ -313,6 +313,7 @@ pub(super) async fn rename(app: App, request: Request) -> Result<Answer, Refusal
 
 pub(super) async fn remove(app: App, request: Request) -> Result<Answer, Refusal> {
     let found = Found::own(&app, &request.name()).await?;
+    mounts::keep_anonymous(&app, &found.id, request.flag("v")).await?;
     let asked = v1::RemoveContainerRequest {
         container: Some(own(&found.id)),
         request_id: request_id(),

@@ -1,9 +1,12 @@
 //! What is mounted in a container, its anonymous volumes under the names that they have on their node.
 //!
-//! Called for inspections, and where a container shall have the volumes of another one.
+//! Called for inspections, where a container shall have the volumes of another one, and before one is removed.
 
+use super::own_of_node;
+use crate::{calls::App, refusal::Refusal};
 use serde_json::Value;
-use shoal_core::model::{ContainerSpec, IpcMode, Mount, MountSource, anonymous_volume};
+use shoal_api::v1;
+use shoal_core::model::{ContainerSpec, IpcMode, Mount, MountSource, Service, anonymous_volume};
 
 /// The spec's mounts, and a volume for each path that its image declares and nothing else is mounted on. `image` is the
 /// image's configuration; `id` is the container's.
@@ -33,6 +36,43 @@ pub(super) fn all(id: &str, spec: &ContainerSpec, image: &Value) -> Vec<Mount> {
         }
     }
     mounts
+}
+
+/// Decides which anonymous volumes outlive a container that is about to be removed: a node removes all that are not kept.
+/// As in Docker, all of them stay unless the client asks for their removal, and so do those that another container mounts.
+pub(super) async fn keep_anonymous(app: &App, id: &str, remove: bool) -> Result<(), Refusal> {
+    let mut local = app.shoald.local();
+    let mut volumes = local
+        .volume_list(v1::VolumeListRequest {})
+        .await?
+        .into_inner()
+        .volumes;
+    volumes.retain(|volume| {
+        let place = volume
+            .name
+            .rsplit_once('-')
+            .and_then(|(_, place)| place.parse().ok());
+        place.is_some_and(|place| volume.name == anonymous_volume(id, place))
+    });
+    let mut shared = Vec::new();
+    if remove && !volumes.is_empty() {
+        for other in own_of_node(app).await? {
+            let service: Service = other.service.unwrap_or_default().try_into()?;
+            let mounts = service.spec.task.container.mounts.iter();
+            shared.extend(mounts.filter_map(|mount| match &mount.source {
+                MountSource::Volume { name, .. } => name.clone(),
+                _ => None,
+            }));
+        }
+    }
+    for v1::Volume { name, .. } in volumes {
+        let keep = !remove || shared.contains(&name);
+        match local.volume_keep(v1::VolumeKeepRequest { name, keep }).await {
+            Err(status) if status.code() != tonic::Code::NotFound => return Err(status.into()),
+            _ => {}
+        }
+    }
+    Ok(())
 }
 
 #[cfg(test)]

@@ -228,7 +228,7 @@ impl View {
             "Status": self.status(now),
             "HostConfig": {"NetworkMode": self.network_mode()},
             "NetworkSettings": {"Networks": networks},
-            "Mounts": self.spec.mounts.iter().map(|mount| mounted(mount, "")).collect::<Vec<_>>(),
+            "Mounts": super::mounts::all(&self.id, &self.spec, &Value::Null).iter().map(|mount| mounted(mount, "")).collect::<Vec<_>>(),
         })
     }
 

@@ -121,6 +121,26 @@ fn a_project_goes_up_changes_and_goes_down() -> Result<()> {
     host.finish()
 }
 
+/// As a database keeps its files whose image declares a volume.
+#[test]
+fn a_recreated_container_inherits_its_anonymous_volume() -> Result<()> {
+    let host = Host::with_busybox("inherits")?;
+    let mut written = String::new();
+    for word in ["one", "two", "three"] {
+        let project = format!(
+            "services: {{db: {{image: 'busybox:1', volumes: [/data], command: sh -c 'echo {word} >> /data/log; cat /data/log'}}}}"
+        );
+        fs::write(host.folder().join("compose.yaml"), project)?;
+        compose(&host, "-p app up --detach")?;
+        docker(&host, &["wait", "app-db-1"])?;
+        written.push_str(&format!("{word}\n"));
+        let log = docker(&host, &["logs", "app-db-1"])?;
+        ensure!(log == written, "{log}");
+    }
+    compose(&host, "-p app down")?;
+    host.finish()
+}
+
 #[test]
 fn a_project_builds_its_images() -> Result<()> {
     let host = Host::with_busybox("composed")?;

@@ -2,7 +2,8 @@
 
 use super::{call, docker, docker_command, docker_fails, docker_with, inspected, output_of, rows};
 use anyhow::{Context, Result, ensure};
-use shoal_tests::{Host, SLEEP, text};
+use serde_json::{Value, json};
+use shoal_tests::{Host, PATIENCE, SLEEP, text, until};
 use std::process::Stdio;
 
 /// In the default network, whose containers do not meet otherwise.
@@ -128,7 +129,7 @@ fn a_container_is_kept_with_what_it_wrote() -> Result<()> {
         &["create", "--pull=never", "--name", "web", "busybox:1"],
         "the name \"web\" is in use",
     )?;
-    let again = serde_json::json!({"Image": "busybox:1", "Cmd": ["true"]});
+    let again = json!({"Image": "busybox:1", "Cmd": ["true"]});
     call(&host, "409", "POST /containers/create?name=web", &again)?;
     it_is_looked_at(&host)?;
 
@@ -169,6 +170,13 @@ fn it_is_looked_at(host: &Host) -> Result<()> {
         found["NetworkSettings"]["Networks"]["bridge"]["IPAddress"] != "",
         "{found:#}"
     );
+    let (id, bridge) = (text(&found, "Id"), inspected(host, "network", "bridge")?);
+    ensure!(bridge["Containers"][&id]["Name"] == "web", "{bridge:#}");
+    let sized = call(host, "200", "GET /containers/web/json?size=1", &Value::Null)?;
+    ensure!(
+        sized["SizeRootFs"].as_u64() > sized["SizeRw"].as_u64(),
+        "{sized:#}"
+    );
     ensure!(docker(host, &["logs", "web"])? == "started\n", "another log");
     let output = output_of(host, &["exec", "-i", "web", "sh", "-c", "cat; exit 4"], b"abc")?;
     ensure!(
@@ -185,6 +193,48 @@ fn it_is_looked_at(host: &Host) -> Result<()> {
         "it is not paused"
     );
     docker(host, &["unpause", "web"]).map(drop)
+}
+
+#[test]
+fn anonymous_volumes_are_removed_only_on_request() -> Result<()> {
+    let host = Host::with_busybox("anonymous")?;
+    let run = |words: &str| docker(&host, &words.split(' ').collect::<Vec<_>>());
+    let mut volumes = Vec::new();
+    for name in ["removed", "pruned", "shared", "gone"] {
+        run(&format!(
+            "run --name {name} -v /data busybox:1 touch /data/{name}"
+        ))?;
+        let volume = run(&format!(
+            "ps -a --no-trunc -f name={name} --format {{{{.Mounts}}}}"
+        ))?;
+        volumes.push((volume.trim().to_owned(), name));
+    }
+    let pruned = run("volume prune -f")?;
+    ensure!(
+        !pruned.contains("Deleted"),
+        "stopped containers lost their volumes: {pruned}"
+    );
+    run("create --name user --volumes-from shared busybox:1 true")?;
+    run("rm removed")?;
+    run("rm -v shared")?;
+    run("rm -v gone")?;
+    run("container prune -f")?;
+    let (gone, _) = volumes.pop().context("no volumes")?;
+    until("the node to have removed the containers", PATIENCE, || {
+        let layers = format!("{}/runtime/containers -name upper", host.state_dir().display());
+        ensure!(host.run("find", &layers)?.is_empty(), "files are left");
+        ensure!(!run("volume ls -q")?.contains(&gone), "{gone} is left");
+        Ok(())
+    })?;
+    for (volume, file) in &volumes {
+        run(&format!("run --rm -v {volume}:/data busybox:1 ls /data/{file}"))?;
+    }
+    until("the volumes to be unused", PATIENCE, || {
+        run("volume prune -f")?;
+        ensure!(run("volume ls -q")?.is_empty(), "a volume is left");
+        Ok(())
+    })?;
+    host.finish()
 }
 
 #[test]

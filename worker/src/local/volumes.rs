@@ -5,9 +5,10 @@
 use super::{LocalService, refuse};
 use crate::assignment::AssignedTask;
 use crate::clock;
+use crate::translate::is_anonymous_of;
 use shoal_agent_runtime::volumes::{Volume, VolumeError, VolumeSpec};
 use shoal_api::v1::{self, ErrorCode};
-use shoal_core::model::MountSource;
+use shoal_core::model::{MountSource, service_of_container};
 use std::collections::{BTreeMap, BTreeSet};
 use tonic::Status;
 
@@ -64,14 +65,23 @@ impl LocalService {
         request: &v1::VolumePruneRequest,
     ) -> Result<v1::VolumePruneResponse, Status> {
         let mut pruned = v1::VolumePruneResponse::default();
+        let posted = self.board().map(|board| board.all()).unwrap_or_default();
+        // A stopped container of the node's own starts again with its volumes.
+        let is_awaited = |volume: &str| {
+            posted.iter().any(|posted| {
+                posted.task.layer().is_some_and(|own| {
+                    is_anonymous_of(&own, volume) || named(&posted.task).any(|name| name == volume)
+                })
+            })
+        };
         for volume in self.list_volumes().await?.volumes {
-            if !volume.users.is_empty() || !is_pruned(request, &volume) {
+            if !volume.users.is_empty() || is_awaited(&volume.name) || !is_pruned(request, &volume) {
                 continue;
             }
             let volumes = self.runtime.volumes();
             let bytes = volumes.disk_usage(&volume.name).await.unwrap_or_default();
             let users = self.users().await?.remove(&volume.name).unwrap_or_default();
-            match volumes.remove(&volume.name, &users).await {
+            match self.remove_even_if_kept(&volume.name, &users).await {
                 Ok(()) => {
                     pruned.reclaimed_bytes += bytes;
                     pruned.removed.push(volume.name);
@@ -91,11 +101,27 @@ impl LocalService {
         request: &v1::VolumeRemoveRequest,
     ) -> Result<v1::VolumeRemoveResponse, Status> {
         let users = self.users().await?.remove(&request.name).unwrap_or_default();
-        match self.runtime.volumes().remove(&request.name, &users).await {
+        match self.remove_even_if_kept(&request.name, &users).await {
             Ok(()) => Ok(v1::VolumeRemoveResponse {}),
             Err(VolumeError::NotFound { .. }) if request.force => Ok(v1::VolumeRemoveResponse {}),
             Err(error) => Err(refused(&error)),
         }
+    }
+
+    pub(super) async fn keep_volume(
+        &self,
+        request: &v1::VolumeKeepRequest,
+    ) -> Result<v1::VolumeKeepResponse, Status> {
+        let marked = self.runtime.volumes().set_kept(&request.name, request.keep).await;
+        marked.map_err(|error| refused(&error))?;
+        Ok(v1::VolumeKeepResponse {})
+    }
+
+    async fn remove_even_if_kept(&self, name: &str, users: &[String]) -> Result<(), VolumeError> {
+        if users.is_empty() {
+            self.runtime.volumes().set_kept(name, false).await?;
+        }
+        self.runtime.volumes().remove(name, users).await
     }
 
     /// Which tasks that have not ended use a volume, by name: those that name it, whether they have a container yet or not,
@@ -171,7 +197,9 @@ fn is_pruned(request: &v1::VolumePruneRequest, volume: &v1::Volume) -> bool {
 /// Named after a container, as no user's volume can be by accident, or made without a name.
 pub(crate) fn is_anonymous(volume: &Volume) -> bool {
     let of_container = volume.name.rsplit_once('-');
-    of_container.is_some_and(|(container, _)| crate::name::task_of_text(container).is_some())
+    let is_container =
+        |id: &str| crate::name::task_of_text(id).is_some() || service_of_container(id).is_some();
+    of_container.is_some_and(|(container, _)| is_container(container))
         || volume.labels.contains_key(ANONYMOUS)
 }
 
