@@ -20,10 +20,11 @@ mod values;
 
 pub(crate) use isolation::IsolationFlags;
 pub(crate) use lists::{CreateLists, UpdateLists};
+pub(crate) use log_flags::LogFlags;
 pub(crate) use mounts::volume;
 pub(crate) use names::{invented_name, run_name};
 pub(crate) use networks::{joined_text, mode_name};
 pub(crate) use payloads::file_name;
 pub(crate) use ports::ports_text;
-pub(crate) use task_flags::{TaskFlags, Words, words};
+pub(crate) use task_flags::{HealthFlags, TaskFlags, Words, words};
 pub(crate) use values::{Pair, not_built, pair};

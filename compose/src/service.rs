@@ -21,6 +21,7 @@ mod platform;
 mod ports;
 mod program;
 pub(crate) mod pull_policy;
+mod tmpfs;
 
 use crate::{
     keys,
@@ -32,6 +33,7 @@ use crate::{
 };
 pub(crate) use build::is_address;
 pub use build::{Build, BuildSecret};
+pub use tmpfs::parse_tmpfs;
 use deploy::{Deploy, DeployMode};
 use environment::Environment;
 use limits::Amounts;

@@ -8,8 +8,8 @@ use clap::Args;
 use shoal_core::model::{Bytes, ContainerSpec, LogSpec};
 
 #[derive(Clone, Debug, Default, Args)]
-pub(super) struct LogFlags {
-    /// Logging driver for the service: json-file, local or journald, which mean the files of the node
+pub(crate) struct LogFlags {
+    /// Logging driver: json-file, local or journald, which mean the files of the node
     #[arg(long, value_name = "DRIVER", value_parser = driver)]
     log_driver: Option<String>,
     /// Logging driver options: max-size=10m, max-file=2
@@ -25,7 +25,7 @@ enum LogOption {
 
 impl LogFlags {
     /// As in Docker, what is said replaces all that was said before.
-    pub(super) fn apply(&self, container: &mut ContainerSpec) {
+    pub(crate) fn apply(&self, container: &mut ContainerSpec) {
         if self.log_driver.is_none() && self.log_opt.is_empty() {
             return;
         }

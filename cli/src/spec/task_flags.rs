@@ -119,7 +119,7 @@ struct RestartFlags {
 }
 
 #[derive(Clone, Debug, Default, Args)]
-struct HealthFlags {
+pub(crate) struct HealthFlags {
     /// Command to run to check health
     #[arg(long, value_name = "COMMAND", conflicts_with = "no_healthcheck")]
     health_cmd: Option<String>,
@@ -292,7 +292,7 @@ impl RestartFlags {
 }
 
 impl HealthFlags {
-    fn apply(&self, spec: &mut ServiceSpec) {
+    pub(crate) fn apply(&self, spec: &mut ServiceSpec) {
         let mut health = spec.task.container.health.clone().unwrap_or_default();
         if self.no_healthcheck {
             health.test = Some(HealthTest::None);

@@ -4,7 +4,7 @@
 
 use crate::{
     complete::{Names, names},
-    spec::{CreateLists, IsolationFlags, Words, run_name, volume, words},
+    spec::{CreateLists, HealthFlags, IsolationFlags, LogFlags, Words, run_name, volume, words},
     terminal::DetachKeys,
     units::parse_cpus,
 };
@@ -55,6 +55,9 @@ pub(crate) struct CreateArgs {
     /// Bind mount a path of the host, or a volume: SOURCE:TARGET[:ro]
     #[arg(short, long, value_name = "VOLUME", value_parser = volume)]
     volume: Vec<Mount>,
+    /// Mount a tmpfs directory: PATH[:size=64m,mode=1777,…]
+    #[arg(long, value_name = "PATH", value_parser = shoal_compose::parse_tmpfs)]
+    tmpfs: Vec<Mount>,
     /// Username or UID (format: <name|uid>[:<group|gid>])
     #[arg(short, long)]
     user: Option<String>,
@@ -76,6 +79,9 @@ pub(crate) struct CreateArgs {
     /// IPv6 address (e.g., 2001:db8::33) in the network that --network names
     #[arg(long, value_name = "ADDRESS", requires = "network")]
     ip6: Option<Ipv6Addr>,
+    /// Add a name for the container in the networks that --network names
+    #[arg(long, value_name = "NAME", requires = "network")]
+    network_alias: Vec<String>,
     /// Run an init inside the container that forwards signals and reaps processes
     #[arg(long)]
     init: bool,
@@ -88,6 +94,12 @@ pub(crate) struct CreateArgs {
     /// Number of CPUs
     #[arg(long, value_parser = parse_cpus)]
     cpus: Option<CpuNanos>,
+    /// Limit the number of processes (0 or -1 = unlimited)
+    #[arg(long, value_name = "NUMBER", allow_negative_numbers = true, value_parser = clap::value_parser!(i64).range(-1..))]
+    pids_limit: Option<i64>,
+    /// OOM-killer priority (-1000 to 1000)
+    #[arg(long, value_name = "NUMBER", default_value = "0", allow_negative_numbers = true, value_parser = clap::value_parser!(i32).range(-1000..=1000))]
+    oom_score_adj: i32,
     /// Signal to stop the container
     #[arg(long, value_name = "SIGNAL")]
     stop_signal: Option<String>,
@@ -96,6 +108,10 @@ pub(crate) struct CreateArgs {
     stop_timeout: Option<u64>,
     #[command(flatten)]
     isolation: IsolationFlags,
+    #[command(flatten)]
+    health: HealthFlags,
+    #[command(flatten)]
+    log: LogFlags,
     #[command(flatten)]
     pub(super) lists: CreateLists,
     /// Image to run
@@ -129,6 +145,13 @@ pub(super) fn service(args: CreateArgs, env: BTreeMap<String, String>) -> Result
         network.addresses.v4 = args.ip.or(network.addresses.v4);
         network.addresses.v6 = args.ip6.or(network.addresses.v6);
     }
+    if !args.network_alias.is_empty() && spec.task.networks.is_empty() {
+        return Err("--network-alias: the host's network and none have no names".to_owned());
+    }
+    for network in &mut spec.task.networks {
+        network.aliases.extend_from_slice(&args.network_alias);
+    }
+    args.health.apply(&mut spec);
     let container = &mut spec.task.container;
     container.image = args.image;
     container.args = (!args.command.is_empty()).then_some(args.command);
@@ -146,14 +169,17 @@ pub(super) fn service(args: CreateArgs, env: BTreeMap<String, String>) -> Result
     container.stdin_open = args.interactive;
     container.limits.memory = args.memory;
     container.limits.cpu = args.cpus;
+    let pids = args.pids_limit.filter(|limit| *limit > 0);
+    container.limits.pids = pids.map(i64::unsigned_abs);
+    container.oom_score_adj = args.oom_score_adj;
     args.isolation.apply(container);
-    for mount in args.volume {
+    args.log.apply(container);
+    for mount in args.volume.into_iter().chain(args.tmpfs) {
         if container.mounts.iter().any(|other| other.target == mount.target) {
-            return Err(format!("--volume: {} is mounted twice", mount.target));
+            return Err(format!("{} is mounted twice", mount.target));
         }
         container.mounts.push(mount);
     }
-    let container = &mut spec.task.container;
     container.stop_signal = args.stop_signal;
     container.stop_grace = args.stop_timeout.map(Duration::from_secs);
     if args.rm {
@@ -256,6 +282,27 @@ mod tests {
     }
 
     #[test]
+    fn health_logs_limits_and_aliases_have_dockers_flags() {
+        let spec = spec_of(
+            "--health-cmd true --health-retries 2 --log-opt max-file=3 --pids-limit 9 --oom-score-adj -5 \
+             --tmpfs /run:size=1m --network front --network-alias db img",
+        );
+        let task = spec.unwrap().task;
+        let container = &task.container;
+        assert_eq!(container.health.as_ref().unwrap().retries, Some(2));
+        assert_eq!(container.log.max_files, Some(3));
+        assert_eq!((container.limits.pids, container.oom_score_adj), (Some(9), -5));
+        let size = Some(Bytes(1 << 20));
+        assert_eq!(
+            container.mounts[0].source,
+            MountSource::Tmpfs { size, mode: None }
+        );
+        assert_eq!(task.networks[0].aliases, ["db"]);
+        let plain = spec_of("--pids-limit -1 img").unwrap().task.container;
+        assert_eq!((plain.limits.pids, plain.health), (None, None));
+    }
+
+    #[test]
     fn restart_policies_have_dockers_words() {
         for (word, condition, most) in [
             ("no", RestartCondition::None, None),
@@ -281,6 +328,8 @@ mod tests {
             ("--ip 10.0.0.5 img", "--network"),
             ("--network host --ip 10.0.0.5 img", "no addresses to choose"),
             ("-v /a:/b:/c img", "expected SOURCE:TARGET"),
+            ("--network none --network-alias a img", "have no names"),
+            ("--tmpfs /x:huge img", "\"huge\" is not supported"),
             ("-v :/b img", "expected SOURCE:TARGET"),
             ("-v a:/x -v b:/x img", "/x is mounted twice"),
         ] {
