@@ -282,6 +282,7 @@ mod tests {
     fn the_oldest_is_forgotten_and_an_end_is_remembered() {
         let execs = Execs::default();
         let exec = Exec {
+            route: Route::Manager,
             number: 0,
             container: "c".to_owned(),
             task: "t".to_owned(),

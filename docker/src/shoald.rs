@@ -42,10 +42,9 @@ pub(crate) struct Shoald {
 }
 
 /// Who serves the logs and streams of a task.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Route {
     /// The manager on this node, for any task of the cluster.
-    #[default]
     Manager,
     /// The node itself, for its own tasks.
     Node,
