@@ -33,7 +33,6 @@ use crate::{
 };
 pub(crate) use build::is_address;
 pub use build::{Build, BuildSecret};
-pub use tmpfs::parse_tmpfs;
 use deploy::{Deploy, DeployMode};
 use environment::Environment;
 use limits::Amounts;
@@ -43,6 +42,7 @@ use shoal_core::{
     written::nearest,
 };
 use std::collections::{BTreeMap, BTreeSet};
+pub use tmpfs::parse_tmpfs;
 
 /// What a service is read with.
 pub(crate) struct Scope<'a> {
