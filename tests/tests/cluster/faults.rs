@@ -8,12 +8,12 @@ use super::{
     finish, spread,
 };
 use anyhow::{Context, Result, ensure};
-use rustix::process::{Pid, Signal, kill_process_group};
+use rustix::pipe::{PipeFlags, fcntl_setpipe_size, pipe_with};
 use shoal_tests::{Datagrams, Hammers, Host, Lan, Netns, PATIENCE, start_smooth, until, wait_nodes};
 use std::{
     io::{Read, Write},
     net::{IpAddr, TcpListener, TcpStream},
-    os::unix::process::CommandExt,
+    os::fd::OwnedFd,
     process::{Child, Command, Stdio},
     thread,
 };
@@ -23,7 +23,7 @@ const TWO: &str = "host12";
 const THREE: &str = "host13";
 
 /// Delays each packet from and to the second host. Packets with different delays overtake each other.
-struct Jitter(Child);
+struct Jitter(Vec<Child>);
 
 impl Jitter {
     /// `delay` is in milliseconds; `15+10` is 5 to 25.
@@ -34,15 +34,24 @@ impl Jitter {
             ip(&format!("tuntap add {tap} mode tap"))?;
             ip(&format!("link set {tap} master {bridge} up"))?;
         }
-        let mut command = Command::new("dpipe");
-        command
-            .args(format!("vde_plug tap://near = wirefilter -d {delay} -N = vde_plug tap://far").split(' '));
-        command
-            .process_group(0)
-            .stdin(Stdio::null())
-            .stderr(Stdio::null());
-        let child = lan.net.inside(|| command.spawn())?;
-        let jitter = Self(child.context("cannot start dpipe (Debian's package vdeplug)")?);
+        let filter = ["wirefilter", "-N", "-d", delay];
+        let ring: [&[&str]; 4] = [
+            &["vde_plug", "tap://near"],
+            &filter,
+            &["vde_plug", "tap://far"],
+            &filter,
+        ];
+        let links = ring.iter().map(|_| link()).collect::<Result<Vec<_>>>()?;
+        let mut jitter = Self(Vec::new());
+        for (place, words) in ring.iter().enumerate() {
+            let mut command = Command::new(words[0]);
+            command.args(&words[1..]).stderr(Stdio::null());
+            command.stdin(links[place].0.try_clone()?);
+            command.stdout(links[(place + 1) % ring.len()].1.try_clone()?);
+            let child = lan.net.inside(|| command.spawn())?;
+            let missing = || format!("cannot start {} (Debian's vdeplug and vde-wirefilter)", words[0]);
+            jitter.0.push(child.with_context(missing)?);
+        }
         ip(&format!("link set {TWO} master side"))?;
         Ok(jitter)
     }
@@ -50,9 +59,21 @@ impl Jitter {
 
 impl Drop for Jitter {
     fn drop(&mut self) {
-        kill_process_group(Pid::from_child(&self.0), Signal::KILL).ok();
-        drop(self.0.wait());
+        for child in &mut self.0 {
+            drop(child.kill());
+            drop(child.wait());
+        }
     }
+}
+
+/// The reading and the writing end of a pipe that delivers one frame for each read.
+///
+/// From an ordinary pipe, a busy wirefilter reads parts of frames, and it garbles or drops some of those.
+fn link() -> Result<(OwnedFd, OwnedFd)> {
+    let ends = pipe_with(PipeFlags::DIRECT | PipeFlags::CLOEXEC)?;
+    // 256 frames, more than a test has under way: a ring of full pipes would stand still.
+    fcntl_setpipe_size(&ends.1, 1 << 20)?;
+    Ok(ends)
 }
 
 /// From here on, the switch drops these packets when they come from this port.
