@@ -51,6 +51,8 @@ impl Report {
         };
         let worst = *worst.context("a figure without samples")?;
         let met = match figure.better {
+            // A goal of no losses is missed by one loss in any run.
+            Better::Less if figure.goal <= 0.0 => worst <= 0.0,
             Better::Less => middle <= figure.goal,
             Better::More => middle >= figure.goal,
         };
@@ -165,6 +167,18 @@ mod tests {
             samples: vec![sample],
             remark: String::new(),
         }
+    }
+
+    #[test]
+    fn one_loss_misses_a_goal_of_none() {
+        let mut report = Report::new().unwrap();
+        let losses = Figure {
+            goal: 0.0,
+            samples: vec![0.0, 1.0, 0.0],
+            ..figure("lost", 0.0)
+        };
+        report.add(losses).unwrap();
+        assert!(report.text().contains("**not reached**"));
     }
 
     #[test]
