@@ -24,7 +24,7 @@ pub mod wait;
 pub mod wire;
 
 pub use bytes::Bytes;
-pub use cluster::{Cluster, ClusterSpec, ClusterStatus, JoinTokens};
+pub use cluster::{Cluster, ClusterSpec, ClusterStatus, ExternalCa, JoinTokens};
 pub use container::{
     AWAITS_CLIENT, BlockIo, ContainerSpec, Device, DeviceIo, DnsSpec, HealthCheck, HealthTest, Hook, IpcMode,
     Limits, LogSpec, Mount, MountSource, NetworkMode, Propagation, Ulimit, VolumeDriver,

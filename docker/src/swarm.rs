@@ -1,19 +1,23 @@
 //! `/swarm`: the cluster, and this node's membership.
 //!
-//! Settings that Shoal does not have are shown as Docker has them by default; a change of one is refused.
+//! The settings are translated in `settings`.
+
+mod settings;
+
+pub(crate) use settings::cluster;
 
 use crate::{
     alone,
     answer::{Answer, empty, json},
     calls::{App, Call, refused, served},
-    fields::{Fields, says_something},
+    fields::Fields,
     refusal::Refusal,
     request::Request,
     shoald::request_id,
-    time::rfc3339,
 };
 use http::StatusCode;
-use serde_json::{Value, json};
+use serde_json::json;
+use settings::changed;
 use shoal_api::v1;
 
 pub(crate) const CALLS: &[Call] = &[
@@ -43,41 +47,6 @@ pub(crate) const CALLS: &[Call] = &[
     refused!("GET", "/swarm/unlockkey", "managers start without a key"),
     refused!("POST", "/swarm/unlock", "managers start without a key"),
 ];
-
-/// What Docker says of its Raft log.
-fn raft() -> Value {
-    json!({"SnapshotInterval": 10000, "KeepOldSnapshots": 0, "LogEntriesForSlowFollowers": 500, "ElectionTick": 10, "HeartbeatTick": 1})
-}
-
-/// The cluster as `/info` and `/swarm` show it.
-pub(crate) fn cluster(found: &v1::GetClusterResponse) -> Value {
-    let cluster = found.cluster.clone().unwrap_or_default();
-    let meta = cluster.meta.unwrap_or_default();
-    let spec = cluster.spec.unwrap_or_default();
-    let status = cluster.status.unwrap_or_default();
-    let pools = spec.pools.clone().unwrap_or_default();
-    json!({
-        "ID": cluster.id,
-        "Version": {"Index": meta.version},
-        "CreatedAt": rfc3339(meta.created_at),
-        "UpdatedAt": rfc3339(meta.updated_at),
-        "Spec": {
-            "Name": spec.name,
-            "Labels": spec.labels,
-            "Orchestration": {"TaskHistoryRetentionLimit": spec.task_history_limit},
-            "Raft": raft(),
-            "Dispatcher": {"HeartbeatPeriod": spec.heartbeat_period_ns},
-            "CAConfig": {"NodeCertExpiry": spec.certificate_life_ns},
-            "TaskDefaults": {},
-            "EncryptionConfig": {"AutoLockManagers": false},
-        },
-        "TLSInfo": {"TrustRoot": status.root_certificate, "CertIssuerSubject": "", "CertIssuerPublicKey": ""},
-        "RootRotationInProgress": false,
-        "DataPathPort": 2378,
-        "DefaultAddrPool": pools.v4,
-        "SubnetSize": pools.v4_subnet_length,
-    })
-}
 
 async fn found(app: &App) -> Result<v1::GetClusterResponse, Refusal> {
     Ok(app
@@ -112,7 +81,7 @@ async fn init(app: App, request: Request) -> Result<Answer, Refusal> {
     let mut fields = request.fields().await?;
     let settings = fields.object("Spec")?;
     // What cannot be carried out is refused before there is a cluster.
-    changed(settings.clone(), v1::ClusterSpec::default())?;
+    let spec = changed(settings.clone(), v1::ClusterSpec::default())?;
     let asked = v1::InitRequest {
         name: settings.clone().take("Name")?,
         listen_address: fields.take("ListenAddr")?,
@@ -120,6 +89,9 @@ async fn init(app: App, request: Request) -> Result<Answer, Refusal> {
         availability: availability(&mut fields)?,
         default_addr_pools: fields.take("DefaultAddrPool")?,
         data_path_address: fields.take("DataPathAddr")?,
+        data_path_port: Some(fields.take("DataPathPort")?).filter(|port| *port != 0),
+        autolock: fields.take("AutoLockManagers")? || spec.autolock == Some(true),
+        external_cas: spec.external_cas.unwrap_or_default().list,
         ..v1::InitRequest::default()
     };
     // Docker's client always says 24, which means something with pools alone.
@@ -212,87 +184,4 @@ async fn set(
         app.shoald.control().update_cluster(asked).await?;
     }
     Ok(())
-}
-
-/// The cluster's settings with what Docker's say. Docker's client sends 0 for what nobody chose.
-fn changed(mut fields: Fields, mut spec: v1::ClusterSpec) -> Result<v1::ClusterSpec, Refusal> {
-    if let Some(name) = fields
-        .take_optional("Name")?
-        .filter(|name: &String| !name.is_empty())
-    {
-        spec.name = name;
-    }
-    spec.labels = fields.take("Labels")?;
-    let mut orchestration = fields.object("Orchestration")?;
-    if let Some(limit) = orchestration.take_optional("TaskHistoryRetentionLimit")? {
-        spec.task_history_limit = limit;
-    }
-    let mut dispatcher = fields.object("Dispatcher")?;
-    if let Some(period) = dispatcher
-        .take_optional("HeartbeatPeriod")?
-        .filter(|period: &u64| *period > 0)
-    {
-        spec.heartbeat_period_ns = period;
-    }
-    let mut authority = fields.object("CAConfig")?;
-    if let Some(life) = authority
-        .take_optional("NodeCertExpiry")?
-        .filter(|life: &u64| *life > 0)
-    {
-        spec.certificate_life_ns = life;
-    }
-    let said: Option<Value> = fields.take_optional("Raft")?;
-    if said.is_some_and(|said| {
-        said.as_object().is_some_and(|said| {
-            said.iter()
-                .any(|(key, value)| says_something(value) && raft()[key] != *value)
-        })
-    }) {
-        return Err(Refusal::unsupported("another value in Raft"));
-    }
-    fields.object("TaskDefaults")?.finish()?;
-    for part in [orchestration, dispatcher, authority, fields] {
-        part.finish()?;
-    }
-    Ok(spec)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn settings_come_back_as_they_were_shown() {
-        let spec = v1::ClusterSpec {
-            name: "default".to_owned(),
-            task_history_limit: 5,
-            heartbeat_period_ns: 1_000_000_000,
-            certificate_life_ns: 7,
-            ..v1::ClusterSpec::default()
-        };
-        let found = v1::GetClusterResponse {
-            cluster: Some(v1::Cluster {
-                spec: Some(spec.clone()),
-                ..v1::Cluster::default()
-            }),
-            ..v1::GetClusterResponse::default()
-        };
-        let mut shown = cluster(&found)["Spec"].clone();
-        let changed = |shown: &Value| changed(Fields::of("", shown.clone()).unwrap(), spec.clone());
-        assert_eq!(changed(&shown).as_ref(), Ok(&spec));
-        shown["Orchestration"]["TaskHistoryRetentionLimit"] = 2.into();
-        assert_eq!(changed(&shown).unwrap().task_history_limit, 2);
-        shown["Raft"]["SnapshotInterval"] = 7.into();
-        assert_eq!(
-            changed(&shown).unwrap_err().message,
-            "another value in Raft is not supported by Shoal"
-        );
-    }
-
-    #[test]
-    fn locked_managers_are_refused() {
-        let body = json!({"EncryptionConfig": {"AutoLockManagers": true}});
-        let refusal = changed(Fields::of("", body).unwrap(), v1::ClusterSpec::default()).unwrap_err();
-        assert_eq!(refusal.message, "EncryptionConfig is not supported by Shoal");
-    }
 }

@@ -197,6 +197,7 @@ pub async fn found(config: FoundConfig) -> Result<Founded, FoundError> {
                     worker: new_secret(&mut ids),
                     manager: new_secret(&mut ids),
                 },
+                unlock_key: String::new(),
                 epoch: 0,
                 removed_nodes: std::collections::BTreeMap::new(),
             },

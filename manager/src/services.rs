@@ -60,11 +60,12 @@ pub(crate) fn read_failed(error: &ReadError) -> Status {
     status(Details::of(ErrorCode::Unavailable, error.to_string()).with_hint(HINT_RETRY))
 }
 
-/// The cluster without what only managers may know: the root's key and the join secrets.
+/// The cluster without what only managers may know: the root's key, the unlock key and the join secrets.
 fn public_cluster(cluster: &Cluster) -> Cluster {
     Cluster {
         status: ClusterStatus {
             sealed_root_key: Vec::new(),
+            unlock_key: String::new(),
             join_tokens: shoal_core::model::JoinTokens::default(),
             ..cluster.status.clone()
         },

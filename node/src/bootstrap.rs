@@ -184,8 +184,17 @@ fn cluster_spec(request: &v1::InitRequest) -> Result<ClusterSpec, Status> {
     } else {
         &request.name
     };
+    let port = request
+        .data_path_port
+        .map_or(Ok(default.data_path_port), u16::try_from);
     let spec = ClusterSpec {
         name: name.clone(),
+        data_path_port: port
+            .map_err(|_too_large| invalid("data_path_port", &"expected a port from 1024 to 49151"))?,
+        snapshot_interval: request.snapshot_interval.unwrap_or(default.snapshot_interval),
+        max_snapshots: request.max_snapshots.unwrap_or(default.max_snapshots),
+        autolock: request.autolock,
+        external_cas: request.external_cas.iter().cloned().map(Into::into).collect(),
         task_history_limit: request.task_history_limit.unwrap_or(default.task_history_limit),
         heartbeat_period: request
             .heartbeat_period_ns

@@ -4,7 +4,9 @@
 
 use super::{Malformed, nanos, optional, parsed, required};
 use crate::v1;
-use shoal_core::model::{Cluster, ClusterSpec, ClusterStatus, JoinTokens, Meta, Version, WallTime};
+use shoal_core::model::{
+    Cluster, ClusterSpec, ClusterStatus, ExternalCa, JoinTokens, Meta, Version, WallTime,
+};
 use std::time::Duration;
 
 impl From<Meta> for v1::Meta {
@@ -61,6 +63,13 @@ impl From<ClusterSpec> for v1::ClusterSpec {
             certificate_life_ns: nanos(spec.certificate_life),
             pools: Some(spec.pools.into()),
             allow_privileged: Some(spec.allow_privileged),
+            data_path_port: Some(spec.data_path_port.into()),
+            snapshot_interval: Some(spec.snapshot_interval),
+            max_snapshots: Some(spec.max_snapshots),
+            autolock: Some(spec.autolock),
+            external_cas: Some(v1::ExternalCas {
+                list: spec.external_cas.into_iter().map(Into::into).collect(),
+            }),
         }
     }
 }
@@ -69,6 +78,11 @@ impl TryFrom<v1::ClusterSpec> for ClusterSpec {
     type Error = Malformed;
 
     fn try_from(spec: v1::ClusterSpec) -> Result<Self, Malformed> {
+        let default = Self::default();
+        let port = spec
+            .data_path_port
+            .map_or(Ok(default.data_path_port), u16::try_from);
+        let external_cas = spec.external_cas.unwrap_or_default().list;
         Ok(Self {
             name: spec.name,
             labels: spec.labels,
@@ -77,7 +91,26 @@ impl TryFrom<v1::ClusterSpec> for ClusterSpec {
             certificate_life: Duration::from_nanos(spec.certificate_life_ns),
             pools: optional(spec.pools, "pools")?.unwrap_or_default(),
             allow_privileged: spec.allow_privileged.unwrap_or(true),
+            data_path_port: port.map_err(|_too_large| {
+                Malformed::new("data_path_port", "expected a port from 1024 to 49151")
+            })?,
+            snapshot_interval: spec.snapshot_interval.unwrap_or(default.snapshot_interval),
+            max_snapshots: spec.max_snapshots.unwrap_or(default.max_snapshots),
+            autolock: spec.autolock.unwrap_or(default.autolock),
+            external_cas: external_cas.into_iter().map(Into::into).collect(),
         })
+    }
+}
+
+impl From<ExternalCa> for v1::ExternalCa {
+    fn from(ExternalCa { url, certificate }: ExternalCa) -> Self {
+        Self { url, certificate }
+    }
+}
+
+impl From<v1::ExternalCa> for ExternalCa {
+    fn from(v1::ExternalCa { url, certificate }: v1::ExternalCa) -> Self {
+        Self { url, certificate }
     }
 }
 
@@ -86,6 +119,7 @@ impl From<ClusterStatus> for v1::ClusterStatus {
         Self {
             root_certificate: status.root_certificate,
             sealed_root_key: status.sealed_root_key,
+            unlock_key: status.unlock_key,
             worker_join_secret: status.join_tokens.worker,
             manager_join_secret: status.join_tokens.manager,
             epoch: status.epoch,
@@ -103,6 +137,7 @@ impl TryFrom<v1::ClusterStatus> for ClusterStatus {
         Ok(Self {
             root_certificate: status.root_certificate,
             sealed_root_key: status.sealed_root_key,
+            unlock_key: status.unlock_key,
             join_tokens: JoinTokens {
                 worker: status.worker_join_secret,
                 manager: status.manager_join_secret,

@@ -31,6 +31,24 @@ pub struct ClusterSpec {
     pub pools: AddressPools,
     /// May containers be privileged, or have one of the powers over their host that `request/powers.rs` lists?
     pub allow_privileged: bool,
+    /// UDP port of the plain tunnel between nodes. Fixed when the cluster is made.
+    pub data_path_port: u16,
+    /// Log entries between two snapshots of a manager.
+    pub snapshot_interval: u64,
+    /// Snapshots that a manager keeps besides its newest one.
+    pub max_snapshots: u32,
+    /// Whether a manager needs the unlock key to start.
+    pub autolock: bool,
+    /// Services that sign the nodes' certificates, tried in this order. Empty if the managers sign them.
+    pub external_cas: Vec<ExternalCa>,
+}
+
+/// A CFSSL signing service.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ExternalCa {
+    pub url: String,
+    /// The root certificate that it signs with, PEM; empty for the cluster's.
+    pub certificate: String,
 }
 
 impl Default for ClusterSpec {
@@ -43,6 +61,11 @@ impl Default for ClusterSpec {
             certificate_life: Duration::from_secs(90 * 24 * 3600),
             pools: AddressPools::default(),
             allow_privileged: true,
+            data_path_port: 2378,
+            snapshot_interval: 10_000,
+            max_snapshots: 0,
+            autolock: false,
+            external_cas: Vec::new(),
         }
     }
 }
@@ -55,6 +78,8 @@ pub struct ClusterStatus {
     /// The root's private key as the shell sealed it.
     pub sealed_root_key: Vec<u8>,
     pub join_tokens: JoinTokens,
+    /// The key that unlocks managers; empty unless `autolock` is set.
+    pub unlock_key: String,
     /// Raised by `recover` and `restore`; with the Raft index it orders everything workers are told.
     pub epoch: u64,
     /// Nodes that were removed while their certificate was valid, with the time at which it ends. Managers refuse them

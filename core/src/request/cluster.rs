@@ -90,6 +90,10 @@ pub(super) fn update(tx: &mut Transaction<'_>, version: Version, spec: &ClusterS
         )
         .with_field("pools"));
     }
+    if spec.data_path_port != cluster.spec.data_path_port {
+        let message = "the data path port is fixed when the cluster is made";
+        return Err(Refusal::new(RefusalCode::Unsupported, message).with_field("data_path_port"));
+    }
     if *spec != cluster.spec {
         tx.put(Cluster {
             spec: spec.clone(),

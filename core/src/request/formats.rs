@@ -4,9 +4,9 @@
 
 use crate::{
     model::{
-        Addresses, BlockIo, ContainerSpec, LogSpec, MountSource, NetworkMode, NetworkSpec, Propagation,
-        Protocol, PublishedPort, Service, ServiceSpec, Stack, StackNetwork, StopOptions, TaskSpec,
-        UpdateConfig, UpdateState, VolumeDriver,
+        Addresses, BlockIo, ClusterSpec, ContainerSpec, LogSpec, MountSource, NetworkMode, NetworkSpec,
+        Propagation, Protocol, PublishedPort, Service, ServiceSpec, Stack, StackNetwork, StopOptions,
+        TaskSpec, UpdateConfig, UpdateState, VolumeDriver,
     },
     refusal::{Refusal, RefusalCode},
     store::{Change, OLDEST_VERSION, Object},
@@ -46,9 +46,12 @@ const SYSTEM_PATHS: u32 = 10;
 /// Since which format stacks keep their earlier deploys, and a service can be restarted with a dependency.
 pub(super) const STACK_HISTORY: u32 = 10;
 
+/// Since which format a cluster has a data path port, snapshot settings, autolock and external CAs.
+const CLUSTER_SETTINGS: u32 = 11;
+
 /// Refuses changes that a manager would not understand which reads `version` at most.
 pub(super) fn check(changes: &[Change], version: u32) -> Result<(), Refusal> {
-    if version >= SCTP.max(ADDRESS_PLANS).max(SYSTEM_PATHS).max(STACK_HISTORY) {
+    if version >= CLUSTER_SETTINGS {
         return Ok(());
     }
     let needed = changes.iter().map(|change| match change {
@@ -65,7 +68,9 @@ pub(super) fn check(changes: &[Change], version: u32) -> Result<(), Refusal> {
 
 fn needed(object: &Object) -> u32 {
     let has_links = |task: &TaskSpec| task.networks.iter().any(|used| !used.links.is_empty());
-    if has_port(object, |port| port.protocol == Protocol::Sctp) {
+    if matches!(object, Object::Cluster(cluster) if has_later_settings(&cluster.spec)) {
+        CLUSTER_SETTINGS
+    } else if has_port(object, |port| port.protocol == Protocol::Sctp) {
         SCTP
     } else if has_network(object, network_since_plans) {
         ADDRESS_PLANS
@@ -205,6 +210,15 @@ fn task_since_addresses(task: &TaskSpec) -> bool {
         || !container.annotations.is_empty()
         || container.log != LogSpec::default()
         || !(container.post_start.is_empty() && container.pre_stop.is_empty())
+}
+
+fn has_later_settings(spec: &ClusterSpec) -> bool {
+    let default = ClusterSpec::default();
+    spec.data_path_port != default.data_path_port
+        || spec.snapshot_interval != default.snapshot_interval
+        || spec.max_snapshots != default.max_snapshots
+        || spec.autolock
+        || !spec.external_cas.is_empty()
 }
 
 /// Has it a part that format 4 does not know?

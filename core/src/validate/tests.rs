@@ -357,9 +357,8 @@ fn cluster_settings_have_bounds() {
         task_history_limit: 51,
         heartbeat_period: Duration::ZERO,
         certificate_life: Duration::ZERO,
-        allow_privileged: true,
         labels: Labels::from([(String::new(), "x".to_owned())]),
-        pools: AddressPools::default(),
+        ..ClusterSpec::default()
     };
     let fields: Vec<_> = cluster(&wild).into_iter().map(|fault| fault.field).collect();
     assert_eq!(

@@ -145,10 +145,19 @@ impl Draw {
                     v6: self.maybe(Self::range_v6),
                 },
                 allow_privileged: self.flag(),
+                data_path_port: self.random.random(),
+                snapshot_interval: self.number(),
+                max_snapshots: self.small(),
+                autolock: self.flag(),
+                external_cas: self.list(|d| shoal_core::model::ExternalCa {
+                    url: d.text(),
+                    certificate: d.text(),
+                }),
             },
             status: ClusterStatus {
                 root_certificate: self.text(),
                 sealed_root_key: self.text().into_bytes(),
+                unlock_key: self.text(),
                 join_tokens: JoinTokens {
                     worker: self.text(),
                     manager: self.text(),

@@ -9,7 +9,7 @@ use super::{
     recover::recover,
     settings::SettingArgs,
 };
-use crate::{output::print, spec::not_built, verb::node::AvailabilityArg, wire::refused};
+use crate::{output::print, verb::node::AvailabilityArg, wire::refused};
 use anyhow::Result;
 use shoal_api::v1;
 
@@ -27,33 +27,19 @@ pub(crate) struct InitArgs {
     /// Address or interface for containers' traffic between nodes (the advertised address if not given)
     #[arg(long, value_name = "ADDRESS", default_value = "", hide_default_value = true)]
     data_path_addr: String,
+    /// UDP port for the traffic of unencrypted networks between nodes, 1024 to 49151 (2378 if not given, or 0)
+    #[arg(long, value_name = "PORT")]
+    data_path_port: Option<u16>,
     /// May this node take tasks?
     #[arg(long, default_value = "active")]
     availability: AvailabilityArg,
     /// Go on with this manager alone, as `cluster recover --force` does
-    #[arg(long, conflicts_with_all = ["name", "listen_addr", "advertise_addr", "data_path_addr", "availability", "PoolArgs", "SettingArgs"])]
+    #[arg(long, conflicts_with_all = ["name", "listen_addr", "advertise_addr", "data_path_addr", "data_path_port", "availability", "PoolArgs", "SettingArgs"])]
     force_new_cluster: bool,
     #[command(flatten)]
     settings: SettingArgs,
     #[command(flatten)]
     pools: PoolArgs,
-    #[command(flatten)]
-    _refused: Refused,
-}
-
-/// Flags of `docker swarm init` that are known and not carried out.
-#[derive(Clone, Debug, clap::Args)]
-struct Refused {
-    #[arg(long, hide = true, num_args = 0..=1, default_missing_value = "true", value_parser = not_built("a manager's data is sealed with the node's own key, and there is none to be typed in"))]
-    autolock: Option<String>,
-    #[arg(long, hide = true, value_parser = not_built("the ports between nodes are fixed (docs/networks.md)"))]
-    data_path_port: Option<String>,
-    #[arg(long, hide = true, value_parser = not_built("a cluster has a certificate authority of its own"))]
-    external_ca: Option<String>,
-    #[arg(long, hide = true, value_parser = not_built("a manager keeps its newest snapshot only"))]
-    max_snapshots: Option<String>,
-    #[arg(long, hide = true, value_parser = not_built("managers take snapshots by the size of their log"))]
-    snapshot_interval: Option<String>,
 }
 
 pub(crate) async fn run(client: &Client, args: InitArgs) -> Result<()> {
@@ -73,6 +59,11 @@ pub(crate) async fn run(client: &Client, args: InitArgs) -> Result<()> {
         task_history_limit: args.settings.task_history_limit,
         heartbeat_period_ns: args.settings.dispatcher_heartbeat,
         certificate_life_ns: args.settings.cert_expiry,
+        data_path_port: args.data_path_port.filter(|port| *port != 0).map(Into::into),
+        snapshot_interval: args.settings.snapshot_interval,
+        max_snapshots: args.settings.max_snapshots,
+        autolock: args.settings.autolock.unwrap_or(false),
+        external_cas: args.settings.external_ca,
     };
     let made = connection
         .bootstrap()

@@ -12,7 +12,7 @@ use anyhow::{Context, Result};
 use shoal_api::v1;
 
 #[derive(Clone, Debug, clap::Args)]
-#[command(group = clap::ArgGroup::new("change").required(true).multiple(true).args(["allow_privileged", "task_history_limit", "cert_expiry", "dispatcher_heartbeat"]))]
+#[command(group = clap::ArgGroup::new("change").required(true).multiple(true).args(["allow_privileged", "task_history_limit", "cert_expiry", "dispatcher_heartbeat", "snapshot_interval", "max_snapshots", "autolock", "external_ca"]))]
 pub(crate) struct UpdateArgs {
     /// Whether services may be privileged or have like powers over their nodes: host devices, the host's PID or IPC
     /// namespace, no seccomp or AppArmor profile, further capabilities. What runs goes on

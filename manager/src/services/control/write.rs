@@ -310,19 +310,19 @@ impl ControlService {
         &self,
         message: v1::UpdateClusterRequest,
     ) -> Result<v1::UpdateClusterResponse, Status> {
-        let given = message.spec.as_ref();
-        let pools_given = given.is_some_and(|spec| spec.pools.is_some());
-        let powers_given = given.is_some_and(|spec| spec.allow_privileged.is_some());
-        let mut spec: ClusterSpec = spec(message.spec)?;
-        // What a client does not know of it does not change.
-        if let Some(cluster) = self.handle.view().cluster() {
-            if !pools_given {
-                spec.pools.clone_from(&cluster.spec.pools);
-            }
-            if !powers_given {
-                spec.allow_privileged = cluster.spec.allow_privileged;
-            }
+        let mut given = message.spec;
+        // A client that does not know a setting leaves it as it is.
+        if let (Some(given), Some(cluster)) = (&mut given, self.handle.view().cluster()) {
+            let current = v1::ClusterSpec::from(cluster.spec.clone());
+            given.pools = given.pools.take().or(current.pools);
+            given.allow_privileged = given.allow_privileged.or(current.allow_privileged);
+            given.data_path_port = given.data_path_port.or(current.data_path_port);
+            given.snapshot_interval = given.snapshot_interval.or(current.snapshot_interval);
+            given.max_snapshots = given.max_snapshots.or(current.max_snapshots);
+            given.autolock = given.autolock.or(current.autolock);
+            given.external_cas = given.external_cas.take().or(current.external_cas);
         }
+        let spec: ClusterSpec = spec(given)?;
         let request = Request::UpdateCluster {
             version: Version(message.version),
             spec,
