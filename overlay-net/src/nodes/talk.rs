@@ -37,7 +37,7 @@ const HEARD: Duration = Duration::from_millis(1_000);
 /// until a node that does not answer is known not to.
 const TESTED: Duration = Duration::from_millis(2_200);
 /// Nobody waits longer for others to agree: one of them may be gone.
-pub(super) const PATIENCE: Duration = Duration::from_secs(1);
+pub(crate) const PATIENCE: Duration = Duration::from_secs(1);
 /// Questions of others that wait for tables to change; more are not answered, and their askers wait in vain.
 const QUESTIONS: usize = 1024;
 
@@ -124,7 +124,8 @@ struct Path {
     test_at: Instant,
     number: u64,
     unanswered: u32,
-    /// When the first of these was sent.
+    /// From when on a message shows that the node still gets through while its answers are missing. Those that were sent
+    /// before a cut may be read much later on a busy machine.
     since: Instant,
     heard_at: Option<Instant>,
     /// It let somebody wait in vain, and has said nothing since.
@@ -385,8 +386,9 @@ impl Talk {
     fn due(&mut self, now: Instant, outputs: &mut Vec<Output>) {
         for (node, path) in self.nodes.iter_mut().filter(|(_, path)| path.test_at <= now) {
             if path.unanswered == 0 {
-                path.since = now;
                 path.measure();
+            } else if path.unanswered == 1 {
+                path.since = now + UNANSWERED / 2;
             }
             path.number += 1;
             path.unanswered += 1;
@@ -581,6 +583,22 @@ mod tests {
         let number = talk.nodes[&NODE].number;
         let heard = talk.handle(says(Message::Heard { number, step }), now);
         assert_eq!(heard, [Output::Silent(BTreeMap::new())]);
+    }
+
+    #[test]
+    fn a_message_from_before_a_cut_does_not_show_that_one_way_works() {
+        let (mut talk, start) = (Talk::default(), Instant::now());
+        talk.handle(tables(&[]), start);
+        talk.handle(Input::Wake, start + UNANSWERED);
+        let late = says(Message::Test {
+            number: 1,
+            step: None,
+        });
+        talk.handle(late, start + UNANSWERED + Duration::from_millis(1));
+        talk.handle(Input::Wake, start + UNANSWERED * 2);
+        let said = talk.handle(Input::Wake, start + UNANSWERED * 3);
+        let silent = Output::Silent(BTreeMap::from([(NODE, Silence::Complete)]));
+        assert_eq!(said.last(), Some(&silent));
     }
 
     #[test]
