@@ -54,6 +54,8 @@ pub enum Fib {
 }
 
 const NFT_CT_MARK: u32 = 3;
+const NFT_CT_ZONE: u32 = 17;
+const IP_CT_DIR_ORIGINAL: u8 = 0;
 const NFT_META_MARK: u32 = 3;
 const NFT_RT_TCPMSS: u32 = 3;
 const NFT_EXTHDR_OP_TCPOPT: u32 = 1;
@@ -180,6 +182,16 @@ impl Expression {
     pub fn set_connection_mark(from: Register) -> Self {
         Self::new("ct", |m| {
             m.u32_be(2, NFT_CT_MARK).u32_be(4, from.number());
+        })
+    }
+
+    /// Sets the conntrack zone (two bytes) of the client's direction; replies stay in the default zone. Only before
+    /// connections are tracked.
+    pub fn set_client_zone(from: Register) -> Self {
+        Self::new("ct", |m| {
+            m.u32_be(2, NFT_CT_ZONE)
+                .u8(3, IP_CT_DIR_ORIGINAL)
+                .u32_be(4, from.number());
         })
     }
 

@@ -9,7 +9,7 @@ use std::net::IpAddr;
 
 use super::firewall::{
     all, comes_in_by, comes_in_by_any, comes_in_by_none, comes_in_by_other, first, goes_out_by,
-    goes_out_by_any, then, to,
+    goes_out_by_any, not_from, then, to,
 };
 use super::mesh::{DIRECT, MESH_LINK};
 use super::router::{address_type, intervals};
@@ -63,14 +63,14 @@ impl Across {
 
     /// What a link sends from an address that is not its own is dropped; those to other nodes have many. Only the mesh leads
     /// to this node's address in it: containers could send anybody anything there.
-    pub(super) fn spoof(&self, family: Family) -> Vec<Vec<Expression>> {
+    pub(super) fn spoof(&self, family: Family, desired: &Desired) -> Vec<Vec<Expression>> {
         let mesh = self.mesh.filter(|address| Family::of(*address) == family);
         let mesh = mesh.map(|address| {
             let outside = all([to(Prefix::host(address)), comes_in_by_other(MESH_LINK)]);
             then(outside, &Verdict::Drop)
         });
         let from_nodes = if self.others {
-            from_nodes(family)
+            from_nodes(family, desired)
         } else {
             Vec::new()
         };
@@ -154,7 +154,7 @@ impl Across {
 
 /// Accepts packets from other nodes, except those that bypass WireGuard's check of the sender: anybody can forge a datagram
 /// of the plain tunnel, and the tunnel inside the mesh carries any source address.
-fn from_nodes(family: Family) -> Vec<Vec<Expression>> {
+fn from_nodes(family: Family, desired: &Desired) -> Vec<Vec<Expression>> {
     let encrypted = |address| vec![address, Expression::member(ENCRYPTED, Register(0))];
     let to_member = || encrypted(Expression::destination(family, Register(0)));
     let from_member = encrypted(Expression::source(family, Register(0)));
@@ -164,8 +164,29 @@ fn from_nodes(family: Family) -> Vec<Vec<Expression>> {
             all([comes_in_by(INNER_LINK), from_member, to_member()]),
             &Verdict::Drop,
         ),
+        zone_by_node(family, desired),
         then(comes_in_by_any(ALL_LINKS), &Verdict::Accept),
     ]
+}
+
+/// Tracks the clients of each node in a conntrack zone of that node. A client may use one source port towards several
+/// nodes, and all of them may pick the same task. With zones these are separate connections, and NAT gives the later ones
+/// another source port. Without, the task would take them for one.
+fn zone_by_node(family: Family, desired: &Desired) -> Vec<Expression> {
+    // Containers need no zone. A connection must keep its zone, and only the first pool stays the same for good.
+    let mut pools = desired.tables.node.pools.iter().copied();
+    let containers = pools.find(|pool| Family::of(pool.address()) == family);
+    // The last two bytes of the sender's link address, which are those of its IP address.
+    let zone = vec![
+        Expression::link(10, 2, Register(0)),
+        Expression::set_client_zone(Register(0)),
+    ];
+    all([
+        comes_in_by_any(ALL_LINKS),
+        comes_in_by_other(MESH_LINK),
+        containers.map(not_from).unwrap_or_default(),
+        zone,
+    ])
 }
 
 fn encrypted_subnets(rules: &mut Ruleset, family: Family, desired: &Desired) {

@@ -92,6 +92,12 @@ pub(super) fn from(prefix: Prefix) -> Vec<Expression> {
     within(Expression::source(family, Register(0)), prefix, Compare::Equal)
 }
 
+/// Goes on only with packets from addresses outside a range.
+pub(super) fn not_from(prefix: Prefix) -> Vec<Expression> {
+    let family = Family::of(prefix.address());
+    within(Expression::source(family, Register(0)), prefix, Compare::NotEqual)
+}
+
 /// Goes on only with packets to a range.
 pub(super) fn to(prefix: Prefix) -> Vec<Expression> {
     let family = Family::of(prefix.address());

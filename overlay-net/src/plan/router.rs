@@ -128,7 +128,7 @@ fn ruleset(tag: &Tag, family: Family, desired: &Desired) -> Ruleset {
     rules.chain(
         "spoof",
         base(ChainType::Filter, Hook::Prerouting, BEFORE_TRACKING),
-        across.spoof(family),
+        across.spoof(family, desired),
     );
     let spread = [vips(family), doors(family)].map(|spread| {
         let mut steps = spread.load_key();
