@@ -8,6 +8,7 @@ mod absence;
 mod background;
 mod fast_path;
 mod forget;
+mod handshakes;
 mod kernel;
 mod keys;
 mod mesh;
@@ -23,6 +24,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 pub(crate) use absence::take_out;
+pub(crate) use handshakes::await_handshakes;
 pub(crate) use purge::purge;
 pub use status::{HostRoute, MeshStatus, NamesState, NetStatus, Problem};
 pub(crate) use status::{REASON_MOST, line};

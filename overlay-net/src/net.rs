@@ -15,7 +15,7 @@ use crate::desired::{Desired, Endpoint, EndpointId, Tables, Tag};
 use crate::engine::{self, ApplyError, AttachError, EngineThread, Findings, KernelError, NetStatus};
 use crate::keeper::{Activity, Command, Keeper, QUEUE};
 use crate::namespace::{self, Namespace, NamespaceError};
-use crate::nodes::{Narrow, Nodes};
+use crate::nodes::{Narrow, Nodes, PATIENCE};
 use crate::process::{self, Place, Process};
 use crate::wireguard::{self, End, Keys, PublicKey};
 
@@ -129,10 +129,20 @@ impl Net {
         applied.unwrap_or(Err(ApplyError::Closed))
     }
 
-    /// Waits until no other node gives new connections to these addresses, at most a second: their containers are about
-    /// to be stopped.
+    /// Waits until no other node gives new connections to these addresses and the last ones are established, at most a
+    /// second: their containers are about to be stopped.
     pub async fn leave(&self, addresses: Vec<IpAddr>) {
-        self.nodes.leave(addresses).await;
+        let left = async {
+            self.nodes.leave(addresses.clone()).await;
+            let (reply, answer) = oneshot::channel();
+            let command = engine::Command::Namespaces(addresses.into_iter().collect(), reply);
+            if self.engine.send(command).await
+                && let Ok(namespaces) = answer.await
+            {
+                engine::await_handshakes(namespaces).await;
+            }
+        };
+        let _late = tokio::time::timeout(PATIENCE, left).await;
     }
 
     /// Gives a container its links and names; again with the same changes nothing. When it returns, its addresses mean no

@@ -18,6 +18,7 @@ use tokio::net::UdpSocket;
 use tokio::sync::{mpsc, oneshot, watch};
 
 pub use self::quality::Defect;
+pub(crate) use self::talk::PATIENCE;
 pub use self::talk::Silence;
 use self::talk::{Input, Matter, Message, Output, STEPS, Talk};
 use crate::desired::{Tables, Tunnel};
@@ -40,7 +41,7 @@ const MTU_AGE: Duration = Duration::from_millis(200);
 pub(crate) struct Nodes {
     tables: watch::Sender<Arc<Tables>>,
     matters: mpsc::Sender<ToSettle>,
-    /// That to the task of the mesh, which only tries its ways.
+    /// That to the task of the mesh, which knows no tables.
     within: mpsc::Sender<ToSettle>,
 }
 
@@ -129,6 +130,8 @@ impl Nodes {
     /// Waits until no other node gives new connections to these addresses, but not for long.
     pub(crate) async fn leave(&self, addresses: Vec<IpAddr>) {
         self.settle(Matter::Unserved(addresses)).await;
+        // Connections that were given before may still wait to be encrypted. Answers through the mesh queue behind them.
+        ask(&self.within, Some(Matter::Unserved(Vec::new()))).await;
     }
 
     /// Waits until these addresses mean no older container to any other node, but not for long.

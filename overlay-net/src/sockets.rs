@@ -2,8 +2,9 @@
 //! waits hears of it as well.
 //!
 //! Called by the engine in the namespace of the client. A kernel without this (`INET_DIAG_DESTROY`) leaves such
-//! clients to their own timeouts.
+//! clients to their own timeouts. Also lists the handshakes that a server's kernel has under way.
 
+use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 
 use rustix::io::Errno;
@@ -11,6 +12,14 @@ use rustix::io::Errno;
 use crate::netlink::{Batch, NetlinkError, Protocol, Socket};
 use crate::nft::Family;
 
+/// `SOCK_DIAG_BY_FAMILY`.
+const LIST: u16 = 20;
+/// `TCP_SYN_RECV`, as a bit.
+const HALF_OPEN: u32 = 1 << 3;
+/// Length of `struct inet_diag_req_v2`.
+const REQUEST_LENGTH: usize = 56;
+/// Where `struct inet_diag_msg` has the ports and addresses of both ends.
+const ENDS: std::ops::Range<usize> = 4..40;
 /// `SOCK_DESTROY`.
 const DESTROY: u16 = 21;
 /// `IPPROTO_TCP`.
@@ -37,6 +46,21 @@ pub(crate) fn end(connections: &[Connection]) -> Result<(), NetlinkError> {
         None => Ok(()),
         Some(failure) => Err(NetlinkError::Refused(failure)),
     }
+}
+
+/// The ends, in the kernel's bytes, of the connections whose SYN is answered and whose handshake is not complete, in the
+/// calling thread's namespace.
+pub(crate) fn half_open() -> Result<BTreeSet<Vec<u8>>, NetlinkError> {
+    let mut socket = Socket::open(Protocol::SocketDiag)?;
+    let mut all = BTreeSet::new();
+    for family in Family::ALL {
+        let mut request = vec![family.number(), TCP, 0, 0];
+        request.extend_from_slice(&HALF_OPEN.to_ne_bytes());
+        request.resize(REQUEST_LENGTH, 0);
+        let each = |found: &mut Vec<_>, _, body: &[u8]| found.extend(body.get(ENDS).map(<[u8]>::to_vec));
+        all.extend(socket.dump(LIST, &request, |_| {}, Vec::new, each)?);
+    }
+    Ok(all)
 }
 
 /// `struct inet_diag_req_v2`.

@@ -2,8 +2,9 @@
 //!
 //! Held by [`crate::Net`]. Ends when its handle is dropped, after what it was asked for before.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
+use std::net::IpAddr;
 use std::os::fd::{AsFd as _, OwnedFd};
 use std::sync::Arc;
 use std::time::Instant;
@@ -33,6 +34,8 @@ pub(crate) enum Command {
     ChangeKey(oneshot::Sender<Result<PublicKey, KernelError>>),
     /// What is otherwise than it should be.
     Verify(oneshot::Sender<Result<Findings, KernelError>>),
+    /// The namespaces of the containers with these addresses.
+    Namespaces(BTreeSet<IpAddr>, oneshot::Sender<Vec<Namespace>>),
 }
 
 /// One turn of the loop.
@@ -164,6 +167,7 @@ fn obey(engine: &mut Engine, command: Command, tell: &watch::Sender<NetStatus>) 
             let findings = engine.verify();
             answer(reply, findings, engine, tell);
         }
+        Command::Namespaces(addresses, reply) => drop(reply.send(engine.namespaces_with(&addresses))),
     }
 }
 

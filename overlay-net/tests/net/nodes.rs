@@ -9,11 +9,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use shoal_overlay_net::Problem;
-use shoal_overlay_net::desired::{PortKey, Protocol, Tunnel};
+use shoal_overlay_net::desired::{PortKey, Protocol, Tables, Tunnel};
 use shoal_overlay_net::rtnl::{Request, RouteSocket};
 
 use crate::cluster::{Cluster, TUNNEL_PORT, in_a_cluster};
-use crate::world::{ANSWER, Container, Conversation, DEADLINE, ask, ask_udp, until, vip};
+use crate::world::{ANSWER, Container, Conversation, DEADLINE, OUTSIDE, ask, ask_udp, until, vip};
 
 const PORT: PortKey = PortKey {
     protocol: Protocol::Tcp,
@@ -138,6 +138,30 @@ fn the_client_outside_is_seen_as_itself() {
                 ask(&cluster.outside, to, 8080).await.unwrap(),
                 format!("far {own}")
             );
+        }
+    });
+}
+
+/// A load balancer in front of the cluster does this all the time: its kernel picks ports for each destination.
+#[test]
+fn a_client_may_use_one_port_towards_all_nodes() {
+    in_a_cluster(3, 0, |mut cluster| async move {
+        let task = cluster.container(2, 12, &["blue"]).await;
+        task.serve(80, "task");
+        cluster.publish(PORT, 100, &[&task], 80).await;
+        let mut open = Vec::new();
+        for node in &cluster.nodes {
+            for (address, own) in node.addresses.into_iter().zip(OUTSIDE) {
+                // Finds the node's link address, which IPv6 cannot do yet for a source address of another link.
+                ask(&cluster.outside, address, 8080).await.unwrap();
+                let own = SocketAddr::new(own.parse().unwrap(), 40_000);
+                let to = SocketAddr::new(address, 8080);
+                let opened = Conversation::open_from(&cluster.outside, own, to).await;
+                open.push(opened.unwrap_or_else(|error| panic!("{to}: {error}")));
+            }
+        }
+        for conversation in &mut open {
+            conversation.echo().await.unwrap();
         }
     });
 }
@@ -314,6 +338,32 @@ fn other_nodes_drop_a_container_before_it_is_stopped() {
         cluster.group("blue", 100, &[&near]).await;
         let waited = left.await.unwrap();
         assert!(waited < Duration::from_millis(900), "it waited for {waited:?}");
+    });
+}
+
+/// A client that is far away completes its handshake some time after its connection got a backend.
+#[test]
+fn a_container_is_not_stopped_during_a_handshake() {
+    in_a_cluster(2, 0, |mut cluster| async move {
+        let far = cluster.container(1, 12, &["blue"]).await;
+        far.serve(80, "far");
+        cluster.publish(PORT, 100, &[&far], 80).await;
+        nft(
+            &cluster.outside,
+            "table inet slow { chain output { type filter hook output priority 0; tcp flags == ack drop; }; }",
+        );
+        let to = SocketAddr::new(cluster.nodes[0].addresses[0], 8080);
+        let socket = cluster.outside.enter(tokio::net::TcpSocket::new_v4).unwrap();
+        let _half_open = socket.unwrap().connect(to).await.unwrap();
+        let drain = |tables: &mut Tables| {
+            let port = Arc::make_mut(tables.ports.get_mut(&PORT).unwrap());
+            port.draining.extend(std::mem::take(&mut port.backends));
+        };
+        cluster.change(drain).await;
+        let start = std::time::Instant::now();
+        let addresses = far.addresses[0].iter().collect();
+        cluster.nodes[1].net.leave(addresses).await;
+        assert!(start.elapsed() >= Duration::from_secs(1), "{:?}", start.elapsed());
     });
 }
 

@@ -509,15 +509,27 @@ pub(crate) struct Conversation {
 
 impl Conversation {
     pub(crate) async fn open(from: &Namespace, to: SocketAddr) -> io::Result<Self> {
-        let socket = from
-            .enter(|| {
-                if to.is_ipv4() {
-                    TcpSocket::new_v4()
-                } else {
-                    TcpSocket::new_v6()
-                }
-            })
-            .unwrap()?;
+        Self::connect(Self::socket(from, to)?, to).await
+    }
+
+    /// The same from a chosen address and port, which other connections may have too.
+    pub(crate) async fn open_from(from: &Namespace, own: SocketAddr, to: SocketAddr) -> io::Result<Self> {
+        let socket = Self::socket(from, to)?;
+        socket.set_reuseaddr(true)?;
+        socket.bind(own)?;
+        Self::connect(socket, to).await
+    }
+
+    fn socket(namespace: &Namespace, to: SocketAddr) -> io::Result<TcpSocket> {
+        let new = if to.is_ipv4() {
+            TcpSocket::new_v4
+        } else {
+            TcpSocket::new_v6
+        };
+        namespace.enter(new).unwrap()
+    }
+
+    async fn connect(socket: TcpSocket, to: SocketAddr) -> io::Result<Self> {
         let opened = tokio::time::timeout(ANSWER, async {
             let stream = socket.connect(to).await?;
             stream.set_nodelay(true)?;
