@@ -6,15 +6,17 @@ use prost_reflect::{DescriptorPool, DynamicMessage, ExtensionDescriptor, MethodD
 use std::{env, error::Error, fmt::Write as _, fs, io, path::PathBuf};
 
 /// Messages with the contents of secrets: `src/quiet.rs` prints them without.
-const QUIET: [&str; 9] = [
+const QUIET: [&str; 11] = [
     ".shoal.v1.CreatePayloadRequest",
     ".shoal.v1.GetPayloadResponse",
+    ".shoal.v1.GetUnlockKeyResponse",
     ".shoal.v1.ImageBuildSecret",
     ".shoal.v1.OwnPayload",
     ".shoal.v1.PassedCall",
     ".shoal.v1.PayloadVersion",
     ".shoal.v1.RegistryLogin",
     ".shoal.v1.TaskPayload",
+    ".shoal.v1.UnlockRequest",
     ".shoal.v1.UpdatePayloadRequest",
 ];
 

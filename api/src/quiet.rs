@@ -31,12 +31,14 @@ macro_rules! quiet {
 
 quiet!(CreatePayloadRequest, spec, request_id; |it| it.content.len());
 quiet!(GetPayloadResponse, payload, position; |it| it.content.as_ref().map_or(0, Vec::len));
+quiet!(GetUnlockKeyResponse, ; |it| it.unlock_key.len());
 quiet!(ImageBuildSecret, id; |it| it.content.len());
 quiet!(OwnPayload, spec; |it| it.content.as_ref().map_or(0, Vec::len));
 quiet!(PassedCall, number, path; |it| it.body.len());
 quiet!(PayloadVersion, key, meta, template; |it| it.content.len());
 quiet!(RegistryLogin, registry; |it| it.credential.len());
 quiet!(TaskPayload, ; |it| it.content.len());
+quiet!(UnlockRequest, ; |it| it.unlock_key.len());
 quiet!(UpdatePayloadRequest, kind, reference, version, labels, request_id; |it| it.content.as_ref().map_or(0, Vec::len));
 
 #[cfg(test)]

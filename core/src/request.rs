@@ -30,7 +30,7 @@ use crate::{
     resolve::ContainersOf,
     store::{Change, StoreView},
 };
-pub use cluster::upgrade;
+pub use cluster::{UNLOCK_KEY_DIGITS, UNLOCK_KEY_PREFIX, upgrade};
 pub use container::{ContainerChange, ContainerUpdate};
 pub use pause::UpdateTarget;
 use transaction::Transaction;
@@ -172,6 +172,8 @@ pub enum Request {
     RotateJoinToken {
         role: Role,
     },
+    /// Replaces the unlock key. Refused while autolock is off.
+    RotateUnlockKey,
 }
 
 /// What a request did.
@@ -338,6 +340,7 @@ fn write(tx: &mut Transaction<'_>, request: &Request) -> Result<Response, Refusa
         } => manager::announce(tx, node, manager, *key_digest),
         Request::Retire { node, raft_id } => manager::retire(tx, node, *raft_id),
         Request::RotateJoinToken { role } => cluster::rotate_join_token(tx, *role),
+        Request::RotateUnlockKey => cluster::rotate_unlock_key(tx),
     }
 }
 

@@ -1,4 +1,4 @@
-//! The cluster's first entry, and changes of its settings and join tokens. Called by `request::plan`;
+//! The cluster's first entry, and changes of its settings, join tokens and unlock key. Called by `request::plan`;
 //! certificates are made by the shell and only stored here.
 
 use super::{
@@ -6,13 +6,22 @@ use super::{
     transaction::{Planned, Transaction},
 };
 use crate::{
-    model::{Cluster, ClusterSpec, ENCRYPTED, INGRESS, IdGen, NetworkSpec, Node, RequestId, Role, Version},
+    model::{
+        Cluster, ClusterSpec, ENCRYPTED, INGRESS, IdGen, NetworkSpec, Node, RequestId, Role, Version,
+        id::ID_LEN,
+    },
     refusal::{Refusal, RefusalCode},
     store::{Change, StoreView},
     validate,
 };
 use ipnet::Ipv6Net;
 use std::{collections::BTreeMap, net::Ipv6Addr};
+
+/// The start of every unlock key.
+pub const UNLOCK_KEY_PREFIX: &str = "SHOALKEY-1-";
+
+/// Base-36 digits after the prefix: two ids, which carry the 256 random bits of their generator's seed.
+pub const UNLOCK_KEY_DIGITS: usize = 2 * ID_LEN;
 
 /// The cluster, its first node and the network `ingress`.
 pub(super) fn bootstrap(tx: &mut Transaction<'_>, cluster: &Cluster, node: &Node) -> Planned<Response> {
@@ -25,7 +34,8 @@ pub(super) fn bootstrap(tx: &mut Transaction<'_>, cluster: &Cluster, node: &Node
     if let Some(refusal) = Refusal::of_faults(validate::cluster(&cluster.spec)) {
         return Err(refusal);
     }
-    tx.put(cluster.clone());
+    let first = with_unlock_key(cluster.clone(), tx.ids);
+    tx.put(first);
     tx.put(node.clone());
     add_ingress(tx, cluster, BTreeMap::new())?;
     Ok(Response::Node { id: node.id.clone() })
@@ -83,6 +93,9 @@ pub(super) fn update(tx: &mut Transaction<'_>, version: Version, spec: &ClusterS
     if let Some(refusal) = Refusal::of_faults(validate::cluster(spec)) {
         return Err(refusal);
     }
+    if let Some(refusal) = Refusal::of_faults(validate::external_cas(spec, &cluster.status)) {
+        return Err(refusal);
+    }
     if spec.pools != cluster.spec.pools {
         return Err(Refusal::new(
             RefusalCode::Unsupported,
@@ -95,11 +108,43 @@ pub(super) fn update(tx: &mut Transaction<'_>, version: Version, spec: &ClusterS
         return Err(Refusal::new(RefusalCode::Unsupported, message).with_field("data_path_port"));
     }
     if *spec != cluster.spec {
-        tx.put(Cluster {
+        let updated = Cluster {
             spec: spec.clone(),
             ..Cluster::clone(cluster)
-        });
+        };
+        let updated = with_unlock_key(updated, tx.ids);
+        tx.put(updated);
     }
+    Ok(Response::Done)
+}
+
+/// A cluster has an unlock key exactly while autolock is on.
+fn with_unlock_key(mut cluster: Cluster, ids: &mut IdGen) -> Cluster {
+    if !cluster.spec.autolock {
+        cluster.status.unlock_key.clear();
+    } else if cluster.status.unlock_key.is_empty() {
+        cluster.status.unlock_key = new_unlock_key(ids);
+    }
+    cluster
+}
+
+fn new_unlock_key(ids: &mut IdGen) -> String {
+    let (first, second) = (RequestId::mint(ids), RequestId::mint(ids));
+    format!("{UNLOCK_KEY_PREFIX}{first}{second}")
+}
+
+pub(super) fn rotate_unlock_key(tx: &mut Transaction<'_>) -> Planned<Response> {
+    let Some(cluster) = tx.base().cluster() else {
+        return Err(Refusal::new(RefusalCode::NotFound, "there is no cluster yet"));
+    };
+    if !cluster.spec.autolock {
+        let message = "autolock is off, so there is no unlock key to rotate";
+        return Err(Refusal::new(RefusalCode::Conflict, message)
+            .with_hint("`shoal cluster update --autolock` turns it on"));
+    }
+    let mut cluster = Cluster::clone(cluster);
+    cluster.status.unlock_key = new_unlock_key(tx.ids);
+    tx.put(cluster);
     Ok(Response::Done)
 }
 
@@ -118,4 +163,31 @@ pub(super) fn rotate_join_token(tx: &mut Transaction<'_>, role: Role) -> Planned
     }
     tx.put(cluster);
     Ok(Response::Done)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::model::{ClusterId, ClusterStatus, Meta};
+
+    #[test]
+    fn the_unlock_key_lasts_as_long_as_autolock_is_on() {
+        let mut ids = IdGen::from_number(1);
+        let mut cluster = Cluster {
+            id: ClusterId::mint(&mut ids),
+            meta: Meta::default(),
+            spec: ClusterSpec::default(),
+            status: ClusterStatus::default(),
+        };
+        let [none, first, kept, cleared, second] = [false, true, true, false, true].map(|autolock| {
+            cluster.spec.autolock = autolock;
+            cluster = with_unlock_key(cluster.clone(), &mut ids);
+            cluster.status.unlock_key.clone()
+        });
+        assert!(none.is_empty() && cleared.is_empty());
+        assert_eq!(first, kept);
+        assert_ne!(first, second);
+        let digits = second.strip_prefix(UNLOCK_KEY_PREFIX).unwrap();
+        assert_eq!(digits.len(), UNLOCK_KEY_DIGITS);
+    }
 }

@@ -7,6 +7,7 @@ mod images;
 mod network;
 mod node;
 pub(super) mod read;
+mod unlock_key;
 pub(super) mod write;
 
 use super::{refused, write_failed};
@@ -320,6 +321,19 @@ impl Control for ControlService {
         request: Request<v1::RotateJoinTokenRequest>,
     ) -> Answer<v1::RotateJoinTokenResponse> {
         self.rotate_token(request.into_inner()).await.map(Response::new)
+    }
+
+    async fn get_unlock_key(&self, _: Request<v1::GetUnlockKeyRequest>) -> Answer<v1::GetUnlockKeyResponse> {
+        self.unlock_key().map(Response::new)
+    }
+
+    async fn rotate_unlock_key(
+        &self,
+        request: Request<v1::RotateUnlockKeyRequest>,
+    ) -> Answer<v1::RotateUnlockKeyResponse> {
+        self.replace_unlock_key(request.into_inner())
+            .await
+            .map(Response::new)
     }
 
     async fn update_cluster(
