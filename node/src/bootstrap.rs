@@ -3,8 +3,11 @@
 //! Called by the client, before there is a cluster too; never by another node.
 
 use crate::config::PORT;
+use crate::gate::HINT_UNLOCK;
+use crate::identity::IdentityError;
 use crate::interfaces::{AddressError, Interfaces};
 use crate::joining::{JoinError, JoinSpec};
+use crate::key_file::{MalformedKey, UnlockKey};
 use crate::roles::{InitSpec, Roles, RolesError};
 use shoal_api::convert::{self, Details, Malformed, details_of, status};
 use shoal_api::v1::{self, ErrorCode, bootstrap_server::Bootstrap};
@@ -140,6 +143,27 @@ impl Bootstrap for BootstrapService {
         }))
     }
 
+    async fn unlock(
+        &self,
+        request: Request<v1::UnlockRequest>,
+    ) -> Result<Response<v1::UnlockResponse>, Status> {
+        let key: UnlockKey = request
+            .into_inner()
+            .unlock_key
+            .parse()
+            .map_err(|error: MalformedKey| {
+                let hint = "`shoal cluster unlock-key` on a running manager prints the key";
+                status(Details::of(ErrorCode::Invalid, error.to_string()).with_hint(hint))
+            })?;
+        let roles = Arc::clone(&self.roles);
+        // A client that hangs up must not leave the roles half started.
+        match tokio::spawn(async move { roles.unlock(key).await }).await {
+            Ok(unlocked) => unlocked.map_err(|error| refuse(&error))?,
+            Err(ended) => return Err(Status::internal(ended.to_string())),
+        }
+        Ok(Response::new(v1::UnlockResponse {}))
+    }
+
     async fn status(&self, _: Request<v1::StatusRequest>) -> Result<Response<v1::StatusResponse>, Status> {
         let state = self.roles.status().await;
         let of_containers = state.of_containers.iter();
@@ -156,6 +180,7 @@ impl Bootstrap for BootstrapService {
                 .unwrap_or_default(),
             problems: state.problems.into_iter().chain(of_containers).collect(),
             ready: state.ready,
+            locked: state.locked,
             manager: state.manager.unwrap_or_default(),
             ..v1::StatusResponse::default()
         };
@@ -247,6 +272,16 @@ fn refuse(error: &RolesError) -> Status {
         RolesError::NoMember => (
             ErrorCode::Conflict,
             "`shoal cluster init` makes one, `shoal cluster join` joins one",
+        ),
+        RolesError::NotLocked => (ErrorCode::Conflict, ""),
+        RolesError::Disk(IdentityError::Locked) => (ErrorCode::Unavailable, HINT_UNLOCK),
+        RolesError::Disk(IdentityError::WrongKey) => (
+            ErrorCode::Invalid,
+            "if the key was rotated while this manager was down, enter the previous one",
+        ),
+        RolesError::LeavingLocked => (
+            ErrorCode::Unavailable,
+            "run `shoal cluster unlock` first; with --force this node leaves without telling the cluster",
         ),
         RolesError::NoManager => (
             ErrorCode::Conflict,

@@ -16,8 +16,15 @@ use tower::{Service, ServiceExt};
 
 /// Services of the node itself.
 const OWN: [&str; 2] = ["/shoal.v1.Bootstrap/", "/shoal.v1.Local/"];
+/// What a locked node answers. Its other services would take the containers and volumes of its tasks for unused.
+const WHILE_LOCKED: [&str; 2] = ["/shoal.v1.Bootstrap/", "/shoal.v1.Local/Info"];
 /// Names another node than the one that is asked: managers know the way to it.
 const NODE: &str = "shoal-node";
+
+pub(crate) const LOCKED: &str =
+    "this manager is locked: the cluster has autolock on, and shoald was restarted";
+pub(crate) const HINT_UNLOCK: &str = "run `shoal cluster unlock` on this node and enter the unlock key; \
+    `shoal cluster unlock-key` on a running manager prints it";
 
 /// Who answers calls for a manager.
 #[derive(Clone, Debug, Default)]
@@ -31,6 +38,8 @@ pub(crate) enum Door {
     Failed(String),
     /// The cluster has removed this node.
     Removed,
+    /// This node waits for the unlock key.
+    Locked,
 }
 
 impl Door {
@@ -38,7 +47,7 @@ impl Door {
     pub(crate) fn manager(&self) -> Option<Routes> {
         match self {
             Self::Manager(routes) => Some(routes.clone()),
-            Self::Alone | Self::Worker | Self::Failed(_) | Self::Removed => None,
+            Self::Alone | Self::Worker | Self::Failed(_) | Self::Removed | Self::Locked => None,
         }
     }
 }
@@ -77,10 +86,15 @@ where
 
     fn call(&mut self, request: Request<B>) -> Self::Future {
         let path = request.uri().path();
-        if OWN.iter().any(|service| path.starts_with(service)) && !request.headers().contains_key(NODE) {
+        let door = self.door.borrow().clone();
+        let own = if matches!(door, Door::Locked) {
+            WHILE_LOCKED
+        } else {
+            OWN
+        };
+        if own.iter().any(|service| path.starts_with(service)) && !request.headers().contains_key(NODE) {
             return Box::pin(self.own.clone().oneshot(request));
         }
-        let door = self.door.borrow().clone();
         match door {
             Door::Manager(routes) => Box::pin(routes.oneshot(request)),
             closed => Box::pin(std::future::ready(Ok(refusal(&closed).into_http()))),
@@ -107,6 +121,7 @@ fn refusal(door: &Door) -> tonic::Status {
             "this node was removed from its cluster".to_owned(),
             "run `shoal cluster leave` here; then it can join again with a token",
         ),
+        Door::Locked => (LOCKED.to_owned(), HINT_UNLOCK),
     };
     status(Details::of(ErrorCode::Unavailable, message).with_hint(hint))
 }
@@ -142,11 +157,14 @@ mod tests {
             (Door::Failed("disk".to_owned()), list, None, "started again: disk"),
             // Another node's images are the managers' business.
             (Door::Worker, images, Some("other"), "is a worker"),
+            (Door::Locked, list, None, "is locked"),
+            (Door::Locked, images, None, "is locked"),
         ] {
             let said = call(door, path, node).await;
             assert!(said.contains(expect), "{path}: {said}");
         }
         // Here nobody serves the node's own services.
         assert_eq!(call(Door::Worker, images, None).await, "");
+        assert_eq!(call(Door::Locked, "/shoal.v1.Bootstrap/Unlock", None).await, "");
     }
 }

@@ -1,9 +1,10 @@
 //! Who this node is, on disk: `<state>/node/` with key, certificate, root certificate and `node.json`.
 //!
 //! `node.json` is written last: without it the node is no member, whatever else lies there. A renewed
-//! certificate is for the same key, so that one file is replaced.
+//! certificate is for the same key, so that one file is replaced. With autolock the key is sealed (`key_file`).
 
 use crate::files::{FileError, read_file, write_file};
+use crate::key_file::{self, UnlockKey, UnsealError};
 use serde::{Deserialize, Serialize};
 use shoal_api::identity::{Credentials, LiveCredentials, Party};
 use shoal_core::model::{ClusterId, NodeId, Role};
@@ -12,6 +13,8 @@ use std::path::{Path, PathBuf};
 
 /// When the directory was made that the identity was first written into.
 const HOME: &str = "home";
+
+const KEY: &str = "key.pem";
 
 /// The layout of `node.json`; a later one is refused rather than misread.
 const VERSION: u32 = 1;
@@ -44,6 +47,8 @@ pub struct Membership {
 pub struct Identity {
     pub membership: Membership,
     pub credentials: Credentials,
+    /// What `key.pem` is sealed with, if it is.
+    pub unlock_key: Option<UnlockKey>,
 }
 
 /// The identity on disk could not be used.
@@ -77,6 +82,14 @@ pub enum IdentityError {
         "{dir} was copied from elsewhere, and two nodes with one identity would run the same tasks: if the other one is gone for good, remove {home} and start again; else remove the state directory here and join anew"
     )]
     Copied { dir: PathBuf, home: PathBuf },
+    #[error("{}", crate::gate::LOCKED)]
+    Locked,
+    #[error("the unlock key is wrong: it is not the one that this manager was locked with")]
+    WrongKey,
+    #[error(
+        "{path} is damaged: restore it from a backup, or run `shoal cluster leave --force` and join anew"
+    )]
+    DamagedSeal { path: PathBuf },
 }
 
 impl Membership {
@@ -100,10 +113,8 @@ impl Membership {
         let last = self.advertise_setting.as_ref();
         last.map_or(self.advertise.is_none(), |last| last != setting)
     }
-}
 
-impl Identity {
-    /// Reads the identity; `None` if the node is no member of a cluster yet.
+    /// Reads `node.json`; `None` if the node is no member of a cluster yet.
     pub fn load(dir: &Path) -> Result<Option<Self>, IdentityError> {
         let path = dir.join("node.json");
         let Some(text) = read_file(&path)? else {
@@ -122,9 +133,29 @@ impl Identity {
             let found = u32::try_from(found).unwrap_or(u32::MAX);
             return Err(IdentityError::Newer { path, found });
         }
-        let mut membership: Membership = serde_json::from_value(raw).map_err(parse)?;
+        serde_json::from_value(raw).map(Some).map_err(parse)
+    }
+}
+
+impl Identity {
+    /// Reads the identity; `None` if the node is no member of a cluster yet. A sealed key needs the unlock key.
+    pub fn load(dir: &Path, unlock_key: Option<UnlockKey>) -> Result<Option<Self>, IdentityError> {
+        let Some(mut membership) = Membership::load(dir)? else {
+            return Ok(None);
+        };
+        refuse_copy(dir)?;
+        let stored = needed(dir, KEY)?;
+        let (key_pem, unlock_key) = match (key_file::is_sealed(&stored), unlock_key) {
+            (false, _) => (stored, None),
+            (true, None) => return Err(IdentityError::Locked),
+            (true, Some(key)) => match key_file::unseal(&stored, &membership.cluster, &key) {
+                Ok(key_pem) => (key_pem, Some(key)),
+                Err(UnsealError::WrongKey) => return Err(IdentityError::WrongKey),
+                Err(UnsealError::Damaged) => return Err(IdentityError::DamagedSeal { path: dir.join(KEY) }),
+            },
+        };
         let credentials = Credentials {
-            key_pem: needed(dir, "key.pem")?.into(),
+            key_pem: key_pem.into(),
             certificate_pem: needed(dir, "cert.pem")?,
             root_pem: needed(dir, "ca.pem")?,
         };
@@ -132,7 +163,6 @@ impl Identity {
             dir: dir.to_owned(),
             source,
         })?;
-        refuse_copy(dir)?;
         // A renewed certificate is written by itself: what it says of the role is the newest.
         if let Ok(Party::Node { role, .. }) = credentials.identity().map(|identity| identity.party) {
             membership.role = role;
@@ -140,6 +170,7 @@ impl Identity {
         Ok(Some(Self {
             membership,
             credentials,
+            unlock_key,
         }))
     }
 
@@ -175,9 +206,21 @@ impl Identity {
         Ok(())
     }
 
+    /// Writes the key sealed with this unlock key, or in plain without one.
+    pub fn seal_key(&mut self, dir: &Path, unlock_key: Option<UnlockKey>) -> Result<(), IdentityError> {
+        self.save_key(dir, unlock_key.as_ref())?;
+        self.unlock_key = unlock_key;
+        Ok(())
+    }
+
+    fn save_key(&self, dir: &Path, unlock_key: Option<&UnlockKey>) -> Result<(), FileError> {
+        let cluster = &self.membership.cluster;
+        key_file::write(&dir.join(KEY), &self.credentials.key_pem, cluster, unlock_key)
+    }
+
     fn save_credentials(&self, dir: &Path) -> Result<(), IdentityError> {
         write_file(&dir.join("ca.pem"), self.credentials.root_pem.as_bytes())?;
-        write_file(&dir.join("key.pem"), self.credentials.key_pem.as_bytes())?;
+        self.save_key(dir, self.unlock_key.as_ref())?;
         self.save_certificate(dir)
     }
 }
@@ -221,29 +264,60 @@ mod tests {
         Identity {
             membership: Membership::new(cluster, node, Role::Manager),
             credentials: key.certified(certificate, root.certificate_pem().to_owned()),
+            unlock_key: None,
         }
     }
 
     #[test]
     fn an_identity_is_there_whole_or_not_at_all() {
         let dir = tempfile::tempdir().unwrap();
-        assert!(Identity::load(dir.path()).unwrap().is_none());
+        assert!(Identity::load(dir.path(), None).unwrap().is_none());
         let made = identity();
         made.save_credentials(dir.path()).unwrap();
         assert!(
-            Identity::load(dir.path()).unwrap().is_none(),
+            Identity::load(dir.path(), None).unwrap().is_none(),
             "node.json makes a member"
         );
         made.save(dir.path()).unwrap();
-        let loaded = Identity::load(dir.path()).unwrap().unwrap();
+        let loaded = Identity::load(dir.path(), None).unwrap().unwrap();
         assert_eq!(loaded.membership, made.membership);
         assert_eq!(
             loaded.credentials.certificate_pem,
             made.credentials.certificate_pem
         );
         std::fs::remove_file(dir.path().join("key.pem")).unwrap();
-        let error = Identity::load(dir.path()).unwrap_err().to_string();
+        let error = Identity::load(dir.path(), None).unwrap_err().to_string();
         assert!(error.contains("key.pem is missing"), "{error}");
+    }
+
+    #[test]
+    fn a_sealed_identity_opens_only_with_its_unlock_key() {
+        let dir = tempfile::tempdir().unwrap();
+        let dir = dir.path();
+        let (old, new) = (UnlockKey::of_cluster("old"), UnlockKey::of_cluster("new"));
+        let load = |key: &Option<UnlockKey>| Identity::load(dir, key.clone()).map(Option::unwrap);
+        let mut made = identity();
+        made.save(dir).unwrap();
+        made.seal_key(dir, old.clone()).unwrap();
+        for entry in std::fs::read_dir(dir).unwrap() {
+            let content = std::fs::read_to_string(entry.unwrap().path()).unwrap();
+            assert!(!content.contains("PRIVATE KEY"), "{content}");
+        }
+        assert!(matches!(load(&None), Err(IdentityError::Locked)));
+        assert!(matches!(load(&new), Err(IdentityError::WrongKey)));
+        // A rotation that ends before its rename leaves the old file.
+        std::fs::create_dir(dir.join("key.new")).unwrap();
+        made.seal_key(dir, new.clone()).unwrap_err();
+        assert_eq!(made.unlock_key, old);
+        assert_eq!(load(&old).unwrap().credentials.key_pem, made.credentials.key_pem);
+        std::fs::remove_dir(dir.join("key.new")).unwrap();
+        made.seal_key(dir, new.clone()).unwrap();
+        assert!(matches!(load(&old), Err(IdentityError::WrongKey)));
+        assert_eq!(load(&new).unwrap().unlock_key, new);
+        std::fs::write(dir.join(KEY), "shoal locked key 1\nxyz").unwrap();
+        assert!(matches!(load(&new), Err(IdentityError::DamagedSeal { .. })));
+        made.seal_key(dir, None).unwrap();
+        assert_eq!(load(&new).unwrap().unlock_key, None);
     }
 
     #[test]
@@ -260,12 +334,12 @@ mod tests {
             let path = entry.unwrap().path();
             std::fs::copy(&path, copy.path().join(path.file_name().unwrap())).unwrap();
         }
-        let refused = Identity::load(copy.path()).unwrap_err();
+        let refused = Identity::load(copy.path(), None).unwrap_err();
         assert!(matches!(refused, IdentityError::Copied { .. }), "{refused}");
         // Whoever restores a backup says so.
         std::fs::remove_file(copy.path().join(HOME)).unwrap();
-        assert!(Identity::load(copy.path()).unwrap().is_some());
-        assert!(Identity::load(dir.path()).unwrap().is_some());
+        assert!(Identity::load(copy.path(), None).unwrap().is_some());
+        assert!(Identity::load(dir.path(), None).unwrap().is_some());
     }
 
     #[test]
@@ -282,7 +356,7 @@ mod tests {
             let path = dir.path().join(name);
             let before = std::fs::read(&path).unwrap();
             std::fs::write(&path, text).unwrap();
-            let error = Identity::load(dir.path()).unwrap_err();
+            let error = Identity::load(dir.path(), None).unwrap_err();
             assert!(matches!(error, IdentityError::Damaged { .. }), "{name}: {error}");
             assert!(
                 error.to_string().contains(&dir.path().display().to_string()),
@@ -290,7 +364,7 @@ mod tests {
             );
             std::fs::write(&path, before).unwrap();
         }
-        assert!(Identity::load(dir.path()).unwrap().is_some());
+        assert!(Identity::load(dir.path(), None).unwrap().is_some());
     }
 
     #[test]
@@ -299,12 +373,12 @@ mod tests {
         let path = dir.path().join("node.json");
         std::fs::write(&path, "{\"version\":99}").unwrap();
         assert!(matches!(
-            Identity::load(dir.path()),
+            Identity::load(dir.path(), None),
             Err(IdentityError::Newer { found: 99, .. })
         ));
         std::fs::write(&path, "{").unwrap();
         assert!(matches!(
-            Identity::load(dir.path()),
+            Identity::load(dir.path(), None),
             Err(IdentityError::Parse { .. })
         ));
     }

@@ -5,6 +5,7 @@
 
 use crate::address;
 use crate::identity::{Identity, Membership};
+use crate::key_file::UnlockKey;
 use crate::renewal::now;
 use crate::roles::new_request_id;
 use crate::routes::host_routes;
@@ -127,6 +128,7 @@ pub(crate) async fn admit(spec: &JoinSpec, listener: Option<SocketAddr>) -> Resu
             ..Membership::new(cluster, node, role)
         },
         credentials: key.certified(answer.certificate, answer.root_certificate),
+        unlock_key: UnlockKey::of_cluster(&answer.unlock_key),
     })
 }
 

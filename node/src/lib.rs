@@ -19,6 +19,7 @@ mod gate;
 pub mod identity;
 mod interfaces;
 mod joining;
+pub mod key_file;
 pub mod lock;
 pub mod log;
 mod metrics;

@@ -4,6 +4,7 @@
 //! is replaced, whole.
 
 use crate::identity::Identity;
+use crate::key_file::UnlockKey;
 use shoal_api::call::{CallError, Managers};
 use shoal_api::convert::details_of;
 use shoal_api::identity::{Credentials, IdentityError, JoinToken, NewKey, renewal_time};
@@ -45,6 +46,8 @@ pub(crate) struct Renewed {
     pub(crate) role: Role,
     /// For managers only.
     pub(crate) cluster_key: Vec<u8>,
+    /// For managers of a cluster with autolock, unless the old certificate had expired.
+    pub(crate) unlock_key: Option<UnlockKey>,
     /// Whether this node's manager is one of the cluster's, or is about to become one.
     pub(crate) is_member: bool,
 }
@@ -74,6 +77,7 @@ pub(crate) async fn renew(
         },
         credentials: key.certified(answer.certificate, answer.root_certificate),
         cluster_key: answer.cluster_key,
+        unlock_key: UnlockKey::of_cluster(&answer.unlock_key),
         is_member: answer
             .managers
             .iter()

@@ -3,6 +3,7 @@
 //! Manager and worker are given nothing of each other but an address: the worker comes in through the
 //! listener, with the node's certificate.
 
+mod autolock;
 mod founding;
 mod keeper;
 mod leaving;
@@ -12,7 +13,7 @@ mod start;
 
 use crate::config::NodeConfig;
 use crate::down::DownError;
-use crate::gate::{Door, Gate};
+use crate::gate::{Door, Gate, HINT_UNLOCK, LOCKED};
 use crate::identity::{Identity, IdentityError, Membership};
 use crate::joining::{JoinError, JoinSpec};
 use crate::renewal::RenewalError;
@@ -71,6 +72,8 @@ pub(crate) struct NodeStatus {
     pub listen: Option<SocketAddr>,
     pub problems: Vec<String>,
     pub ready: bool,
+    /// It waits for the unlock key.
+    pub locked: bool,
     /// What stands in the way of its containers; it takes part all the same.
     pub of_containers: Vec<NodeProblem>,
     /// The one that the worker is in session with, `host:port`.
@@ -112,6 +115,10 @@ pub enum RolesError {
     Kept(Box<tonic::Status>),
     #[error("this node is in no cluster")]
     NoMember,
+    #[error("this node is not locked")]
+    NotLocked,
+    #[error("this manager is locked, so it cannot ask the cluster to demote it")]
+    LeavingLocked,
     #[error("this node is a worker: its cluster is recovered on a manager")]
     NoManager,
     #[error(
@@ -183,16 +190,19 @@ impl Roles {
 
     /// Starts what the identity on disk says; with `--dev` makes one if there is none.
     pub(crate) async fn take_up(self: &Arc<Self>) -> Result<(), RolesError> {
-        if let Some(mut identity) = Identity::load(&self.config.state("node"))? {
-            self.follow_advertise_setting(&mut identity)?;
-            let mut running = self.running.lock().await;
-            let membership = &identity.membership;
-            let listener = match membership.role {
-                Role::Manager => Some(bind(membership.listen.unwrap_or(self.config.listen)).await?),
-                Role::Worker => None,
-            };
-            *running = Some(self.start(identity, listener).await?);
-            return Ok(());
+        match Identity::load(&self.config.state("node"), None) {
+            Ok(Some(identity)) => {
+                let mut running = self.running.lock().await;
+                *running = Some(self.resume(identity).await?);
+                return Ok(());
+            }
+            Err(IdentityError::Locked) => {
+                tracing::warn!("this manager is locked: run `shoal cluster unlock`");
+                self.door.send_replace(Door::Locked);
+                return Ok(());
+            }
+            Err(error) => return Err(error.into()),
+            Ok(None) => {}
         }
         if self.config.dev {
             let spec = InitSpec {
@@ -208,17 +218,32 @@ impl Roles {
         Ok(())
     }
 
+    /// Starts the roles of an identity that was read from disk.
+    async fn resume(&self, mut identity: Identity) -> Result<Running, RolesError> {
+        self.follow_advertise_setting(&mut identity)?;
+        let membership = &identity.membership;
+        let listener = match membership.role {
+            Role::Manager => Some(bind(membership.listen.unwrap_or(self.config.listen)).await?),
+            Role::Worker => None,
+        };
+        self.start(identity, listener).await
+    }
+
     /// Makes a cluster with this node as its first manager.
     ///
     /// The cluster exists once the identity is written: a crash before leaves nothing that the next try minds.
     pub(crate) async fn init(self: &Arc<Self>, spec: InitSpec) -> Result<Made, RolesError> {
         let mut running = self.running.try_lock().or(Err(RolesError::Busy))?;
         self.refuse_member()?;
+        let autolock = spec.cluster.autolock;
         let (identity, pools, listener) = self.found(spec).await?;
         let membership = identity.membership.clone();
         let started = self.start(identity, Some(listener)).await?;
         let (worker_token, manager_token) = started.tokens.clone();
-        *running = Some(started);
+        let started = running.insert(started);
+        if autolock {
+            started.sealed().await;
+        }
         tracing::info!(cluster = %membership.cluster, node = %membership.node, "a cluster was made");
         Ok(Made {
             cluster: membership.cluster,
@@ -246,10 +271,10 @@ impl Roles {
 
     /// What is on disk counts: a member whose roles could not be started is one all the same.
     fn refuse_member(&self) -> Result<(), RolesError> {
-        match Identity::load(&self.config.state("node"))? {
+        match Membership::load(&self.config.state("node"))? {
             None => Ok(()),
-            Some(identity) => Err(RolesError::Member {
-                cluster: identity.membership.cluster,
+            Some(membership) => Err(RolesError::Member {
+                cluster: membership.cluster,
             }),
         }
     }
@@ -281,6 +306,17 @@ impl Roles {
     /// How far the node is.
     pub(crate) async fn status(&self) -> NodeStatus {
         match self.running.lock().await.as_ref() {
+            None if self.is_locked() => {
+                let stored = Membership::load(&self.config.state("node")).ok().flatten();
+                // The file has the role that the node joined with until its next change.
+                let role = Role::Manager;
+                NodeStatus {
+                    membership: stored.map(|stored| Membership { role, ..stored }),
+                    problems: vec![format!("{LOCKED}; {HINT_UNLOCK}")],
+                    locked: true,
+                    ..NodeStatus::default()
+                }
+            }
             None => NodeStatus::default(),
             Some(running) => running.status(),
         }

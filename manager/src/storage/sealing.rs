@@ -1,8 +1,8 @@
 //! Sealing: XChaCha20-Poly1305 with a random nonce, bound to cluster, member, kind and index.
 //!
 //! A data key, made once per folder, seals log and snapshots; it lies in the folder wrapped by a key that
-//! is derived from the node's private key (later, with autolock, from the unlock key). Whoever copies
-//! the folder alone can read nothing, and no sealed record can be moved to another place.
+//! is derived from the node's private key. With autolock, that private key is sealed with the unlock key.
+//! Whoever copies the folder alone can read nothing, and no sealed record can be moved to another place.
 
 use super::StorageError;
 use chacha20poly1305::{
@@ -37,16 +37,51 @@ pub struct Owner {
     pub member: u64,
 }
 
-/// The key that the data key is wrapped with.
+impl Owner {
+    /// Member 0 is nobody: what is sealed for this owner is bound to the cluster alone.
+    fn whole(cluster: &str) -> Self {
+        Self {
+            cluster: cluster.to_owned(),
+            member: 0,
+        }
+    }
+}
+
+/// A key that wraps another one: the data key, or with autolock the node's private key.
 #[derive(Zeroize, ZeroizeOnDrop)]
 pub struct WrappingKey([u8; KEY_BYTES]);
 
 impl WrappingKey {
     /// From the node's private key, in whatever encoding it is stored.
     pub fn from_node_key(private_key: &[u8]) -> Self {
+        Self::derive(b"shoal raft data key", private_key)
+    }
+
+    /// From the cluster's unlock key. It has 256 random bits, so it needs no slow password hash.
+    pub fn from_unlock_key(unlock_key: &str) -> Self {
+        Self::derive(b"shoal unlock key", unlock_key.as_bytes())
+    }
+
+    /// Seals the private key of a node of this cluster.
+    pub fn seal_node_key(&self, cluster: &str, key_pem: &str) -> Vec<u8> {
+        seal(
+            &self.0,
+            &Owner::whole(cluster),
+            Sealed::NodeKey,
+            &[key_pem.as_bytes()],
+        )
+    }
+
+    /// `None` if it was sealed with another key or for another cluster, or is damaged.
+    pub fn open_node_key(&self, cluster: &str, sealed: &[u8]) -> Option<String> {
+        let plain = open(&self.0, &Owner::whole(cluster), Sealed::NodeKey, sealed)?;
+        String::from_utf8(plain).ok()
+    }
+
+    fn derive(salt: &[u8], secret: &[u8]) -> Self {
         let mut key = [0; KEY_BYTES];
         // Expanding 32 bytes cannot exceed what HKDF-SHA256 gives.
-        Hkdf::<Sha256>::new(Some(b"shoal raft data key"), private_key)
+        Hkdf::<Sha256>::new(Some(salt), secret)
             .expand(b"wrap v1", &mut key)
             .unwrap_or_default();
         Self(key)
@@ -68,6 +103,7 @@ pub(super) enum Sealed {
     Members,
     Snapshot(u64),
     RootKey,
+    NodeKey,
 }
 
 /// Seals and opens everything in one folder.
@@ -101,12 +137,7 @@ impl ClusterKey {
     ) -> Result<Self, StorageError> {
         fs::create_dir_all(folder).map_err(|source| StorageError::io("make", folder, source))?;
         let path = folder.join(CLUSTER_KEY_FILE);
-        // Member 0 is nobody: what this key seals is bound to the cluster alone.
-        let owner = Owner {
-            cluster: cluster.to_owned(),
-            member: 0,
-        };
-        let key = DataKey::load_or_create(&path, owner, wrapping)?;
+        let key = DataKey::load_or_create(&path, Owner::whole(cluster), wrapping)?;
         Ok(Self { key, path })
     }
 
@@ -131,10 +162,7 @@ impl ClusterKey {
             path: path.clone(),
             reason: format!("expected a key of {KEY_BYTES} bytes, found {}", secret.len()),
         })?;
-        let owner = Owner {
-            cluster: cluster.to_owned(),
-            member: 0,
-        };
+        let owner = Owner::whole(cluster);
         DataKey { key, owner }.store(&path, wrapping)
     }
 
@@ -245,6 +273,7 @@ fn associated(owner: &Owner, what: Sealed) -> Vec<u8> {
         Sealed::Members => (3, 0),
         Sealed::Snapshot(index) => (4, index),
         Sealed::RootKey => (5, 0),
+        Sealed::NodeKey => (6, 0),
     };
     let mut bytes = vec![FORMAT, kind];
     bytes.extend_from_slice(&index.to_be_bytes());

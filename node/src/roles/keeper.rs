@@ -1,13 +1,15 @@
-//! Keeps a member in step with its cluster: the managers' addresses, its certificate, and whether a manager runs here.
+//! Keeps a member in step with its cluster: the managers' addresses, its certificate, its unlock key, and whether a manager runs here.
 //!
 //! One loop owns the identity. The worker goes on whatever becomes of the manager, which is started again after growing
 //! pauses if it fails. The certificate says the role; the managers say when it is to be another.
 
 use super::RolesError;
+use super::autolock::KeyLock;
 use super::manager::{End, ManagerSite, ManagerState, ManagerView, RunningManager};
 use crate::address;
 use crate::gate::Door;
 use crate::identity::{Identity, Membership};
+use crate::key_file::UnlockKey;
 use crate::renewal::{Renewed, has_expired, now, renew, renewal_due, wait_until};
 use shoal_api::call::Managers;
 use shoal_api::identity::LiveCredentials;
@@ -30,6 +32,10 @@ pub(super) struct Member {
     pub(super) membership: Membership,
     pub(super) manager: ManagerState<ManagerView>,
     pub(super) removed: Option<String>,
+    /// What the key file is sealed with.
+    pub(super) unlock_key: Option<UnlockKey>,
+    /// Why the key file could not be sealed or unsealed.
+    pub(super) key_problem: Option<String>,
 }
 
 #[derive(Debug)]
@@ -41,6 +47,8 @@ enum Input {
     /// The others may have removed this node's member.
     Stranded,
     StartAgain,
+    /// The key file must be sealed with this key, or with none.
+    UnlockKey(Option<UnlockKey>),
 }
 
 /// See the module.
@@ -48,6 +56,7 @@ enum Input {
 pub(super) struct Keeper {
     pub(super) site: ManagerSite,
     pub(super) identity: Identity,
+    pub(super) key_lock: KeyLock,
     pub(super) live: Arc<LiveCredentials>,
     pub(super) managers: Managers,
     pub(super) heard: watch::Receiver<Heard>,
@@ -62,11 +71,17 @@ impl Keeper {
         let mut renew_at = renewal_due(&self.identity);
         loop {
             self.settle().await;
+            self.key_lock.apply(&mut self.identity, &self.site);
             self.publish();
+            let handle = match &self.manager {
+                ManagerState::Running(manager) => Some(manager.view.handle().clone()),
+                ManagerState::None | ManagerState::Failed(_) => None,
+            };
             let input = tokio::select! {
                 () = stop.cancelled() => break,
                 Ok(()) = self.heard.changed() => Input::Heard,
                 () = wait_until(renew_at) => Input::RenewalDue,
+                key = self.key_lock.changed(handle) => Input::UnlockKey(key),
                 input = next(&mut self.manager, &self.identity.membership.node) => input,
             };
             match input {
@@ -80,6 +95,7 @@ impl Keeper {
                 Input::ManagerEnded(end) => self.site.failed(&mut self.manager, end),
                 Input::Stranded => self.replace_if_removed().await,
                 Input::StartAgain => self.start_manager().await,
+                Input::UnlockKey(key) => self.key_lock.desired = key,
             }
         }
         if let ManagerState::Running(manager) = self.manager {
@@ -222,6 +238,12 @@ impl Keeper {
     }
 
     fn take(&mut self, renewed: Renewed) -> Result<(), RolesError> {
+        // A manager that runs has the key from its own state. A new one must not write anything before its key is sealed.
+        if let Some(key) = renewed.unlock_key
+            && !matches!(self.manager, ManagerState::Running(_))
+        {
+            self.key_lock.seal(&mut self.identity, &self.site, key)?;
+        }
         // Only what can be used replaces what is used.
         self.live.replace(&renewed.credentials)?;
         self.identity.renewed(renewed.credentials, renewed.role);
@@ -241,6 +263,7 @@ impl Keeper {
         if let Heard::Removed { reason } = &*self.heard.borrow() {
             member.removed = Some(reason.clone());
         }
+        member.key_problem.clone_from(&self.key_lock.problem);
         self.member.send_replace(member);
     }
 }
@@ -255,6 +278,8 @@ pub(super) fn member(identity: &Identity, manager: &ManagerState<RunningManager>
             ManagerState::Failed(failure) => ManagerState::Failed(failure.clone()),
         },
         removed: None,
+        unlock_key: identity.unlock_key.clone(),
+        key_problem: None,
     }
 }
 

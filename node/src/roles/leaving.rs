@@ -9,7 +9,7 @@ use super::{Roles, RolesError};
 use crate::down::end_containers;
 use crate::files::make_dir;
 use crate::gate::Door;
-use crate::identity::Identity;
+use crate::identity::{Identity, Membership};
 use shoal_core::model::{ClusterId, Role};
 use shoal_manager::recover::recover;
 use shoal_worker::local::WorkerView;
@@ -34,8 +34,11 @@ impl Roles {
     /// Ends this node's membership. A manager is demoted first, which the cluster may refuse.
     pub(crate) async fn leave(&self, force: bool) -> Result<(), RolesError> {
         let mut running = self.running.try_lock().or(Err(RolesError::Busy))?;
-        if Identity::load(&self.config.state("node"))?.is_none() {
+        if Membership::load(&self.config.state("node"))?.is_none() {
             return Err(RolesError::NoMember);
+        }
+        if self.is_locked() && !force {
+            return Err(RolesError::LeavingLocked);
         }
         if let Some(member) = running.as_ref() {
             self.give_up_management(member, force).await?;
@@ -104,12 +107,20 @@ impl Roles {
     pub(crate) async fn recover(&self) -> Result<RecoveredCluster, RolesError> {
         let mut running = self.running.try_lock().or(Err(RolesError::Busy))?;
         let dir = self.config.state("node");
-        let mut identity = Identity::load(&dir)?.ok_or(RolesError::NoMember)?;
+        let state = running.as_ref().map(|running| running.member.clone());
+        let unlock_key = || state.as_ref()?.borrow().unlock_key.clone();
+        let mut identity = Identity::load(&dir, unlock_key())?.ok_or(RolesError::NoMember)?;
         if identity.membership.role == Role::Worker {
             return Err(RolesError::NoManager);
         }
         if let Some(member) = running.take() {
             member.stop().await;
+            // The keeper may have sealed the key anew before it stopped.
+            identity.unlock_key = unlock_key();
+        }
+        if identity.unlock_key.is_some() {
+            // Until the roles run again: if they do not start, the unlock key is needed for the next attempt.
+            self.door.send_replace(Door::Locked);
         }
         let (folder, credentials) = (self.config.state("raft"), identity.credentials.clone());
         let recovering = tokio::task::spawn_blocking(move || recover(&folder, &credentials));

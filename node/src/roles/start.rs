@@ -2,6 +2,7 @@
 //!
 //! Called by `roles`; never leaves one half running when the other does not start.
 
+use super::autolock::KeyLock;
 use super::keeper::{Keeper, Member, addresses, member};
 use super::manager::{Bound, End, ManagerSite, ManagerState};
 use super::own::OwnManager;
@@ -88,6 +89,7 @@ impl Roles {
             heard: worker.membership(),
             role,
             member: watch::Sender::new(member(&identity, &manager)),
+            key_lock: KeyLock::of(&identity),
             identity,
             manager,
         };
@@ -182,6 +184,11 @@ impl Running {
                 "the cluster has removed this node ({reason}): `shoal cluster leave` ends its membership here too"
             ));
         }
+        if let Some(reason) = member.key_problem {
+            problems.push(format!(
+                "this node's key file does not follow the cluster's autolock setting and unlock key yet: {reason}"
+            ));
+        }
         let contact = self.worker.contact().borrow().clone();
         let manager = match contact {
             Contact::Manager(address) => Some(address),
@@ -194,6 +201,7 @@ impl Running {
             membership: Some(member.membership),
             listen,
             ready: problems.is_empty(),
+            locked: false,
             problems,
             of_containers: self.worker.description().borrow().problems.clone(),
             manager,
