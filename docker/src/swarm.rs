@@ -9,7 +9,7 @@ pub(crate) use settings::cluster;
 use crate::{
     alone,
     answer::{Answer, empty, json},
-    calls::{App, Call, refused, served},
+    calls::{App, Call, served},
     fields::Fields,
     refusal::Refusal,
     request::Request,
@@ -40,12 +40,29 @@ pub(crate) const CALLS: &[Call] = &[
     served!(
         "POST",
         "/swarm/update",
-        ["version", "rotateWorkerToken", "rotateManagerToken"],
-        "changes name, labels, task history, heartbeat and life of certificates; rotates tokens",
+        [
+            "version",
+            "rotateWorkerToken",
+            "rotateManagerToken",
+            "rotateManagerUnlockKey"
+        ],
+        "changes the cluster's settings; rotates join tokens and the unlock key",
         update
     ),
-    refused!("GET", "/swarm/unlockkey", "managers start without a key"),
-    refused!("POST", "/swarm/unlock", "managers start without a key"),
+    served!(
+        "GET",
+        "/swarm/unlockkey",
+        [],
+        "shows the unlock key; empty while autolock is off",
+        unlock_key
+    ),
+    served!(
+        "POST",
+        "/swarm/unlock",
+        [],
+        "unlocks this manager after a restart",
+        unlock
+    ),
 ];
 
 async fn found(app: &App) -> Result<v1::GetClusterResponse, Refusal> {
@@ -111,7 +128,12 @@ async fn init(app: App, request: Request) -> Result<Answer, Refusal> {
     let current = found(&app).await?.cluster.unwrap_or_default();
     let version = current.meta.unwrap_or_default().version;
     let before = current.spec.unwrap_or_default();
-    set(&app, version, (changed(settings, before.clone())?, before)).await?;
+    // Clients in Go send `false` in the spec where only `AutoLockManagers` beside it was chosen.
+    let spec = v1::ClusterSpec {
+        autolock: before.autolock,
+        ..changed(settings, before.clone())?
+    };
+    set(&app, version, (spec, before)).await?;
     Ok(json(&made.node_id.into()))
 }
 
@@ -155,6 +177,7 @@ async fn update(app: App, request: Request) -> Result<Answer, Refusal> {
         .filter(|(name, _)| request.flag(name))
         .map(|(_, role)| role)
         .collect();
+    let rotates_unlock_key = request.flag("rotateManagerUnlockKey");
     let current = found(&app).await?.cluster.unwrap_or_default();
     let before = current.spec.unwrap_or_default();
     let spec = changed(request.fields().await?, before.clone())?;
@@ -166,6 +189,31 @@ async fn update(app: App, request: Request) -> Result<Answer, Refusal> {
         };
         app.shoald.control().rotate_join_token(asked).await?;
     }
+    if rotates_unlock_key {
+        let asked = v1::RotateUnlockKeyRequest {
+            request_id: request_id(),
+        };
+        app.shoald.control().rotate_unlock_key(asked).await?;
+    }
+    Ok(empty(StatusCode::OK))
+}
+
+async fn unlock_key(app: App, _: Request) -> Result<Answer, Refusal> {
+    let answer = app
+        .shoald
+        .control()
+        .get_unlock_key(v1::GetUnlockKeyRequest {})
+        .await?;
+    Ok(json(&json!({"UnlockKey": answer.into_inner().unlock_key})))
+}
+
+async fn unlock(app: App, request: Request) -> Result<Answer, Refusal> {
+    let mut fields = request.fields().await?;
+    let asked = v1::UnlockRequest {
+        unlock_key: fields.take("UnlockKey")?,
+    };
+    fields.finish()?;
+    app.shoald.bootstrap().unlock(asked).await?;
     Ok(empty(StatusCode::OK))
 }
 

@@ -76,6 +76,7 @@ async fn ping(app: App, _: Request) -> Result<Answer, Refusal> {
     headers.insert("builder-version", HeaderValue::from_static("1"));
     if let Ok(status) = app.shoald.status().await {
         let swarm = match (status.cluster_id.is_empty(), status.role()) {
+            _ if status.locked => "locked",
             (true, _) => "inactive",
             (false, v1::Role::Manager) => "active/manager",
             (false, _) => "active/worker",

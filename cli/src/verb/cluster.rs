@@ -1,6 +1,6 @@
 //! `shoal cluster …`: the cluster as a whole.
 //!
-//! `init`, `join`, `leave` and `recover` need the node's own socket; the others any manager.
+//! `init`, `join`, `leave`, `recover` and `unlock` need the node's own socket; the others any manager.
 
 mod client_cert;
 mod info;
@@ -11,6 +11,8 @@ mod leave;
 mod recover;
 mod rotate_keys;
 mod settings;
+mod unlock;
+mod unlock_key;
 mod update;
 
 pub(crate) use join_token::RoleArg;
@@ -35,6 +37,10 @@ pub(crate) enum Verb {
     Recover(recover::RecoverArgs),
     /// Give nodes new keys for encrypted networks; connections go on
     RotateKeys(rotate_keys::RotateKeysArgs),
+    /// Unlock this manager after a restart; reads the unlock key from standard input
+    Unlock,
+    /// Show or rotate the key that unlocks managers
+    UnlockKey(unlock_key::UnlockKeyArgs),
     /// Change settings of the cluster
     Update(update::UpdateArgs),
     /// Make an administrator's certificate for use from another machine
@@ -51,6 +57,8 @@ pub(crate) async fn run(client: &Client, verb: Verb) -> Result<()> {
         Verb::Leave(args) => leave::run(client, args).await,
         Verb::Recover(args) => recover::run(client, args).await,
         Verb::RotateKeys(args) => rotate_keys::run(client, args).await,
+        Verb::Unlock => unlock::run(client).await,
+        Verb::UnlockKey(args) => unlock_key::run(client, args).await,
         Verb::Update(args) => update::run(client, args).await,
         Verb::ClientCert(args) => client_cert::run(client, args).await,
         Verb::Info(args) => info::run(client, args).await,

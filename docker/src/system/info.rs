@@ -30,7 +30,16 @@ pub(super) async fn info(app: App, _: Request) -> Result<Answer, Refusal> {
     if cluster.as_ref().is_some_and(alone::is_alone) {
         info.cluster_id.clear();
     }
-    Ok(json(&details(&info, cluster.as_ref())))
+    let mut details = details(&info, cluster.as_ref());
+    // A locked node runs no worker, which would know the node's id.
+    if info.node_id.is_empty() {
+        let status = app.shoald.status().await?;
+        if status.locked {
+            details["Swarm"]["LocalNodeState"] = "locked".into();
+            details["Swarm"]["Error"] = status.problems.join("; ").into();
+        }
+    }
+    Ok(json(&details))
 }
 
 fn details(info: &v1::InfoResponse, cluster: Option<&v1::GetClusterResponse>) -> Value {

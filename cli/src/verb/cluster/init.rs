@@ -8,6 +8,7 @@ use super::{
     pools_text,
     recover::recover,
     settings::SettingArgs,
+    unlock_key::print_instructions,
 };
 use crate::{output::print, verb::node::AvailabilityArg, wire::refused};
 use anyhow::Result;
@@ -47,6 +48,7 @@ pub(crate) async fn run(client: &Client, args: InitArgs) -> Result<()> {
         return recover(client).await;
     }
     let connection = client.connect().await?;
+    let autolock = args.settings.autolock.unwrap_or(false);
     let request = v1::InitRequest {
         name: args.name,
         listen_address: args.listen_addr,
@@ -62,7 +64,7 @@ pub(crate) async fn run(client: &Client, args: InitArgs) -> Result<()> {
         data_path_port: args.data_path_port.filter(|port| *port != 0).map(Into::into),
         snapshot_interval: args.settings.snapshot_interval,
         max_snapshots: args.settings.max_snapshots,
-        autolock: args.settings.autolock.unwrap_or(false),
+        autolock,
         external_cas: args.settings.external_ca,
     };
     let made = connection
@@ -84,5 +86,10 @@ pub(crate) async fn run(client: &Client, args: InitArgs) -> Result<()> {
         "\nTo add a worker to this cluster, run on the new machine:\n\n    {command}\n\n\
          To add a manager, run `shoal cluster join-token manager` here and follow what it says.\n"
     ));
-    print(&text)
+    print(&text)?;
+    if autolock {
+        print("\n")?;
+        print_instructions(&connection).await?;
+    }
+    Ok(())
 }

@@ -2,7 +2,7 @@
 //!
 //! They are read, changed and written back; what a flag does not name stays.
 
-use super::{Client, settings::SettingArgs};
+use super::{Client, settings::SettingArgs, unlock_key::print_instructions};
 use crate::{
     output::print,
     verb::{request_id, rewrite::rewrite},
@@ -39,5 +39,10 @@ pub(crate) async fn run(client: &Client, args: UpdateArgs) -> Result<()> {
         Ok(connection.control().update_cluster(request).await)
     })
     .await?;
-    print("Cluster updated.\n")
+    print("Cluster updated.\n")?;
+    if args.settings.autolock == Some(true) {
+        print("\n")?;
+        print_instructions(&connection).await?;
+    }
+    Ok(())
 }

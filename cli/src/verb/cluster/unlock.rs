@@ -1,0 +1,45 @@
+//! `shoal cluster unlock`: gives the unlock key to a manager that is locked after a restart.
+//!
+//! The key is read from standard input, never from an argument, which other users of the machine could see.
+
+use super::Client;
+use crate::{
+    output::{note, print},
+    terminal,
+    wire::refused,
+};
+use anyhow::{Context, Result};
+use shoal_api::v1;
+use std::io::{BufRead, Read};
+
+/// Several times the length of a key.
+const MAX_LINE_BYTES: u64 = 1024;
+
+pub(crate) async fn run(client: &Client) -> Result<()> {
+    let connection = client.connect().await?;
+    let status = connection.bootstrap().status(v1::StatusRequest {}).await;
+    if !status.map_err(refused)?.into_inner().locked {
+        anyhow::bail!("this node is not locked");
+    }
+    let request = v1::UnlockRequest {
+        unlock_key: read_key()?,
+    };
+    connection.bootstrap().unlock(request).await.map_err(refused)?;
+    print("This manager is unlocked.\n")
+}
+
+fn read_key() -> Result<String> {
+    let _hidden = if terminal::stdin_is_terminal() {
+        let hidden = terminal::Hidden::enter()?;
+        note("Unlock key:");
+        Some(hidden)
+    } else {
+        None
+    };
+    let mut line = Vec::new();
+    let mut input = std::io::stdin().lock().take(MAX_LINE_BYTES);
+    input
+        .read_until(b'\n', &mut line)
+        .context("cannot read the unlock key from standard input")?;
+    Ok(String::from_utf8_lossy(&line).into_owned())
+}
