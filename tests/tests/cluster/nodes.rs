@@ -66,6 +66,11 @@ fn images_and_containers_of_any_node_are_reached_through_any_manager() -> Result
     ensure!(said.contains("nobody"), "{said}");
     let said = one.shoal(&["node", "ps", "two"])?;
     ensure!(said.contains("web.") && said.contains("two"), "{said}");
+    one.shoal(&["service", "update", "-q", "--label-add", "tier=front", "web"])?;
+    for (filter, listed) in [("label=tier", true), ("label=tier=back", false)] {
+        let said = one.shoal(&["node", "ps", "--filter", filter, "two"])?;
+        ensure!(said.contains("web.") == listed, "{filter}: {said}");
+    }
     finish(hosts)
 }
 

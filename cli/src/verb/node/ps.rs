@@ -33,6 +33,8 @@ pub(crate) async fn run(client: &Client, args: PsArgs) -> Result<()> {
         list_tasks(&connection, request).await
     });
     let Found { objects, failures } = found.await;
-    args.show.show(objects.into_iter().flatten().collect())?;
+    args.show
+        .show(&connection, objects.into_iter().flatten().collect())
+        .await?;
     failures.end()
 }

@@ -2,11 +2,11 @@
 //!
 //! `stack ps` shows the same for a whole stack.
 
-use super::Client;
+use super::{Client, list_services};
 use crate::{
     complete::{Names, names},
     connect::Connection,
-    filter::FilterArgs,
+    filter::{FilterArgs, label_matches},
     output::{ListArgs, print},
     verb::{now, several::Found},
     view::task::{Look, Summary, desired_name, listing, name},
@@ -14,6 +14,7 @@ use crate::{
 };
 use anyhow::Result;
 use shoal_api::v1;
+use std::collections::BTreeMap;
 
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct PsArgs {
@@ -39,7 +40,15 @@ pub(crate) struct TaskListArgs {
     list: ListArgs,
 }
 
-const FILTERS: &[&str] = &["current-state", "desired-state", "id", "name", "node", "service"];
+const FILTERS: &[&str] = &[
+    "current-state",
+    "desired-state",
+    "id",
+    "label",
+    "name",
+    "node",
+    "service",
+];
 
 pub(crate) async fn run(client: &Client, args: PsArgs) -> Result<()> {
     args.show.check()?;
@@ -52,7 +61,9 @@ pub(crate) async fn run(client: &Client, args: PsArgs) -> Result<()> {
         list_tasks(&connection, request).await
     });
     let Found { objects, failures } = found.await;
-    args.show.show(objects.into_iter().flatten().collect())?;
+    args.show
+        .show(&connection, objects.into_iter().flatten().collect())
+        .await?;
     failures.end()
 }
 
@@ -75,8 +86,21 @@ impl TaskListArgs {
         self.filter.check(FILTERS)
     }
 
-    pub(crate) fn show(&self, mut tasks: Vec<Summary>) -> Result<()> {
-        tasks.retain(|task| self.filter.pass(|key, value| matches(task, key, value)));
+    pub(crate) async fn show(&self, connection: &Connection, mut tasks: Vec<Summary>) -> Result<()> {
+        // A task's labels are those of its service.
+        let mut labels = BTreeMap::new();
+        if !self.filter.values("label").is_empty() {
+            let services = list_services(connection, String::new()).await?.into_iter();
+            labels
+                .extend(services.map(|found| (found.service.id.clone(), found.service.spec.labels.clone())));
+        }
+        tasks.retain(|summary| {
+            let labels = labels.get(&summary.task.service);
+            self.filter.pass(|key, value| match key {
+                "label" => labels.is_some_and(|labels| label_matches(labels, value)),
+                _ => matches(summary, key, value),
+            })
+        });
         let look = Look {
             // An id that is asked for alone is asked for by a script.
             whole: self.no_trunc || self.list.quiet,

@@ -25,5 +25,7 @@ pub(crate) async fn run(client: &Client, args: PsArgs) -> Result<()> {
         stack: args.stack,
         ..v1::ListTasksRequest::default()
     };
-    args.show.show(list_tasks(&connection, request).await?)
+    args.show
+        .show(&connection, list_tasks(&connection, request).await?)
+        .await
 }
