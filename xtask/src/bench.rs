@@ -61,6 +61,7 @@ enum Part {
     Sessions,
     Churn,
     Hosts,
+    Updates,
     Encryption,
     Writes,
 }
@@ -113,6 +114,7 @@ impl Part {
             Self::Output => output::measure(dist, report).context("output"),
             Self::Churn => hosts::measure_churn(dist, report).context("churn"),
             Self::Hosts => hosts::measure(dist, report).context("three hosts"),
+            Self::Updates => hosts::measure_updates(dist, report).context("updates under load"),
             Self::Encryption => hosts::measure_encryption(dist, report).context("an encrypted network"),
             Self::Writes => hosts::measure_writes(dist, report).context("writes to three hosts"),
         }

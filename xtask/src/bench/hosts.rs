@@ -33,7 +33,6 @@ pub(crate) fn measure(dist: &Path, report: &mut Report) -> Result<()> {
     let mut cluster = Cluster::new(dist)?;
     cluster.memory(report).context("memory")?;
     traffic::measure(&cluster, swarm.as_ref(), report).context("traffic")?;
-    updates::measure(&cluster, report).context("updates")?;
     scaling::measure(&cluster, swarm.as_ref(), report).context("scaling")?;
     loss::measure(&mut cluster, swarm.as_ref(), report).context("loss of a host")?;
     cluster.finish()
@@ -42,6 +41,12 @@ pub(crate) fn measure(dist: &Path, report: &mut Report) -> Result<()> {
 pub(crate) fn measure_encryption(dist: &Path, report: &mut Report) -> Result<()> {
     let cluster = Cluster::new(dist)?;
     encryption::measure(&cluster, report)?;
+    cluster.finish()
+}
+
+pub(crate) fn measure_updates(dist: &Path, report: &mut Report) -> Result<()> {
+    let cluster = Cluster::new(dist)?;
+    updates::measure(&cluster, report)?;
     cluster.finish()
 }
 
