@@ -119,6 +119,27 @@ fn who_may_not_join_hears_why_and_what_to_do() -> Result<()> {
 }
 
 #[test]
+fn of_two_namesakes_that_join_at_once_one_is_refused() -> Result<()> {
+    let lan = Lan::new()?;
+    let hosts = cluster(&lan, &["one"], &[])?;
+    let twins = [lan.host("twin")?, lan.host("twin")?];
+    let joined = std::thread::scope(|scope| {
+        let joining = twins
+            .each_ref()
+            .map(|twin| scope.spawn(|| join(twin, &hosts[0], "worker")));
+        joining.map(|thread| thread.join().unwrap())
+    });
+    let refused: Vec<_> = joined.into_iter().filter_map(Result::err).collect();
+    ensure!(refused.len() == 1, "{refused:?}");
+    ensure!(
+        format!("{:#}", refused[0]).contains("host name \"twin\""),
+        "{refused:?}"
+    );
+    super::wait_nodes(&hosts[0], 2)?;
+    finish(twins.into_iter().chain(hosts).collect())
+}
+
+#[test]
 fn a_name_or_an_address_that_is_taken_is_refused() -> Result<()> {
     let lan = Lan::new()?;
     let hosts = cluster(&lan, &["one"], &["two"])?;

@@ -2,6 +2,7 @@
 //!
 //! One file for each part of a cluster's life.
 
+mod autolock;
 mod certificates;
 mod churn;
 mod dependencies;
@@ -9,6 +10,7 @@ mod encrypted;
 mod examples;
 mod faults;
 mod images;
+mod init_flags;
 mod joining;
 mod managers;
 mod nodes;
