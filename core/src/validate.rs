@@ -5,6 +5,7 @@
 
 mod capabilities;
 mod container;
+mod external_ca;
 mod hooks;
 mod names;
 mod network;
@@ -23,7 +24,8 @@ pub use stack::stack;
 use crate::{
     devices::is_device_name,
     model::{
-        ClusterSpec, Content, GenericAmount, Labels, MAX_NODE_VOLUMES, NodeDescription, NodeSpec, PayloadSpec,
+        ClusterSpec, ClusterStatus, Content, GenericAmount, Labels, MAX_NODE_VOLUMES, NodeDescription,
+        NodeSpec, PayloadSpec,
     },
     refusal::FieldFault,
 };
@@ -207,6 +209,25 @@ pub fn cluster(spec: &ClusterSpec) -> Vec<FieldFault> {
         );
     }
     network::pools(&mut faults, &spec.pools);
+    // Swarm's range: neither a system port nor a dynamic one.
+    if !(1024..=49151).contains(&spec.data_path_port) {
+        faults.expected("data_path_port", "a port from 1024 to 49151", spec.data_path_port);
+    }
+    if spec.snapshot_interval == 0 {
+        faults.expected("snapshot_interval", "at least 1 log entry", 0);
+    }
+    // Each is a copy of the whole state on every manager's disk.
+    if spec.max_snapshots > 1000 {
+        faults.expected("max_snapshots", "at most 1000", spec.max_snapshots);
+    }
+    external_ca::check(&mut faults, &spec.external_cas);
+    faults.found
+}
+
+/// The checks of an update's external CAs against the root that the cluster has.
+pub fn external_cas(spec: &ClusterSpec, status: &ClusterStatus) -> Vec<FieldFault> {
+    let mut faults = Faults::default();
+    external_ca::check_against_root(&mut faults, &spec.external_cas, status);
     faults.found
 }
 

@@ -357,6 +357,9 @@ fn cluster_settings_have_bounds() {
         task_history_limit: 51,
         heartbeat_period: Duration::ZERO,
         certificate_life: Duration::ZERO,
+        data_path_port: 1023,
+        snapshot_interval: 0,
+        max_snapshots: 1001,
         labels: Labels::from([(String::new(), "x".to_owned())]),
         ..ClusterSpec::default()
     };
@@ -368,7 +371,10 @@ fn cluster_settings_have_bounds() {
             "labels",
             "task_history_limit",
             "heartbeat_period",
-            "certificate_life"
+            "certificate_life",
+            "data_path_port",
+            "snapshot_interval",
+            "max_snapshots"
         ]
     );
 }
