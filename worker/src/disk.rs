@@ -163,6 +163,11 @@ impl Disk {
         ops.extend(touched.removed.iter().map(|id| remove(Tree::Tasks, id.as_str())));
         if let Some(pools) = &tables.pools {
             ops.push(put(Tree::Meta, "pools", pools));
+            ops.push(change(
+                Tree::Meta,
+                "data_path_port",
+                tables.data_path_port.as_ref(),
+            ));
         }
         let networks = tables.networks.iter();
         ops.extend(networks.map(|(id, value)| change(Tree::Networks, id.as_str(), value.as_ref())));
@@ -326,6 +331,7 @@ fn read(path: &Path, trees: &[sled::Tree]) -> Result<Kept, DiskError> {
         set: AssignmentSet { at, tasks },
         tables: NetworkTables {
             pools: one::<Vec<IpNet>>(path, meta, "pools")?.unwrap_or_default(),
+            data_path_port: one(path, meta, "data_path_port")?,
             networks: all(path, networks, "networks")?,
             services: all(path, services, "services")?,
             endpoints: all(path, endpoints, "endpoints")?,

@@ -105,6 +105,7 @@ pub(crate) mod network {
         pub(crate) fn new() -> Self {
             let mut tables = NetworkTables {
                 pools: vec!["10.0.0.0/12".parse().unwrap(), "fd00::/48".parse().unwrap()],
+                data_path_port: Some(4789),
                 ..NetworkTables::default()
             };
             for net in [NET, INGRESS] {

@@ -93,8 +93,9 @@ pub fn assignments_parts(assignments: Assignments) -> Vec<v1::Assignments> {
     }
     let tables = v1::TablesDiff::from(assignments.tables);
     if let Some(pools) = tables.pools {
-        let bytes = pools.encoded_len();
-        parts.tables(bytes).pools = Some(pools);
+        let part = parts.tables(pools.encoded_len());
+        part.pools = Some(pools);
+        part.data_path_port = tables.data_path_port;
     }
     for network in tables.networks {
         parts.tables(network.encoded_len()).networks.push(network);
@@ -205,6 +206,7 @@ impl AssignmentsJoiner {
         if let Some(tables) = part.tables {
             let TablesDiff {
                 pools,
+                data_path_port,
                 networks,
                 services,
                 endpoints,
@@ -212,6 +214,7 @@ impl AssignmentsJoiner {
                 places,
             } = required(Some(tables), "tables")?;
             whole.tables.pools = pools.or(whole.tables.pools);
+            whole.tables.data_path_port = data_path_port.or(whole.tables.data_path_port);
             whole.tables.networks.extend(networks);
             whole.tables.services.extend(services);
             whole.tables.endpoints.extend(endpoints);

@@ -19,6 +19,7 @@ impl From<TablesDiff> for v1::TablesDiff {
             pools: diff.pools.map(|pools| v1::StringList {
                 values: texts(&pools),
             }),
+            data_path_port: diff.data_path_port.map(Into::into),
             networks: diff
                 .networks
                 .into_iter()
@@ -68,6 +69,7 @@ impl TryFrom<v1::TablesDiff> for TablesDiff {
 
     fn try_from(diff: v1::TablesDiff) -> Result<Self, Malformed> {
         let pools = diff.pools.map(|pools| parsed_list(&pools.values, "pools"));
+        let port = diff.data_path_port.map(u16::try_from).transpose();
         let networks = diff.networks.into_iter().map(|it| (it.id, it.network));
         let services = diff.services.into_iter().map(|it| (it.id, it.service));
         let endpoints = diff.endpoints.into_iter().map(|it| (it.task, it.endpoint));
@@ -75,6 +77,7 @@ impl TryFrom<v1::TablesDiff> for TablesDiff {
         let places = diff.places.into_iter().map(|it| (it.task, it.place));
         Ok(Self {
             pools: pools.transpose()?,
+            data_path_port: port.map_err(|error| Malformed::new("data_path_port", error))?,
             networks: keyed(networks, "networks")?,
             services: keyed(services, "services")?,
             endpoints: keyed(endpoints, "endpoints")?,

@@ -6,12 +6,12 @@
 use super::{
     assignment::{Assignments, Position, TaskAssignment, build, tasks_for},
     batch::Batch,
-    reach::tables_for,
+    reach::{data_path_port, pools, tables_for},
     sessions::Sessions,
     tables::TablesDiff,
 };
 use crate::{
-    model::NodeId,
+    model::{ClusterSpec, NodeId},
     store::{Event, StoreView},
 };
 
@@ -43,7 +43,13 @@ impl Opening {
         }
         let missed = &events[..events.partition_point(|event| event.index <= position.index)];
         let diff = Sessions::replay(&self.view, &self.node, held, &Batch::of(missed));
-        let (removed, tables) = diff.map(|diff| (diff.removed, diff.tables)).unwrap_or_default();
+        let (removed, mut tables) = diff.map(|diff| (diff.removed, diff.tables)).unwrap_or_default();
+        // A worker that was just upgraded has the position, but its earlier version dropped the port.
+        let port = data_path_port(&self.view);
+        if port.is_some_and(|port| port != ClusterSpec::default().data_path_port) {
+            tables.pools = Some(pools(&self.view));
+            tables.data_path_port = port;
+        }
         Assignments {
             prev: Some(held),
             position,

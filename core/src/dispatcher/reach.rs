@@ -32,6 +32,7 @@ pub fn tables_for(view: &StoreView, node: &NodeId) -> NetworkTables {
     };
     NetworkTables {
         pools: pools(view),
+        data_path_port: data_path_port(view),
         networks: networks
             .map(|network| (network.id.clone(), table_network(network)))
             .collect(),
@@ -58,6 +59,10 @@ pub fn tables_for(view: &StoreView, node: &NodeId) -> NetworkTables {
 pub(super) fn pools(view: &StoreView) -> Vec<IpNet> {
     view.cluster()
         .map_or_else(Vec::new, |cluster| cluster.spec.pools.iter().collect())
+}
+
+pub(super) fn data_path_port(view: &StoreView) -> Option<u16> {
+    view.cluster().map(|cluster| cluster.spec.data_path_port)
 }
 
 pub(super) fn table_network(network: &Network) -> TableNetwork {

@@ -9,8 +9,8 @@ use super::{
     batch::Batch,
     opening::Opening,
     reach::{
-        Needs, Scope, home, is_published, is_reached_from, is_up, pools, table_endpoint, table_network,
-        table_node, table_place, table_service, tasks_in,
+        Needs, Scope, data_path_port, home, is_published, is_reached_from, is_up, pools, table_endpoint,
+        table_network, table_node, table_place, table_service, tasks_in,
     },
     tables::{TableEndpoint, TablesDiff},
 };
@@ -380,6 +380,7 @@ fn tables(
 ) -> TablesDiff {
     let mut diff = TablesDiff {
         pools: batch.pools.then(|| pools(view)),
+        data_path_port: data_path_port(view).filter(|_| batch.pools),
         ..TablesDiff::default()
     };
     let turned: Vec<&NetworkId> = before.networks.symmetric_difference(&after.networks).collect();

@@ -16,6 +16,9 @@ use std::{collections::BTreeMap, net::IpAddr};
 pub struct NetworkTables {
     /// Where networks' ranges are from, unless a user asked for another.
     pub pools: Vec<IpNet>,
+    /// UDP port of the plain tunnel. Absent where the managers are of a version that has only the default port.
+    #[serde(default)]
+    pub data_path_port: Option<u16>,
     pub networks: BTreeMap<NetworkId, TableNetwork>,
     pub services: BTreeMap<ServiceId, TableService>,
     pub endpoints: BTreeMap<TaskId, TableEndpoint>,
@@ -134,6 +137,9 @@ pub struct TableEndpoint {
 pub struct TablesDiff {
     /// Absent where they did not change.
     pub pools: Option<Vec<IpNet>>,
+    /// Sent with `pools`, and ignored without them.
+    #[serde(default)]
+    pub data_path_port: Option<u16>,
     pub networks: BTreeMap<NetworkId, Option<TableNetwork>>,
     pub services: BTreeMap<ServiceId, Option<TableService>>,
     /// Absent ones have left.
@@ -149,6 +155,7 @@ impl TablesDiff {
     pub fn full(tables: NetworkTables) -> Self {
         Self {
             pools: Some(tables.pools),
+            data_path_port: tables.data_path_port,
             networks: all(tables.networks),
             services: all(tables.services),
             endpoints: all(tables.endpoints),
@@ -172,6 +179,7 @@ impl NetworkTables {
     pub fn apply(&mut self, diff: &TablesDiff) {
         if let Some(pools) = &diff.pools {
             self.pools.clone_from(pools);
+            self.data_path_port = diff.data_path_port;
         }
         put_all(&mut self.networks, &diff.networks);
         put_all(&mut self.services, &diff.services);

@@ -352,8 +352,10 @@ fn translated(network: &TableNetwork) -> Network {
 /// What makes the held tables into those of a full message, which has everything.
 pub(crate) fn difference(held: &NetworkTables, full: &TablesDiff) -> TablesDiff {
     // A message that does not have the pools has nothing to say of them.
-    let pools = full.pools.clone().filter(|pools| *pools != held.pools);
+    let changed = |pools: &Vec<_>| *pools != held.pools || full.data_path_port != held.data_path_port;
+    let pools = full.pools.clone().filter(changed);
     TablesDiff {
+        data_path_port: full.data_path_port.filter(|_| pools.is_some()),
         pools,
         networks: changes(&held.networks, &full.networks),
         services: changes(&held.services, &full.services),
@@ -386,6 +388,7 @@ pub(crate) fn whole(tables: &NetworkTables) -> TablesDiff {
     }
     TablesDiff {
         pools: Some(tables.pools.clone()),
+        data_path_port: tables.data_path_port,
         networks: all(&tables.networks),
         services: all(&tables.services),
         endpoints: all(&tables.endpoints),

@@ -385,6 +385,7 @@ fn pools_that_the_cluster_gets_later_are_told() {
     let told = world.apply(vec![cluster.clone().into()]);
     assert_eq!(told, BTreeMap::from([said(&here, &[])]));
     assert_eq!(world.held[&here].1.pools.len(), 2);
+    assert_eq!(world.held[&here].1.data_path_port, Some(2378));
     cluster.spec.name = "other".to_owned();
     assert_eq!(world.apply(vec![cluster.into()]), BTreeMap::new());
 }

@@ -11,8 +11,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
-/// The UDP port of the tunnel between nodes.
-const PORT: u16 = 2378;
+/// The UDP port of the tunnel between nodes where the managers name none.
+const DEFAULT_PORT: u16 = 2378;
 
 /// The UDP port of the encrypted mesh between nodes.
 const MESH_PORT: u16 = 51877;
@@ -51,7 +51,7 @@ pub(super) fn come(others: &mut OtherNodes, own: &NodeId, held: &NetworkTables, 
     *others = OtherNodes {
         tunnel: here.map(|node| Tunnel {
             address: node.address,
-            port: PORT,
+            port: held.data_path_port.unwrap_or(DEFAULT_PORT),
             id: tunnel_id(&held.pools),
         }),
         nodes: elsewhere().map(|node| (node.address, Arc::default())).collect(),
@@ -101,7 +101,7 @@ fn tunnel_id(pools: &[IpNet]) -> u32 {
 #[cfg(test)]
 mod tests {
     use super::super::{Translation, difference, whole};
-    use super::{MESH_PORT, PORT};
+    use super::MESH_PORT;
     use crate::network::NodeSide;
     use crate::testing::network::{NET, Sketch, at, attachment, node, task};
     use shoal_core::dispatcher::{NetworkTables, TableNode, TablePlace};
@@ -153,17 +153,33 @@ mod tests {
         lines.collect()
     }
 
-    #[test]
-    fn places_follow_their_tasks_and_nodes() {
-        let side = || NodeSide {
+    fn side() -> NodeSide {
+        NodeSide {
             tag: "0123abcd".parse().unwrap(),
             open_host_ports: BTreeSet::new(),
+        }
+    }
+
+    #[test]
+    fn tables_stored_without_a_port_use_the_default_until_the_managers_name_one() {
+        let current = tables(&[1], &[]);
+        let stored = NetworkTables {
+            data_path_port: None,
+            ..current.clone()
         };
+        let mut translation = Translation::new(node(1), side(), &stored, at(1));
+        assert_eq!(translation.tables().others.tunnel.unwrap().port, 2378);
+        translation.update(at(2), &difference(&stored, &whole(&current)));
+        assert_eq!(translation.tables().others.tunnel.unwrap().port, 4789);
+    }
+
+    #[test]
+    fn places_follow_their_tasks_and_nodes() {
         let alone = tables(&[1], &[]);
         let mut translation = Translation::new(node(1), side(), &alone, at(1));
         assert_eq!(places(&translation), Vec::<String>::new());
         let tunnel = translation.tables().others.tunnel.unwrap();
-        assert_eq!((tunnel.address, tunnel.port), ([192, 0, 2, 1].into(), PORT));
+        assert_eq!((tunnel.address, tunnel.port), ([192, 0, 2, 1].into(), 4789));
         assert!((1..1 << 24).contains(&tunnel.id));
         let mut held = alone;
         for (index, (nodes, tasks, expect)) in (2..).zip([

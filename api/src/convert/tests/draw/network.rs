@@ -199,8 +199,10 @@ impl Draw {
     }
 
     pub(in super::super) fn tables(&mut self) -> TablesDiff {
+        let pools = self.maybe(|d| d.list(Self::range));
         TablesDiff {
-            pools: self.maybe(|d| d.list(Self::range)),
+            data_path_port: self.maybe(|_| 4789).filter(|_| pools.is_some()),
+            pools,
             networks: self
                 .list(|d| (d.network_id(), d.maybe(Self::table_network)))
                 .into_iter()
@@ -244,6 +246,7 @@ impl Draw {
             services,
             endpoints,
             pools: Some(vec![self.range()]),
+            data_path_port: Some(4789),
         }
     }
 }
