@@ -64,6 +64,11 @@ impl Storage {
         self.room.clone()
     }
 
+    /// Sets how many snapshots besides the newest remain after the next save. One always does.
+    pub fn keep_old_snapshots(&mut self, count: u32) {
+        self.snapshots.keep_old(count);
+    }
+
     /// Writes a snapshot of the state; durable when it returns. Older ones are dropped then.
     pub fn save_snapshot(&mut self, snapshot: &SavedSnapshot) -> Result<(), StorageError> {
         self.snapshots.save(snapshot)

@@ -40,7 +40,10 @@ pub(super) struct Disk {
 #[derive(Debug)]
 enum Job {
     Write(PersistBatch),
-    Snapshot(SavedSnapshot),
+    Snapshot {
+        snapshot: SavedSnapshot,
+        max_snapshots: u32,
+    },
 }
 
 #[derive(Debug)]
@@ -114,12 +117,18 @@ impl Disk {
         tokio::task::spawn_blocking(move || {
             let data = codec().encode_snapshot(&job.store.export());
             let (index, term, conf_state) = (job.index, job.term, job.conf_state);
-            drop(jobs.send(Job::Snapshot(SavedSnapshot {
+            let snapshot = SavedSnapshot {
                 index,
                 term,
                 conf_state,
                 data,
-            })));
+            };
+            let cluster = job.store.view().cluster();
+            let max_snapshots = cluster.map_or(0, |cluster| cluster.spec.max_snapshots);
+            drop(jobs.send(Job::Snapshot {
+                snapshot,
+                max_snapshots,
+            }));
         });
     }
 
@@ -157,7 +166,11 @@ impl Writer {
                         return;
                     }
                 }
-                Job::Snapshot(snapshot) => {
+                Job::Snapshot {
+                    snapshot,
+                    max_snapshots,
+                } => {
+                    self.storage.keep_old_snapshots(max_snapshots);
                     let (index, bytes) = (snapshot.index, snapshot.data.len());
                     let done = match self.storage.save_snapshot(&snapshot) {
                         Ok(()) => Done::SnapshotSaved { index, bytes },

@@ -80,6 +80,9 @@ pub(super) const READ_AGAIN: Duration = Duration::from_millis(200);
 /// Reads that wait for the leader's answer. One question serves all of them.
 pub(super) const MAX_READS_WAITING: usize = 10_000;
 
+/// The snapshot interval of a new cluster, for which the pause between snapshots is chosen.
+pub(super) const DEFAULT_SNAPSHOT_INTERVAL: u32 = 10_000;
+
 /// Entries kept behind a snapshot, so that a follower slightly behind needs no snapshot: so many at most, and half of the
 /// bytes after which the next one is due.
 pub(super) const ENTRIES_KEPT: u64 = 1_000;
@@ -107,8 +110,8 @@ pub struct MachineConfig {
     pub seed: u64,
     /// Mints the ids of what this member creates while it leads; seeded apart from every other's.
     pub ids: IdGen,
-    /// A snapshot is made after this many entries.
-    pub snapshot_every_entries: u64,
+    /// A snapshot is made after this many entries; absent, the cluster's `snapshot_interval` applies.
+    pub snapshot_every_entries: Option<u64>,
     /// Or after this many bytes of entries, for a small state. They are in memory, be there ever so little to do.
     pub snapshot_every_bytes: usize,
     /// Under load a snapshot is made no sooner after the last: it costs as much as many writes. The log may grow to
@@ -129,7 +132,7 @@ impl MachineConfig {
             raft_id,
             seed,
             ids,
-            snapshot_every_entries: 10_000,
+            snapshot_every_entries: None,
             snapshot_every_bytes: 4 << 20,
             snapshot_pause: Duration::from_secs(10),
             digest_every: 1024,

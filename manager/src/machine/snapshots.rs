@@ -5,11 +5,11 @@
 
 use super::{
     Bug, Machine, Now, Output, SnapshotJob, StopReason,
-    config::{ENTRIES_KEPT, FOLLOWER_PATIENCE, MAX_HELD_BYTES, MOST_BYTES_FACTOR},
+    config::{DEFAULT_SNAPSHOT_INTERVAL, ENTRIES_KEPT, FOLLOWER_PATIENCE, MAX_HELD_BYTES, MOST_BYTES_FACTOR},
 };
 use raft::eraftpb::{Message, MessageType, Snapshot, SnapshotMetadata};
 use shoal_core::store::{Export, Object, Store};
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 
 #[derive(Debug)]
 pub(super) struct Snapshots {
@@ -68,11 +68,12 @@ impl Machine {
         let entries = index.saturating_sub(self.snapshots.saved);
         let bytes = self.member.log().bytes();
         let bytes = bytes.saturating_sub(self.snapshots.held_bytes);
-        if entries < self.config.snapshot_every_entries && bytes < self.snapshot_every_bytes() {
+        let (interval, pause) = self.snapshot_interval_and_pause();
+        if entries < interval && bytes < self.snapshot_every_bytes() {
             return;
         }
         let since = now.mono_ns.saturating_sub(self.snapshots.begun_ns);
-        if u128::from(since) < self.config.snapshot_pause.as_nanos() && bytes < self.most_bytes() {
+        if u128::from(since) < pause.as_nanos() && bytes < self.most_bytes() {
             return;
         }
         let Ok(term) = raft::Storage::term(self.member.log(), index) else {
@@ -87,6 +88,19 @@ impl Machine {
             store: self.store.clone(),
         };
         self.outputs.push(Output::SaveSnapshot(Box::new(job)));
+    }
+
+    /// An interval below the default shortens the pause in proportion; otherwise it would have hardly any effect.
+    fn snapshot_interval_and_pause(&self) -> (u64, Duration) {
+        let pause = self.config.snapshot_pause;
+        if let Some(interval) = self.config.snapshot_every_entries {
+            return (interval, pause);
+        }
+        let default = DEFAULT_SNAPSHOT_INTERVAL;
+        let cluster = self.store.view().cluster();
+        let interval = cluster.map_or(default.into(), |cluster| cluster.spec.snapshot_interval);
+        let share = u32::try_from(interval).unwrap_or(default).min(default);
+        (interval, pause * share / default)
     }
 
     /// The size of the log at which the next snapshot is due. A snapshot contains the whole state, so a large state is saved
@@ -104,7 +118,9 @@ impl Machine {
         self.snapshots.not_saved(index);
         self.snapshots.saved = self.snapshots.saved.max(index);
         self.snapshots.saved_bytes = bytes;
-        let entries = ENTRIES_KEPT.min(self.config.snapshot_every_entries / 2);
+        // The cluster's interval does not shorten the log: followers that are slightly behind would need snapshots.
+        let fixed_interval = self.config.snapshot_every_entries;
+        let entries = fixed_interval.map_or(ENTRIES_KEPT, |interval| ENTRIES_KEPT.min(interval / 2));
         let bytes = self.snapshot_every_bytes() / 2;
         let surplus = self.member.log().surplus(index, entries, bytes);
         let compact = surplus.min(self.needed_by_followers(surplus, entries, now));

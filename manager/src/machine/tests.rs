@@ -1,6 +1,7 @@
 //! One member alone, with a disk that syncs when told to.
 
 mod members;
+mod settings;
 mod upgrade;
 
 use super::*;
@@ -24,7 +25,7 @@ struct Bench {
 
 fn config() -> MachineConfig {
     MachineConfig {
-        snapshot_every_entries: 40,
+        snapshot_every_entries: Some(40),
         snapshot_pause: Duration::ZERO,
         digest_every: 4,
         ..MachineConfig::new(7, 1, IdGen::from_number(1))
@@ -514,7 +515,7 @@ fn what_was_answered_survives_a_restart_and_the_log_stays_short() {
 /// A snapshot is due when the log has 64 KiB, whatever the number of its entries.
 fn config_by_bytes() -> MachineConfig {
     MachineConfig {
-        snapshot_every_entries: 10_000,
+        snapshot_every_entries: Some(10_000),
         snapshot_every_bytes: 64 << 10,
         snapshot_pause: Duration::ZERO,
         ..config()

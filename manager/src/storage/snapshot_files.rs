@@ -1,8 +1,8 @@
 //! Snapshots of the state, one sealed file each: `<index, 20 digits>.snapshot`.
 //!
 //! Written beside, synced and renamed. The newest is what counts; the one before it is kept until the next
-//! save, since a reader may still have it open. A newest file that is damaged is an error, never passed
-//! over: the log behind it is gone.
+//! save, since a reader may still have it open, and older ones if the cluster's `max_snapshots` says so. A newest
+//! file that is damaged is an error, never passed over: the log behind it is gone.
 
 use super::{
     StorageError,
@@ -16,7 +16,7 @@ use std::{
 };
 
 /// The newest and the one before.
-const KEPT: usize = 2;
+const MIN_KEPT: usize = 2;
 
 const ENDING: &str = "snapshot";
 
@@ -27,15 +27,18 @@ const HEAD_BYTES: usize = 16;
 pub(super) struct SnapshotFiles {
     folder: PathBuf,
     key: DataKey,
+    /// Files that remain after a save.
+    kept: usize,
 }
 
 impl SnapshotFiles {
     /// Opens the folder and sweeps what a crash left half written.
     pub(super) fn open(folder: &Path, key: DataKey) -> Result<Self, StorageError> {
         fs::create_dir_all(folder).map_err(|source| StorageError::io("make", folder, source))?;
-        let files = Self {
+        let mut files = Self {
             folder: folder.to_owned(),
             key,
+            kept: MIN_KEPT,
         };
         for path in files
             .paths()?
@@ -44,7 +47,14 @@ impl SnapshotFiles {
         {
             fs::remove_file(&path).map_err(|source| StorageError::io("remove", &path, source))?;
         }
+        // A snapshot from the leader may arrive before the cluster's setting is known here.
+        files.kept = files.indexes()?.len().max(MIN_KEPT);
         Ok(files)
+    }
+
+    pub(super) fn keep_old(&mut self, count: u32) {
+        let count = usize::try_from(count).unwrap_or(usize::MAX);
+        self.kept = count.saturating_add(1).max(MIN_KEPT);
     }
 
     pub(super) fn save(&self, snapshot: &SavedSnapshot) -> Result<(), StorageError> {
@@ -111,7 +121,7 @@ impl SnapshotFiles {
 
     fn drop_old(&self) -> Result<(), StorageError> {
         let indexes = self.indexes()?;
-        for index in &indexes[..indexes.len().saturating_sub(KEPT)] {
+        for index in &indexes[..indexes.len().saturating_sub(self.kept)] {
             let path = self.path(*index);
             fs::remove_file(&path).map_err(|source| StorageError::io("remove", &path, source))?;
         }

@@ -117,6 +117,26 @@ fn a_snapshot_allows_the_log_before_it_to_go() {
     assert_eq!(fs::read_dir(folder.path().join("snapshots")).unwrap().count(), 2);
 }
 
+#[test]
+fn old_snapshots_are_kept_as_set_and_across_a_restart() {
+    let folder = TempDir::new().unwrap();
+    let save = |storage: &mut Storage, index| {
+        storage.save_snapshot(&saved(index, 1)).unwrap();
+        fs::read_dir(folder.path().join("snapshots")).unwrap().count()
+    };
+    let mut storage = open(folder.path());
+    storage.keep_old_snapshots(3);
+    assert_eq!(
+        [1, 2, 3, 4, 5].map(|index| save(&mut storage, index)),
+        [1, 2, 3, 4, 4]
+    );
+    drop(storage);
+    let mut storage = open(folder.path());
+    assert_eq!(save(&mut storage, 6), 4);
+    storage.keep_old_snapshots(0);
+    assert_eq!(save(&mut storage, 7), 2);
+}
+
 fn open_again(storage: Storage, folder: &Path) -> Restore {
     drop(storage);
     open(folder).restore().unwrap()

@@ -163,7 +163,7 @@ impl Lab {
         let restored = restore(storage.restore().unwrap(), first_voters, &ProtobufCodec).unwrap();
         let seed = id * 31 + self.mono_ns;
         let config = MachineConfig {
-            snapshot_every_entries: 60,
+            snapshot_every_entries: Some(60),
             snapshot_pause: std::time::Duration::ZERO,
             ..MachineConfig::new(id, seed, IdGen::from_number(seed))
         };

@@ -149,7 +149,7 @@ impl SimMember {
     fn config(&self) -> MachineConfig {
         let seed = self.seed.wrapping_mul(7919).wrapping_add(self.incarnation);
         MachineConfig {
-            snapshot_every_entries: 60,
+            snapshot_every_entries: Some(60),
             snapshot_pause: std::time::Duration::ZERO,
             digest_every: 8,
             turn_steps: self.turn_steps,
