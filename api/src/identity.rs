@@ -4,6 +4,7 @@
 //! proves who somebody is; what they may do now is the store's word, asked elsewhere. Time is an
 //! argument. Nothing here touches a file or a socket.
 
+mod external;
 mod leaf;
 mod peer;
 mod root;
@@ -12,6 +13,7 @@ mod tests;
 mod tls;
 mod token;
 
+pub use external::{BadCertificate, ExternalRequest, check_external_root};
 pub use leaf::{Credentials, NewKey, key_digest, renewal_time};
 pub use peer::{Identity, Party, Validity};
 pub use root::{Root, root_digest};
@@ -47,6 +49,8 @@ pub enum IdentityError {
     Unreadable { what: &'static str, reason: String },
     #[error("the certificate does not say {what}: it was not made by a Shoal cluster")]
     Foreign { what: &'static str },
+    #[error("the root certificate cannot be used: {reason}")]
+    UnfitRoot { reason: &'static str },
     #[error("TLS cannot be set up with this key and certificate")]
     Tls(#[source] rustls::Error),
     #[error("TLS cannot be set up with this root certificate")]

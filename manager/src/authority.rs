@@ -1,13 +1,19 @@
 //! The cluster's certificate authority on a manager: signs, with the root that the store keeps sealed.
 //!
 //! The root's key is sealed with the cluster's key, which lies beside the log, wrapped by the node's own.
-//! Unsealed it is in memory only.
+//! Unsealed it is in memory only. A cluster with external CAs has no such key, and asks them to sign.
+
+pub(crate) mod cfssl;
+
+pub use cfssl::ExternalCaError;
 
 use crate::{
     driver::Handle,
     storage::{ClusterKey, StorageError},
 };
-use shoal_api::identity::{Identity, IdentityError, JoinToken, Root, same_secret};
+use shoal_api::identity::{
+    ExternalRequest, Identity, IdentityError, JoinToken, LiveCredentials, Root, same_secret,
+};
 use shoal_core::model::{ClusterId, Role, WallTime};
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -22,21 +28,26 @@ pub enum AuthorityError {
     Identity(#[from] IdentityError),
     #[error("the root's key is no text")]
     NotText,
+    #[error(transparent)]
+    External(#[from] ExternalCaError),
 }
 
 #[derive(Clone, Debug)]
 pub struct Authority {
     handle: Handle,
     key: Arc<ClusterKey>,
+    /// Shown to an external CA that asks for a client certificate.
+    credentials: Arc<LiveCredentials>,
     /// By the certificate it belongs to, so that a rotated root is unsealed anew.
     root: Arc<Mutex<Option<Arc<Root>>>>,
 }
 
 impl Authority {
-    pub fn new(handle: Handle, key: ClusterKey) -> Self {
+    pub fn new(handle: Handle, key: ClusterKey, credentials: Arc<LiveCredentials>) -> Self {
         Self {
             handle,
             key: Arc::new(key),
+            credentials,
             root: Arc::new(Mutex::new(None)),
         }
     }
@@ -68,10 +79,21 @@ impl Authority {
         self.key.secret()
     }
 
-    /// Signs for the public key of a request, for as long as the cluster's settings say.
-    pub fn issue(&self, csr: &str, identity: &Identity, now: WallTime) -> Result<String, AuthorityError> {
+    /// Signs for the public key of a request, for as long as the cluster's settings or its external CA say.
+    pub async fn issue(
+        &self,
+        csr: &str,
+        identity: &Identity,
+        now: WallTime,
+    ) -> Result<String, AuthorityError> {
         let view = self.handle.view();
         let cluster = view.cluster().ok_or(AuthorityError::NoCluster)?;
+        let cas = &cluster.spec.external_cas;
+        if !cas.is_empty() {
+            let request = ExternalRequest::new(csr, identity, now)?;
+            let credentials = Some(Arc::clone(&self.credentials));
+            return Ok(cfssl::sign(cas, &cluster.status.root_certificate, credentials, &request).await?);
+        }
         let root = self.root(&cluster.status.root_certificate, &cluster.status.sealed_root_key)?;
         Ok(root.issue(csr, identity, now, cluster.spec.certificate_life)?)
     }

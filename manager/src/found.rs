@@ -9,6 +9,7 @@ pub(crate) mod pools;
 pub use pools::{PoolsAsked, PoolsError};
 
 use crate::{
+    authority::{ExternalCaError, cfssl},
     codec::ProtobufCodec,
     driver::{self, DriverConfig, Ended, WriteError, wall_now},
     machine::{CorePlanning, MachineConfig},
@@ -18,7 +19,9 @@ use crate::{
 use ipnet::IpNet;
 use rand::{TryRngCore as _, rngs::OsRng};
 use serde::{Deserialize, Serialize};
-use shoal_api::identity::{Credentials, Identity, IdentityError, NewKey, Root, new_secret};
+use shoal_api::identity::{
+    Credentials, ExternalRequest, Identity, IdentityError, NewKey, Root, check_external_root, new_secret,
+};
 use shoal_core::{
     model::{
         AddressPools, Availability, Cluster, ClusterId, ClusterSpec, ClusterStatus, IdGen, JoinTokens,
@@ -84,6 +87,12 @@ pub enum FoundError {
     Random(String),
     #[error(transparent)]
     Identity(#[from] IdentityError),
+    #[error(
+        "expected the root certificate that the external CA signs with, found none: add cacert=FILE to --external-ca"
+    )]
+    NoExternalRoot,
+    #[error(transparent)]
+    ExternalCa(#[from] ExternalCaError),
     #[error(transparent)]
     Storage(#[from] StorageError),
     #[error(transparent)]
@@ -162,20 +171,16 @@ pub async fn found(config: FoundConfig) -> Result<Founded, FoundError> {
         return Err(FoundError::Occupied { path: config.folder });
     }
     let pools = config.pools.choose(&config.routes, random_bits()?)?;
-    let folder = begin(&config.folder)?;
 
     let mut ids = IdGen::new(rand::random());
-    let now = wall_now();
     let (cluster, node) = (ClusterId::mint(&mut ids), NodeId::mint(&mut ids));
-    let root = Root::generate(&cluster, now)?;
-    let key = NewKey::generate()?;
     let identity = Identity::node(cluster.clone(), node.clone(), Role::Manager);
     let spec = ClusterSpec {
         pools: pools.clone(),
         ..config.spec.clone()
     };
-    let certificate = root.issue(&key.csr_pem, &identity, now, spec.certificate_life)?;
-    let credentials = key.certified(certificate, root.certificate_pem().to_owned());
+    let (credentials, root) = first_credentials(&spec, &identity).await?;
+    let folder = begin(&config.folder)?;
 
     let member = Member {
         version: MEMBER_VERSION,
@@ -191,8 +196,8 @@ pub async fn found(config: FoundConfig) -> Result<Founded, FoundError> {
             meta: Meta::default(),
             spec,
             status: ClusterStatus {
-                root_certificate: root.certificate_pem().to_owned(),
-                sealed_root_key: sealed.seal(root.key_pem().as_bytes()),
+                root_certificate: credentials.root_pem.clone(),
+                sealed_root_key: root.map_or_else(Vec::new, |root| sealed.seal(root.key_pem().as_bytes())),
                 join_tokens: JoinTokens {
                     worker: new_secret(&mut ids),
                     manager: new_secret(&mut ids),
@@ -212,6 +217,29 @@ pub async fn found(config: FoundConfig) -> Result<Founded, FoundError> {
         pools,
         credentials,
     })
+}
+
+/// The first manager's credentials, and the new root that signed them unless an external CA did.
+async fn first_credentials(
+    spec: &ClusterSpec,
+    identity: &Identity,
+) -> Result<(Credentials, Option<Root>), FoundError> {
+    let (key, now) = (NewKey::generate()?, wall_now());
+    let cas = &spec.external_cas;
+    if cas.is_empty() {
+        let root = Root::generate(&identity.cluster, now)?;
+        let certificate = root.issue(&key.csr_pem, identity, now, spec.certificate_life)?;
+        return Ok((
+            key.certified(certificate, root.certificate_pem().to_owned()),
+            Some(root),
+        ));
+    }
+    let with_root = cas.iter().find(|ca| !ca.certificate.is_empty());
+    let root = &with_root.ok_or(FoundError::NoExternalRoot)?.certificate;
+    check_external_root(root, now)?;
+    let request = ExternalRequest::new(&key.csr_pem, identity, now)?;
+    let certificate = cfssl::sign(cas, root, None, &request).await?;
+    Ok((key.certified(certificate, root.clone()), None))
 }
 
 /// For a new data directory: an id is never used again.

@@ -186,7 +186,7 @@ impl Manager {
         };
         let (roster, seen) = watch::channel(Roster::default());
         let mounted = Mounted {
-            authority: Authority::new(parts.handle.clone(), opened.cluster_key),
+            authority: Authority::new(parts.handle.clone(), opened.cluster_key, Arc::clone(&config.live)),
             resolver,
             facts: Facts {
                 node: node.clone(),

@@ -3,7 +3,7 @@
 //! The chain was checked by TLS before; here its words are read. A certificate that does not say cluster,
 //! holder and role is foreign, whoever signed it.
 
-use super::{BACKDATED, IdentityError, one_certificate};
+use super::{BACKDATED, IdentityError, external, one_certificate};
 use shoal_core::model::{ClusterId, NodeId, Role, WallTime};
 use x509_parser::{certificate::X509Certificate, extensions::GeneralName, prelude::FromDer};
 
@@ -59,6 +59,11 @@ impl Identity {
     pub fn from_der(der: &[u8]) -> Result<Self, IdentityError> {
         let certificate = parse(der)?;
         let uris = uris_of(&certificate)?;
+        if uris.is_empty()
+            && let Some(identity) = external::identity_of(&certificate)
+        {
+            return Ok(identity);
+        }
         let after = |prefix: &str| uris.iter().find_map(|uri| uri.strip_prefix(prefix));
         let cluster = after(CLUSTER)
             .and_then(|text| text.parse().ok())
@@ -126,13 +131,16 @@ impl Identity {
 pub struct Validity {
     pub not_before: WallTime,
     pub not_after: WallTime,
+    /// The time of issue, where the certificate states it.
+    issued: Option<WallTime>,
 }
 
 impl Validity {
     /// When the certificate was made, in whole seconds.
     pub fn issued(self) -> WallTime {
         let backdated = i64::try_from(BACKDATED.as_nanos()).unwrap_or(0);
-        WallTime(self.not_before.0.saturating_add(backdated))
+        self.issued
+            .unwrap_or(WallTime(self.not_before.0.saturating_add(backdated)))
     }
 
     pub fn from_pem(pem: &str) -> Result<Self, IdentityError> {
@@ -145,11 +153,12 @@ impl Validity {
         Ok(Self {
             not_before: wall(certificate.validity().not_before.timestamp()),
             not_after: wall(certificate.validity().not_after.timestamp()),
+            issued: external::issued(&certificate),
         })
     }
 }
 
-fn parse(der: &[u8]) -> Result<X509Certificate<'_>, IdentityError> {
+pub(super) fn parse(der: &[u8]) -> Result<X509Certificate<'_>, IdentityError> {
     match X509Certificate::from_der(der) {
         Ok((_, certificate)) => Ok(certificate),
         Err(reason) => Err(IdentityError::Unreadable {

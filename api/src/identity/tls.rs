@@ -87,11 +87,11 @@ fn certified(credentials: &Credentials) -> Result<CertifiedKey, IdentityError> {
     CertifiedKey::from_der(chain, key, &provider()).map_err(IdentityError::Tls)
 }
 
-fn provider() -> Arc<CryptoProvider> {
+pub(super) fn provider() -> Arc<CryptoProvider> {
     Arc::new(ring::default_provider())
 }
 
-fn roots(root: CertificateDer<'static>) -> Result<Arc<RootCertStore>, IdentityError> {
+pub(super) fn roots(root: CertificateDer<'static>) -> Result<Arc<RootCertStore>, IdentityError> {
     let mut roots = RootCertStore::empty();
     roots.add(root).map_err(IdentityError::Tls)?;
     Ok(Arc::new(roots))

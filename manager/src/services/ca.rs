@@ -2,6 +2,8 @@
 //!
 //! The authority signs; this file decides nothing but who a certificate names, by token or by the store.
 
+mod claims;
+
 use super::{members::managers, read_failed, write_failed};
 use crate::{
     access::{Caller, Peer, caller_node},
@@ -9,6 +11,7 @@ use crate::{
     driver::{Handle, wall_now},
     found::pools::route_into,
 };
+use claims::{Claim, Claims};
 use ipnet::IpNet;
 use shoal_api::{
     convert::{Details, Malformed, status},
@@ -16,13 +19,14 @@ use shoal_api::{
     v1::{self, ErrorCode, ca_server::Ca},
 };
 use shoal_core::model::{
-    AddressPools, Availability, IdGen, Labels, Meta, Node, NodeId, NodeSpec, NodeState, NodeStatus, Role,
-    Timestamp,
+    AddressPools, Availability, IdGen, Labels, Meta, Node, NodeId, NodeSpec, NodeState, NodeStatus,
+    RequestId, Role, Timestamp,
 };
 use shoal_core::request::Request as Write;
 use shoal_core::store::StoreView;
 use std::net::IpAddr;
 use std::sync::{Mutex, PoisonError};
+use std::time::Instant;
 use tonic::{Request, Response, Status};
 
 #[derive(Debug)]
@@ -33,6 +37,8 @@ pub struct CaService {
     own: NodeId,
     /// Mints the ids of nodes that join.
     ids: Mutex<IdGen>,
+    /// Locked until a join is in the store, so that the next one sees its claim.
+    claims: tokio::sync::Mutex<Claims>,
 }
 
 impl CaService {
@@ -42,6 +48,7 @@ impl CaService {
             authority,
             own,
             ids: Mutex::new(ids),
+            claims: tokio::sync::Mutex::default(),
         }
     }
 
@@ -49,17 +56,57 @@ impl CaService {
         NodeId::mint(&mut self.ids.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    fn issue(&self, csr: &str, identity: &Identity) -> Result<String, Status> {
-        self.authority.issue(csr, identity, wall_now()).map_err(failed)
+    async fn issue(&self, csr: &str, identity: &Identity) -> Result<String, Status> {
+        self.authority
+            .issue(csr, identity, wall_now())
+            .await
+            .map_err(failed)
+    }
+
+    async fn add(&self, node: Node, claim: Claim, request: Option<RequestId>) -> Result<NodeId, Status> {
+        let mut claims = self.claims.lock().await;
+        let view = self.handle.view();
+        claims.check(&claim, |id| {
+            view.node(id).is_some_and(|node| node.description.is_none())
+        })?;
+        let write = Write::AddNode {
+            node: Box::new(node),
+            hostname: claim.hostname.clone(),
+            address: claim.address.clone(),
+        };
+        match self.handle.propose(write, request).await.map_err(write_failed)? {
+            // A retry gets the node that the first try made.
+            shoal_core::request::Response::Node { id } => {
+                claims.hold(id.clone(), claim);
+                Ok(id)
+            }
+            other => Err(Status::internal(format!("unexpected response {other:?}"))),
+        }
     }
 
     /// A certificate for a node as the store has it, with what else the node must know. Its key is remembered.
-    async fn certify(&self, id: &NodeId, csr: &str) -> Result<v1::RenewResponse, Status> {
+    /// `signed` is a certificate for the same request; it is used if it names the node as the store has it.
+    async fn certify(
+        &self,
+        id: &NodeId,
+        csr: &str,
+        signed: Option<(Identity, String)>,
+    ) -> Result<v1::RenewResponse, Status> {
         let (cluster, root_certificate) = self.authority.cluster().map_err(failed)?;
+        let role = self.handle.view().node(id).map(|node| node.spec.role);
+        let role = role.ok_or_else(|| unknown(id.as_str()))?;
+        let identity = Identity::node(cluster, id.clone(), role);
+        let certificate = match signed {
+            Some((holder, certificate)) if holder == identity => certificate,
+            Some(_) | None => self.issue(csr, &identity).await?,
+        };
+        // An external CA may take seconds, in which the node can be removed or given another role.
         let view = self.handle.view();
         let node = view.node(id).ok_or_else(|| unknown(id.as_str()))?;
-        let role = node.spec.role;
-        let certificate = self.issue(csr, &Identity::node(cluster, id.clone(), role))?;
+        if node.spec.role != role {
+            let message = format!("the role of node {id} changed while its certificate was signed");
+            return Err(status(Details::of(ErrorCode::Unavailable, message)));
+        }
         let digest = key_digest(csr).map_err(unreadable)?;
         if node.key_digest != Some(digest) {
             let node = id.clone();
@@ -75,6 +122,10 @@ impl CaService {
                 Role::Manager => self.authority.cluster_key(),
                 Role::Worker => Vec::new(),
             },
+            unlock_key: match (role, view.cluster()) {
+                (Role::Manager, Some(cluster)) => cluster.status.unlock_key.clone(),
+                (Role::Manager | Role::Worker, _) => String::new(),
+            },
         })
     }
 }
@@ -89,6 +140,10 @@ fn failed(error: AuthorityError) -> Status {
             Details::of(ErrorCode::Invalid, format!("the {what} cannot be read: {reason}")).with_field("csr")
         }
         AuthorityError::NoCluster => Details::of(ErrorCode::Unavailable, error.to_string()),
+        // Not `Unavailable`: managers would repeat the call, and the caller would give up before it learns the cause.
+        AuthorityError::External(_) => Details::of(ErrorCode::Busy, error.to_string()).with_hint(
+            "repair the CA and try again, or name another one with `shoal cluster update --external-ca`",
+        ),
         AuthorityError::Identity(_) | AuthorityError::Sealed(_) | AuthorityError::NotText => {
             tracing::error!(%error, "a certificate could not be issued");
             Details::of(ErrorCode::Internal, error.to_string())
@@ -215,21 +270,18 @@ impl Ca for CaService {
         let digest = key_digest(&message.csr).map_err(unreadable)?;
         let node = joining(self.mint(), role, availability, digest);
         // Signing first: a request that cannot be signed leaves no node behind.
-        self.issue(
-            &message.csr,
-            &Identity::node(cluster.clone(), node.id.clone(), role),
-        )?;
-        let write = Write::AddNode {
-            node: Box::new(node),
+        let identity = Identity::node(cluster.clone(), node.id.clone(), role);
+        let certificate = self.issue(&message.csr, &identity).await?;
+        let claim = Claim {
+            key: digest,
             hostname: message.hostname,
             address: message.address,
+            at: Instant::now(),
         };
-        let node_id = match self.handle.propose(write, id).await.map_err(write_failed)? {
-            // A retry gets the node that the first try made.
-            shoal_core::request::Response::Node { id } => id,
-            other => return Err(Status::internal(format!("unexpected response {other:?}"))),
-        };
-        let renewed = self.certify(&node_id, &message.csr).await?;
+        let node_id = self.add(node, claim, id).await?;
+        let renewed = self
+            .certify(&node_id, &message.csr, Some((identity, certificate)))
+            .await?;
         tracing::info!(node = %node_id, ?role, "a node joined");
         Ok(Response::new(v1::JoinResponse {
             node_id: node_id.to_string(),
@@ -239,6 +291,7 @@ impl Ca for CaService {
             root_certificate,
             managers: renewed.managers,
             cluster_key: renewed.cluster_key,
+            unlock_key: renewed.unlock_key,
         }))
     }
 
@@ -249,7 +302,7 @@ impl Ca for CaService {
                 "only a node renews its certificate",
             ))
         })?;
-        let renewed = self.certify(&id, &request.into_inner().csr).await?;
+        let renewed = self.certify(&id, &request.into_inner().csr, None).await?;
         tracing::info!(node = %id, role = ?renewed.role(), "a certificate was renewed");
         Ok(Response::new(renewed))
     }
@@ -265,7 +318,7 @@ impl Ca for CaService {
             .parse()
             .map_err(|e| Malformed::new("node_id", e))?;
         // Managers whose certificates have all expired find no leader before each has given itself a new one. That is safe with
-        // an old state too: a manager has the authority's key, and the others look a caller's node up in their own state.
+        // an old state too: a manager can have any certificate signed, and the others look a caller's node up in their own state.
         let view = if id == self.own {
             self.handle.view()
         } else {
@@ -279,9 +332,13 @@ impl Ca for CaService {
                 details.with_field("csr").with_hint("join it again with a token"),
             ));
         }
-        let renewed = self.certify(&id, &message.csr).await?;
+        let renewed = self.certify(&id, &message.csr, None).await?;
         tracing::info!(node = %id, "a node whose certificate had expired is back");
-        Ok(Response::new(renewed))
+        // A certificate request can be replayed, so it does not earn the unlock key.
+        Ok(Response::new(v1::RenewResponse {
+            unlock_key: String::new(),
+            ..renewed
+        }))
     }
 
     async fn issue_admin(
@@ -295,7 +352,7 @@ impl Ca for CaService {
         let message = request.into_inner();
         let (cluster, root_certificate) = self.authority.cluster().map_err(failed)?;
         let identity = Identity::admin(cluster.clone(), &message.name);
-        let certificate = self.issue(&message.csr, &identity)?;
+        let certificate = self.issue(&message.csr, &identity).await?;
         tracing::info!(?identity.party, ?by, "an administrator's certificate was issued");
         Ok(Response::new(v1::IssueAdminResponse {
             certificate,

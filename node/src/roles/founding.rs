@@ -40,6 +40,7 @@ impl Roles {
                 ..Membership::new(founded.cluster, founded.node, Role::Manager)
             },
             credentials: founded.credentials,
+            unlock_key: None,
         };
         identity.save(&self.config.state("node"))?;
         Ok((identity, founded.pools, bound))

@@ -4,6 +4,10 @@
 
 use crate::units::parse_duration;
 use shoal_api::v1;
+use std::{fs::File, io::Read};
+
+/// More than a manager accepts for a certificate.
+const MAX_CACERT_BYTES: u64 = 64 * 1024;
 
 #[derive(Clone, Debug, clap::Args)]
 pub(super) struct SettingArgs {
@@ -19,7 +23,7 @@ pub(super) struct SettingArgs {
     /// Log entries between a manager's snapshots (10000 in a new cluster)
     #[arg(long, value_name = "COUNT")]
     pub(super) snapshot_interval: Option<u64>,
-    /// Snapshots that a manager keeps besides its newest one (0 in a new cluster)
+    /// Snapshots that a manager keeps besides its newest one, up to 1000 (0 in a new cluster; one is always kept)
     #[arg(long, value_name = "COUNT")]
     pub(super) max_snapshots: Option<u32>,
     /// Require the unlock key to start a stopped manager
@@ -45,11 +49,72 @@ impl SettingArgs {
     }
 }
 
+/// Parses `protocol=cfssl,url=URL[,cacert=FILE]`. The manager checks the URL and the certificate.
 fn external_ca(text: &str) -> Result<v1::ExternalCa, String> {
-    Err(format!("{text}: not built"))
+    let mut ca = v1::ExternalCa::default();
+    let mut has_protocol = false;
+    for field in text.split(',') {
+        let (key, value) = field.split_once('=').unwrap_or((field, ""));
+        match key.to_ascii_lowercase().as_str() {
+            "protocol" if value.eq_ignore_ascii_case("cfssl") => has_protocol = true,
+            "protocol" => return Err(format!("expected protocol=cfssl, found {field:?}")),
+            "url" => value.clone_into(&mut ca.url),
+            "cacert" => ca.certificate = read_certificate(value)?,
+            _ => return Err(format!("expected protocol, url or cacert, found {key:?}")),
+        }
+    }
+    match (has_protocol, ca.url.is_empty()) {
+        (false, _) => Err("expected protocol=cfssl,url=URL, found no protocol".to_owned()),
+        (true, true) => Err("expected protocol=cfssl,url=URL, found no url".to_owned()),
+        (true, false) => Ok(ca),
+    }
+}
+
+fn read_certificate(path: &str) -> Result<String, String> {
+    let mut pem = String::new();
+    let read = File::open(path).and_then(|file| file.take(MAX_CACERT_BYTES).read_to_string(&mut pem));
+    read.map_err(|error| format!("cannot read the cacert {path:?}: {error}"))?;
+    // Tools such as `openssl x509 -text` write a description before the PEM.
+    match pem.find("-----BEGIN") {
+        Some(start)
+            if pem.contains("PRIVATE KEY-----")
+                || !pem[start..].starts_with("-----BEGIN CERTIFICATE-----") =>
+        {
+            Err(format!(
+                "expected only the CA's certificate in {path:?}, found a key or a request"
+            ))
+        }
+        Some(start) => Ok(pem.split_off(start)),
+        None => Err(format!("expected a certificate in PEM in {path:?}, found none")),
+    }
 }
 
 fn nanoseconds(text: &str) -> Result<u64, String> {
     u64::try_from(parse_duration(text)?.as_nanos())
         .map_err(|_too_long| format!("expected less than 500 years, found {text:?}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_external_ca_is_parsed_as_docker_does() {
+        let ca = external_ca("Protocol=CFSSL,url=https://ca/sign?a=b").unwrap();
+        assert_eq!(
+            (ca.url.as_str(), ca.certificate.as_str()),
+            ("https://ca/sign?a=b", "")
+        );
+        for (text, expected) in [
+            ("url=https://ca", "no protocol"),
+            ("protocol=cfssl", "no url"),
+            ("protocol=acme,url=https://ca", "found \"protocol=acme\""),
+            ("protocol=cfssl,url=https://ca,profile=x", "found \"profile\""),
+            ("protocol=cfssl,url=https://ca,cacert=/dev/null", "found none"),
+            ("protocol=cfssl,url=https://ca,cacert=", "cannot read"),
+        ] {
+            let error = external_ca(text).unwrap_err();
+            assert!(error.contains(expected), "{error}");
+        }
+    }
 }

@@ -1,0 +1,162 @@
+//! The client of external CAs, which speak CFSSL's signing API (`doc/api/endpoint_sign.txt` in CFSSL's source).
+//!
+//! A request holds nothing secret and no answer is used before it is verified, so plain HTTP is allowed. Over HTTPS a
+//! manager shows its own certificate if the CA asks for one, as Swarm's do.
+
+use crate::driver::wall_now;
+use reqwest::{Client, Url, header::CONTENT_TYPE, redirect};
+use rustls::{
+    ClientConfig,
+    pki_types::{CertificateDer, pem::PemObject},
+};
+use rustls_platform_verifier::Verifier;
+use serde_json::{Value, json};
+use shoal_api::identity::{BadCertificate, ExternalRequest, LiveCredentials};
+use shoal_core::model::ExternalCa;
+use std::{error::Error, sync::Arc, time::Duration};
+use tokio::time::{Instant, timeout};
+
+/// For all CAs together: a node waits 15 seconds for a renewal.
+const TOTAL_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// For one CA. Signing takes milliseconds, or a second with a hardware key.
+const TIMEOUT: Duration = Duration::from_secs(5);
+
+/// An answer is one certificate of about a kilobyte.
+const MAX_ANSWER_BYTES: usize = 64 * 1024;
+
+/// Characters of one CA's failure that are passed on: the failures of all CAs must fit a gRPC header.
+const MAX_REASON_CHARS: usize = 400;
+
+/// Used where a URL has no path.
+const SIGN_PATH: &str = "/api/v1/cfssl/sign";
+
+/// Why no external CA gave a usable certificate.
+#[derive(Debug, thiserror::Error)]
+pub enum ExternalCaError {
+    #[error("cannot set up a client for the external CA: {0}")]
+    Client(String),
+    /// One failure for each CA, with its URL.
+    #[error("no external CA signed the certificate: {}", .0.join("; "))]
+    NotSigned(Vec<String>),
+}
+
+/// Why one CA gave none.
+#[derive(Debug, thiserror::Error)]
+enum Failure {
+    #[error("is not a valid URL: {0}")]
+    Url(String),
+    #[error("cannot be reached: {0}")]
+    Unreachable(String),
+    #[error("did not answer within {:.1} s", .0.as_secs_f32())]
+    Timeout(Duration),
+    #[error("sent more than 64 KiB")]
+    TooLarge,
+    #[error("refused: {0}")]
+    Refused(String),
+    #[error("answered with HTTP status {0} and no certificate; CFSSL signs at the path {SIGN_PATH}")]
+    NoCertificate(u16),
+    #[error("returned a certificate that cannot be used: {0}")]
+    Certificate(#[from] BadCertificate),
+}
+
+/// Asks the CAs in turn, and returns the first certificate that passes all checks. `credentials` are absent while the
+/// cluster is made.
+pub(crate) async fn sign(
+    cas: &[ExternalCa],
+    root_pem: &str,
+    credentials: Option<Arc<LiveCredentials>>,
+    request: &ExternalRequest,
+) -> Result<String, ExternalCaError> {
+    let root = root_pem.to_owned();
+    // Reads the system's root certificates from disk.
+    let client = tokio::task::spawn_blocking(move || client(&root, credentials)).await;
+    let client = client.unwrap_or_else(|panic| Err(panic.into()));
+    let client = client.map_err(|error| ExternalCaError::Client(cause(error.as_ref())))?;
+    let deadline = Instant::now() + TOTAL_TIMEOUT;
+    let mut failures = Vec::new();
+    for (index, ca) in cas.iter().enumerate() {
+        // CAs that hang leave time for those after them.
+        let untried = u32::try_from(cas.len() - index).unwrap_or(u32::MAX);
+        let limit = TIMEOUT.min(deadline.saturating_duration_since(Instant::now()) / untried);
+        let signed = timeout(limit, ask(&client, &ca.url, root_pem, request)).await;
+        let failure = match signed.unwrap_or(Err(Failure::Timeout(limit))) {
+            Ok(certificate) => return Ok(certificate),
+            Err(failure) => failure.to_string(),
+        };
+        let printable = failure.chars().filter(|c| !c.is_control());
+        let reason: String = printable.take(MAX_REASON_CHARS).collect();
+        tracing::warn!(url = %ca.url, %reason, "an external CA did not sign");
+        failures.push(format!("{:.200} {reason}", ca.url));
+    }
+    Err(ExternalCaError::NotSigned(failures))
+}
+
+/// Trusts the cluster's root and the system's roots.
+fn client(
+    root_pem: &str,
+    credentials: Option<Arc<LiveCredentials>>,
+) -> Result<Client, Box<dyn Error + Send + Sync>> {
+    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let root = CertificateDer::from_pem_slice(root_pem.as_bytes())?;
+    let verifier = Verifier::new_with_extra_roots([root], Arc::clone(&provider))?;
+    let tls = ClientConfig::builder_with_provider(provider)
+        .with_safe_default_protocol_versions()?
+        .dangerous()
+        .with_custom_certificate_verifier(Arc::new(verifier));
+    let tls = match credentials {
+        Some(credentials) => tls.with_client_cert_resolver(credentials),
+        None => tls.with_no_client_auth(),
+    };
+    // The daemon's proxy is for registries; Swarm does not use it for CAs either.
+    let builder = Client::builder().no_proxy().redirect(redirect::Policy::none());
+    let builder = builder.user_agent(concat!("shoal/", env!("CARGO_PKG_VERSION")));
+    Ok(builder.tls_backend_preconfigured(tls).build()?)
+}
+
+async fn ask(
+    client: &Client,
+    url: &str,
+    root_pem: &str,
+    request: &ExternalRequest,
+) -> Result<String, Failure> {
+    let mut url = Url::parse(url).map_err(|error| Failure::Url(error.to_string()))?;
+    if url.path() == "/" {
+        url.set_path(SIGN_PATH);
+    }
+    let [role, issued] = &request.units;
+    // `hosts` is sent even when it is empty: without it CFSSL takes the names of the certificate request.
+    let body = json!({
+        "certificate_request": request.csr_pem,
+        "hosts": request.dns_names,
+        "subject": {"CN": request.common_name, "names": [{"O": request.organization, "OU": role}, {"OU": issued}]},
+    });
+    let unreachable = |error: reqwest::Error| Failure::Unreachable(cause(&error));
+    let post = client.post(url).header(CONTENT_TYPE, "application/json");
+    let mut response = post.body(body.to_string()).send().await.map_err(unreachable)?;
+    let mut answer = Vec::new();
+    while let Some(chunk) = response.chunk().await.map_err(unreachable)? {
+        if answer.len() + chunk.len() > MAX_ANSWER_BYTES {
+            return Err(Failure::TooLarge);
+        }
+        answer.extend_from_slice(&chunk);
+    }
+    let answer: Value = serde_json::from_slice(&answer).unwrap_or_default();
+    if let Some(message) = answer["errors"][0]["message"].as_str() {
+        return Err(Failure::Refused(message.to_owned()));
+    }
+    let certificate = answer["result"]["certificate"].as_str();
+    let certificate = certificate.filter(|_| response.status().is_success() && answer["success"] == true);
+    let certificate = certificate.ok_or(Failure::NoCertificate(response.status().as_u16()))?;
+    request.verify(certificate, root_pem, wall_now())?;
+    Ok(certificate.to_owned())
+}
+
+/// The innermost error: the outer ones only name the layers of the HTTP client.
+fn cause(error: &(dyn Error + 'static)) -> String {
+    let chain = std::iter::successors(Some(error), |error| (*error).source());
+    chain.last().unwrap_or(error).to_string()
+}
+
+#[cfg(test)]
+mod tests;
