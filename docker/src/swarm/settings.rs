@@ -2,18 +2,17 @@
 //!
 //! Settings that Shoal does not have are shown as Docker has them by default; a change of one is refused.
 
-use crate::{
-    fields::{Fields, says_something},
-    refusal::Refusal,
-    time::rfc3339,
-};
+use crate::{fields::Fields, refusal::Refusal, time::rfc3339};
 use serde_json::{Value, json};
 use shoal_api::v1;
+use shoal_core::model::ClusterSpec;
 
-/// What Docker says of its Raft log.
-fn raft() -> Value {
-    json!({"SnapshotInterval": 10000, "KeepOldSnapshots": 0, "LogEntriesForSlowFollowers": 500, "ElectionTick": 10, "HeartbeatTick": 1})
-}
+/// Docker's defaults for the Raft settings that cannot be changed here.
+const FIXED_RAFT: [(&str, u64); 3] = [
+    ("LogEntriesForSlowFollowers", 500),
+    ("ElectionTick", 10),
+    ("HeartbeatTick", 1),
+];
 
 /// The cluster as `/info` and `/swarm` show it.
 pub(crate) fn cluster(found: &v1::GetClusterResponse) -> Value {
@@ -31,18 +30,42 @@ pub(crate) fn cluster(found: &v1::GetClusterResponse) -> Value {
             "Name": spec.name,
             "Labels": spec.labels,
             "Orchestration": {"TaskHistoryRetentionLimit": spec.task_history_limit},
-            "Raft": raft(),
+            "Raft": raft(&spec),
             "Dispatcher": {"HeartbeatPeriod": spec.heartbeat_period_ns},
-            "CAConfig": {"NodeCertExpiry": spec.certificate_life_ns},
+            "CAConfig": ca_config(&spec),
             "TaskDefaults": {},
             "EncryptionConfig": {"AutoLockManagers": spec.autolock.unwrap_or(false)},
         },
         "TLSInfo": {"TrustRoot": status.root_certificate, "CertIssuerSubject": "", "CertIssuerPublicKey": ""},
         "RootRotationInProgress": false,
-        "DataPathPort": 2378,
+        "DataPathPort": spec.data_path_port.unwrap_or(ClusterSpec::default().data_path_port.into()),
         "DefaultAddrPool": pools.v4,
         "SubnetSize": pools.v4_subnet_length,
     })
+}
+
+fn raft(spec: &v1::ClusterSpec) -> Value {
+    let default = ClusterSpec::default();
+    let mut raft = json!({
+        "SnapshotInterval": spec.snapshot_interval.unwrap_or(default.snapshot_interval),
+        "KeepOldSnapshots": spec.max_snapshots.unwrap_or(default.max_snapshots),
+    });
+    for (name, value) in FIXED_RAFT {
+        raft[name] = value.into();
+    }
+    raft
+}
+
+fn ca_config(spec: &v1::ClusterSpec) -> Value {
+    let mut config = json!({"NodeCertExpiry": spec.certificate_life_ns});
+    let cas = spec.external_cas.iter().flat_map(|cas| &cas.list);
+    let cas: Vec<_> = cas
+        .map(|ca| json!({"Protocol": "cfssl", "URL": ca.url, "CACert": ca.certificate}))
+        .collect();
+    if !cas.is_empty() {
+        config["ExternalCAs"] = cas.into();
+    }
+    config
 }
 
 /// The cluster's settings with what Docker's say. Docker's client sends 0 for what nobody chose.
@@ -72,22 +95,46 @@ pub(super) fn changed(mut fields: Fields, mut spec: v1::ClusterSpec) -> Result<v
     {
         spec.certificate_life_ns = life;
     }
+    if authority.has("ExternalCAs") {
+        let list = authority.objects("ExternalCAs")?.into_iter().map(external_ca);
+        let list = list.collect::<Result<_, _>>()?;
+        spec.external_cas = Some(v1::ExternalCas { list });
+    }
     let mut encryption = fields.object("EncryptionConfig")?;
     spec.autolock = encryption.take_optional("AutoLockManagers")?.or(spec.autolock);
-    let said: Option<Value> = fields.take_optional("Raft")?;
-    if said.is_some_and(|said| {
-        said.as_object().is_some_and(|said| {
-            said.iter()
-                .any(|(key, value)| says_something(value) && raft()[key] != *value)
-        })
-    }) {
-        return Err(Refusal::unsupported("another value in Raft"));
-    }
+    change_raft(fields.object("Raft")?, &mut spec)?;
     fields.object("TaskDefaults")?.finish()?;
     for part in [orchestration, dispatcher, authority, encryption, fields] {
         part.finish()?;
     }
     Ok(spec)
+}
+
+fn change_raft(mut raft: Fields, spec: &mut v1::ClusterSpec) -> Result<(), Refusal> {
+    let interval = raft.take_optional("SnapshotInterval")?;
+    spec.snapshot_interval = interval
+        .filter(|interval: &u64| *interval > 0)
+        .or(spec.snapshot_interval);
+    spec.max_snapshots = raft.take_optional("KeepOldSnapshots")?.or(spec.max_snapshots);
+    for (name, fixed) in FIXED_RAFT {
+        if ![0, fixed].contains(&raft.take(name)?) {
+            return Err(Refusal::unsupported(format!(
+                "another value in {}",
+                raft.path(name)
+            )));
+        }
+    }
+    raft.finish()
+}
+
+fn external_ca(mut fields: Fields) -> Result<v1::ExternalCa, Refusal> {
+    fields.expect("Protocol", &["cfssl"])?;
+    let ca = v1::ExternalCa {
+        url: fields.take("URL")?,
+        certificate: fields.take("CACert")?,
+    };
+    fields.finish()?;
+    Ok(ca)
 }
 
 #[cfg(test)]
@@ -102,6 +149,14 @@ mod tests {
             heartbeat_period_ns: 1_000_000_000,
             certificate_life_ns: 7,
             autolock: Some(false),
+            snapshot_interval: Some(500),
+            max_snapshots: Some(3),
+            external_cas: Some(v1::ExternalCas {
+                list: vec![v1::ExternalCa {
+                    url: "https://ca".to_owned(),
+                    certificate: "root".to_owned(),
+                }],
+            }),
             ..v1::ClusterSpec::default()
         };
         let found = v1::GetClusterResponse {
@@ -117,9 +172,15 @@ mod tests {
         shown["Orchestration"]["TaskHistoryRetentionLimit"] = 2.into();
         assert_eq!(changed(&shown).unwrap().task_history_limit, 2);
         shown["Raft"]["SnapshotInterval"] = 7.into();
+        shown["Raft"]["KeepOldSnapshots"] = 0.into();
+        shown["CAConfig"]["ExternalCAs"][0]["URL"] = "https://other".into();
+        let new = changed(&shown).unwrap();
+        assert_eq!((new.snapshot_interval, new.max_snapshots), (Some(7), Some(0)));
+        assert_eq!(new.external_cas.unwrap().list[0].url, "https://other");
+        shown["Raft"]["ElectionTick"] = 7.into();
         assert_eq!(
             changed(&shown).unwrap_err().message,
-            "another value in Raft is not supported by Shoal"
+            "another value in Raft.ElectionTick is not supported by Shoal"
         );
     }
 }

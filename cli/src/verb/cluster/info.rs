@@ -12,7 +12,7 @@ use crate::{
 use anyhow::{Context, Result};
 use serde_json::{Value, json};
 use shoal_api::v1;
-use shoal_core::model::WallTime;
+use shoal_core::model::{ClusterSpec, WallTime};
 use std::time::Duration;
 
 #[derive(Clone, Debug, clap::Args)]
@@ -73,6 +73,11 @@ fn cluster_json(answer: &v1::GetClusterResponse) -> Result<Value> {
     let pools = pools(&spec)?;
     let v4: Vec<_> = pools.v4.iter().map(ToString::to_string).collect();
     let meta = cluster.meta.unwrap_or_default();
+    let settings = settings(&spec)?;
+    let cas = settings.external_cas.iter();
+    let cas: Vec<_> = cas
+        .map(|ca| json!({"Protocol": "cfssl", "URL": ca.url}))
+        .collect();
     let position = answer.position.unwrap_or_default();
     Ok(json!({
         "ID": cluster.id,
@@ -83,7 +88,12 @@ fn cluster_json(answer: &v1::GetClusterResponse) -> Result<Value> {
             "HeartbeatPeriod": spec.heartbeat_period_ns,
             "NodeCertExpiry": spec.certificate_life_ns,
             "AllowPrivileged": spec.allow_privileged.unwrap_or(true),
+            "SnapshotInterval": settings.snapshot_interval,
+            "KeepOldSnapshots": settings.max_snapshots,
+            "AutoLockManagers": settings.autolock,
+            "ExternalCAs": cas,
         },
+        "DataPathPort": settings.data_path_port,
         "DefaultAddrPool": v4,
         "SubnetSize": pools.v4_subnet_length,
         "DefaultAddrPoolIPv6": pools.v6.map(|pool| pool.to_string()),
@@ -91,6 +101,11 @@ fn cluster_json(answer: &v1::GetClusterResponse) -> Result<Value> {
         "JoinTokens": {"Worker": answer.worker_join_token, "Manager": answer.manager_join_token},
         "Epoch": position.epoch, "Index": position.index, "Digest": answer.digest,
     }))
+}
+
+/// With the defaults for settings that an older manager does not send.
+fn settings(spec: &v1::ClusterSpec) -> Result<ClusterSpec> {
+    ClusterSpec::try_from(spec.clone()).context("the manager sent malformed settings")
 }
 
 fn role(status: &v1::StatusResponse) -> &'static str {
@@ -132,6 +147,14 @@ fn cluster_rows(answer: &v1::GetClusterResponse) -> Result<Vec<(&'static str, St
         Some(false) => "forbidden",
         Some(true) | None => "",
     };
+    let settings = settings(&spec)?;
+    let urls: Vec<_> = settings.external_cas.iter().map(|ca| ca.url.as_str()).collect();
+    let certificates = match urls.is_empty() {
+        true => format!("live {life}"),
+        false => format!("signed by {}", urls.join(", ")),
+    };
+    let (interval, kept) = (settings.snapshot_interval, settings.max_snapshots.max(1));
+    let autolock = if settings.autolock { "on" } else { "" };
     Ok(vec![
         ("ID", cluster.id.clone()),
         ("Name", spec.name),
@@ -139,8 +162,14 @@ fn cluster_rows(answer: &v1::GetClusterResponse) -> Result<Vec<(&'static str, St
         ("Nodes", answer.nodes.to_string()),
         ("Managers", answer.managers.to_string()),
         ("Index", format!("{} (epoch {})", position.index, position.epoch)),
-        ("Certificates", format!("live {life}")),
+        ("Certificates", certificates),
         ("Address pools", pools),
+        ("Data path", format!("UDP port {}", settings.data_path_port)),
+        (
+            "Snapshots",
+            format!("every {interval} log entries; the newest and {kept} more are kept"),
+        ),
+        ("Autolock", autolock.to_owned()),
         ("Privileged", privileged.to_owned()),
     ])
 }

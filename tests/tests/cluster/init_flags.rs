@@ -1,0 +1,209 @@
+//! The data path port, snapshot settings and external CAs, as `cluster init` and `cluster update` set them.
+//!
+//! The external CA is the real CFSSL.
+
+use super::{
+    encrypted::{all_meet, create},
+    finish, join, nodes, wait_nodes,
+};
+use anyhow::{Context, Result, ensure};
+use serde_json::{Value, json};
+use shoal_tests::{Host, Lan, PATIENCE, until};
+use std::{
+    fs,
+    net::UdpSocket,
+    process::{Child, Stdio},
+};
+
+/// The first host's address.
+const FIRST: &str = "198.51.100.11";
+
+fn shoal(host: &Host, words: &str) -> Result<String> {
+    host.shoal(&words.split(' ').collect::<Vec<_>>())
+}
+
+fn refused(host: &Host, words: &str, reason: &str) -> Result<()> {
+    let said = host.shoal_fails(1, &words.split(' ').collect::<Vec<_>>())?;
+    ensure!(said.contains(reason), "{words}: {said}");
+    Ok(())
+}
+
+fn info(host: &Host) -> Result<Value> {
+    Ok(serde_json::from_str(&shoal(host, "cluster info --format json")?)?)
+}
+
+fn wait_log(host: &Host, words: &str) -> Result<()> {
+    until(words, PATIENCE, || {
+        let log = host.daemon_log();
+        ensure!(log.contains(words), "{log}");
+        Ok(())
+    })
+}
+
+#[test]
+fn nodes_use_the_data_path_port_and_managers_the_snapshot_settings() -> Result<()> {
+    let lan = Lan::new()?;
+    let mut hosts = vec![lan.host("one")?, lan.host("two")?];
+    let (one, two) = (&hosts[0], &hosts[1]);
+    hosts.iter().try_for_each(Host::load_busybox)?;
+    refused(one, "cluster init --data-path-port=49152", "1024 to 49151")?;
+    shoal(one, "cluster init --data-path-port=4790 --max-snapshots=3")?;
+    ensure!(info(one)?["DataPathPort"] == 4790);
+
+    let taken = two.net()?.inside(|| UdpSocket::bind("0.0.0.0:4790"))??;
+    join(two, one, "worker")?;
+    until("the taken port to be named", PATIENCE, || {
+        let node = one.inspect("node", "two")?.to_string();
+        ensure!(node.contains("another program has UDP port 4790"), "{node}");
+        Ok(())
+    })?;
+    drop(taken);
+
+    let snapshots = || Ok::<_, anyhow::Error>(fs::read_dir(one.state_dir().join("raft/snapshots"))?.count());
+    ensure!(snapshots()? == 0);
+    shoal(one, "cluster update --snapshot-interval=1")?;
+    shoal(one, "network create --opt encrypted=false plain")?;
+    let nets = create(&hosts, "plain")?;
+    all_meet(&nets, "web-plain")?;
+    until("four snapshots", PATIENCE, || {
+        let count = snapshots()?;
+        ensure!(count == 4, "{count}");
+        Ok(())
+    })?;
+
+    // The worker makes its tunnel again from what it has on disk.
+    hosts[0].kill_daemon()?;
+    hosts[1].kill_daemon()?;
+    hosts[1].router()?.run("ip", "link delete nodes")?;
+    hosts[1].start_daemon()?;
+    all_meet(&nets, "web-plain")?;
+    for host in &hosts {
+        let sockets = host.run("ss", "-Huln")?;
+        ensure!(
+            sockets.contains(":4790 ") && !sockets.contains(":2378 "),
+            "{sockets}"
+        );
+    }
+    hosts[0].start_daemon()?;
+    wait_nodes(&hosts[0], 2)?;
+    drop(nets);
+    finish(hosts)
+}
+
+/// `cfssl serve` on the first host, with the files of `make_certificates`.
+struct Cfssl(Child);
+
+impl Cfssl {
+    fn serve(lan: &Lan, host: &Host, port: u16, flags: &str) -> Result<Self> {
+        let folder = host.folder().display();
+        let script = format!(
+            "cd {folder} && exec cfssl serve -address {FIRST} -port {port} -ca root.pem -ca-key root-key.pem \
+             -config profile.json {flags}"
+        );
+        let mut command = host.command("sh");
+        let server = Self(command.args(["-c", &script]).stderr(Stdio::null()).spawn()?);
+        until("cfssl to listen", PATIENCE, || {
+            lan.net.connect(&format!("{FIRST}:{port}"))
+        })?;
+        Ok(server)
+    }
+}
+
+impl Drop for Cfssl {
+    fn drop(&mut self) {
+        drop(self.0.kill());
+        drop(self.0.wait());
+    }
+}
+
+/// Two roots, the signing profile of the documentation, and a certificate for the CA's HTTPS.
+fn make_certificates(host: &Host) -> Result<()> {
+    let usages = ["digital signature", "client auth", "server auth"];
+    let profile = json!({"signing": {"default": {"expiry": "2160h", "backdate": "1h", "usages": usages}}});
+    fs::write(host.folder().join("profile.json"), profile.to_string())?;
+    let request = json!({"CN": "Test", "key": {"algo": "ecdsa", "size": 256}});
+    fs::write(host.folder().join("request.json"), request.to_string())?;
+    let script = format!(
+        "for name in root other; do cfssl genkey -initca request.json | cfssljson -bare $name; done && \
+         sed -i s/Test/Server/ request.json && \
+         cfssl gencert -ca root.pem -ca-key root-key.pem -hostname {FIRST} request.json | cfssljson -bare server && \
+         test -s server.pem"
+    );
+    let mut command = std::process::Command::new("sh");
+    let output = command
+        .args(["-c", &script])
+        .current_dir(host.folder())
+        .output()?;
+    ensure!(output.status.success(), "is golang-cfssl installed? {output:?}");
+    Ok(())
+}
+
+#[test]
+fn an_external_ca_signs_the_certificates_of_nodes_and_clients() -> Result<()> {
+    let lan = Lan::new()?;
+    let hosts = vec![lan.host("one")?, lan.host("two")?];
+    let (one, two) = (&hosts[0], &hosts[1]);
+    make_certificates(one)?;
+    let cacert = |name: &str| format!("cacert={}/{name}.pem", one.folder().display());
+    let (root, other) = (cacert("root"), cacert("other"));
+    let http = format!("--external-ca=protocol=cfssl,url=http://{FIRST}:8888");
+    let https = format!("--external-ca=protocol=cfssl,url=https://{FIRST}:8889/api/v1/cfssl/sign");
+
+    refused(
+        one,
+        &format!("cluster init {http},{root}"),
+        ":8888 cannot be reached",
+    )?;
+    let ca = Cfssl::serve(&lan, one, 8888, "")?;
+    refused(one, &format!("cluster init {http}"), "cacert=FILE")?;
+    refused(
+        one,
+        &format!("cluster init {http},{other}"),
+        "not signed by the cluster's root",
+    )?;
+    // The first CA is not running.
+    shoal(one, &format!("cluster init {https} {http},{root}"))?;
+    ensure!(info(one)?["Spec"]["ExternalCAs"][1]["URL"] == format!("http://{FIRST}:8888"));
+
+    drop(ca);
+    let error = join(two, one, "manager").err().context("joined without a CA")?;
+    ensure!(
+        error.root_cause().to_string().contains("no external CA signed"),
+        "{error:#}"
+    );
+    ensure!(nodes(one)?.len() == 1);
+
+    let mutual_tls = "-tls-cert server.pem -tls-key server-key.pem -mutual-tls-ca root.pem";
+    let ca = Cfssl::serve(&lan, one, 8889, mutual_tls)?;
+    refused(
+        one,
+        &format!("cluster update {https},{other}"),
+        "the root cannot be changed",
+    )?;
+    shoal(one, &format!("cluster update {https}"))?;
+    join(two, one, "manager")?;
+    wait_nodes(two, 2)?;
+
+    let context = two.folder().join("context.toml");
+    fs::write(&context, shoal(two, "cluster client-cert --name me")?)?;
+    let context = context.display().to_string();
+    for words in [
+        &["context", "import", "far", &context][..],
+        &["--context", "far", "node", "ls"],
+    ] {
+        let output = two
+            .shoal_command(words)
+            .env("XDG_CONFIG_HOME", two.folder())
+            .output()?;
+        ensure!(output.status.success(), "{output:?}");
+    }
+
+    // A new role needs a new certificate.
+    drop(ca);
+    shoal(one, "node demote two")?;
+    wait_log(two, "no external CA signed")?;
+    let ca = Cfssl::serve(&lan, one, 8889, mutual_tls)?;
+    wait_log(two, "the certificate was renewed")?;
+    drop(ca);
+    finish(hosts)
+}
