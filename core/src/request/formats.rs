@@ -310,3 +310,35 @@ fn of_container(spec: &ContainerSpec) -> bool {
     });
     older != *spec || mounts
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::model::{Cluster, ClusterId, ClusterStatus, ExternalCa, IdGen, Meta};
+
+    #[test]
+    fn new_cluster_settings_are_refused_while_a_manager_of_format_10_is_a_member() {
+        let put = |change: fn(&mut ClusterSpec)| {
+            let mut cluster = Cluster {
+                id: ClusterId::mint(&mut IdGen::from_number(1)),
+                meta: Meta::default(),
+                spec: ClusterSpec::default(),
+                status: ClusterStatus::default(),
+            };
+            change(&mut cluster.spec);
+            [Change::from(cluster)]
+        };
+        assert!(check(&put(|spec| spec.task_history_limit = 1), 10).is_ok());
+        for changes in [
+            put(|spec| spec.data_path_port = 4789),
+            put(|spec| spec.snapshot_interval = 100),
+            put(|spec| spec.max_snapshots = 3),
+            put(|spec| spec.autolock = true),
+            put(|spec| spec.external_cas = vec![ExternalCa::default()]),
+        ] {
+            let refusal = check(&changes, 10).unwrap_err();
+            assert_eq!(refusal.hint.as_deref(), Some("upgrade all managers first"));
+            assert!(check(&changes, 11).is_ok());
+        }
+    }
+}

@@ -9,10 +9,11 @@ use crate::{
 };
 use shoal_core::{
     dispatcher::tables_for,
-    model::{IdGen, TaskState},
+    model::{ClusterSpec, IdGen, TaskState},
     store::{ENTRY_VERSION, StoreView},
 };
 use std::{fs, path::Path};
+use tempfile::TempDir;
 
 /// Runs the folder's only member until it has applied its log and written something of its own.
 fn run(folder: &Path) -> StoreView {
@@ -50,15 +51,22 @@ fn run(folder: &Path) -> StoreView {
     machine.view()
 }
 
-/// One node with a stack, networks, tasks of several states and a request that is remembered.
-#[test]
-fn a_folder_of_entry_version_2_opens_whole() {
+fn copy_of(folder: &str) -> TempDir {
     let state = tempfile::tempdir().unwrap();
-    let written = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/tests/version-2");
+    let written = Path::new(env!("CARGO_MANIFEST_DIR"))
+        .join("src/tests")
+        .join(folder);
     for file in fs::read_dir(written).unwrap() {
         let file = file.unwrap();
         fs::copy(file.path(), state.path().join(file.file_name())).unwrap();
     }
+    state
+}
+
+/// One node with a stack, networks, tasks of several states and a request that is remembered.
+#[test]
+fn a_folder_of_entry_version_2_opens_whole() {
+    let state = copy_of("version-2");
     let view = run(state.path());
     let cluster = view.cluster().unwrap();
     let services: Vec<&str> = view
@@ -88,6 +96,38 @@ fn a_folder_of_entry_version_2_opens_whole() {
         ENTRY_VERSION,
         "what it writes itself is of this version"
     );
+    let wrapping = WrappingKey::from_node_key(&fs::read(state.path().join("node-key.pem")).unwrap());
+    let key = ClusterKey::load_or_create(state.path(), cluster.id.as_str(), &wrapping).unwrap();
+    let root = key.open(&cluster.status.sealed_root_key).unwrap();
+    assert!(root.starts_with(b"-----BEGIN"));
+}
+
+/// One node with a stack, a secret and an encrypted network, written by the programs of commit 6672a1e.
+#[test]
+fn a_folder_of_entry_version_10_opens_whole_with_the_default_settings() {
+    let state = copy_of("version-10");
+    let view = run(state.path());
+    let cluster = view.cluster().unwrap();
+    let expected = ClusterSpec {
+        pools: cluster.spec.pools.clone(),
+        ..ClusterSpec::default()
+    };
+    assert_eq!(cluster.spec, expected);
+    assert!(cluster.status.unlock_key.is_empty());
+    let stacks: Vec<_> = view.stacks().map(|stack| stack.spec.name.as_str()).collect();
+    assert_eq!(stacks, ["kept"]);
+    let services: Vec<_> = view.services().collect();
+    assert_eq!(services.len(), 1);
+    assert_eq!(services[0].spec.name, "kept_web");
+    assert_eq!(services[0].spec.task.container.payloads.len(), 1);
+    let secrets: Vec<_> = view.payloads().map(|secret| secret.spec.name.as_str()).collect();
+    assert_eq!(secrets, ["kept_password"]);
+    assert!(view.network_by_name("kept_back").unwrap().spec.is_encrypted());
+    let running = view
+        .tasks()
+        .filter(|task| task.status.state == TaskState::Running);
+    assert_eq!(running.count(), 2);
+    assert_eq!(view.version(), ENTRY_VERSION);
     let wrapping = WrappingKey::from_node_key(&fs::read(state.path().join("node-key.pem")).unwrap());
     let key = ClusterKey::load_or_create(state.path(), cluster.id.as_str(), &wrapping).unwrap();
     let root = key.open(&cluster.status.sealed_root_key).unwrap();
