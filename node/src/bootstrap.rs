@@ -258,7 +258,15 @@ fn refuse(error: &RolesError) -> Status {
             ErrorCode::Conflict,
             "`shoal cluster leave` ends its membership; then it can join or make another",
         ),
-        RolesError::Found(FoundError::Pools(_)) => (ErrorCode::Invalid, ""),
+        RolesError::Found(
+            FoundError::Pools(_)
+            | FoundError::NoExternalRoot
+            | FoundError::Identity(shoal_api::identity::IdentityError::UnfitRoot { .. }),
+        ) => (ErrorCode::Invalid, ""),
+        RolesError::Found(FoundError::ExternalCa(_)) => (
+            ErrorCode::Unavailable,
+            "nothing has changed; repair the CA or correct --external-ca, and try again",
+        ),
         RolesError::Join(error) => (ErrorCode::Unavailable, error.hint()),
         RolesError::Listen { .. } => (
             ErrorCode::Unavailable,

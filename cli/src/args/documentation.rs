@@ -51,6 +51,8 @@ const COMMANDS: &[(&str, &str, &str)] = &[
         "cluster update",
         "autolock cert-expiry dispatcher-heartbeat external-ca max-snapshots snapshot-interval task-history-limit",
     ),
+    ("swarm unlock", "cluster unlock", ""),
+    ("swarm unlock-key", "cluster unlock-key", "quiet rotate"),
     ("swarm leave", "cluster leave", "force"),
     ("node ls", "node ls", "filter format quiet"),
     ("node ps", "node ps", "filter format no-resolve no-trunc quiet"),

@@ -73,7 +73,12 @@ pub(super) fn remove(tx: &mut Transaction<'_>, reference: &str, force: bool) -> 
 fn refuse_from_now_on(tx: &mut Transaction<'_>, node: &NodeId) {
     let Some(cluster) = tx.view.cluster() else { return };
     let mut cluster = Cluster::clone(cluster);
-    let life = cluster.spec.certificate_life.max(LEAST_CERTIFICATE_LIFE);
+    // An external CA chooses the life of certificates itself.
+    let life = if cluster.spec.external_cas.is_empty() {
+        cluster.spec.certificate_life.max(LEAST_CERTIFICATE_LIFE)
+    } else {
+        Duration::MAX
+    };
     let life = i64::try_from(life.as_nanos()).unwrap_or(i64::MAX);
     let now = tx.wall;
     let removed = &mut cluster.status.removed_nodes;

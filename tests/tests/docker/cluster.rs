@@ -224,11 +224,6 @@ fn a_swarm_is_begun_and_left() -> Result<()> {
         serde_json::from_str(&docker(&host, &["info", "--format", "{{json .Swarm.Cluster}}"])?)?;
     let limit = shown.pointer("/Spec/Orchestration/TaskHistoryRetentionLimit");
     ensure!(limit.context("no limit")? == 2, "{shown:#}");
-    docker_fails(
-        &host,
-        &["swarm", "update", "--autolock"],
-        "EncryptionConfig is not supported",
-    )?;
     docker(&host, &["swarm", "leave", "--force"])?;
     ensure!(state(&host)?.trim() == "inactive", "it is still in the cluster");
     host.finish()

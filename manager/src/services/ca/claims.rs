@@ -8,7 +8,10 @@ use shoal_api::{
     v1::ErrorCode,
 };
 use shoal_core::model::{NodeId, host_of};
-use std::time::{Duration, Instant};
+use std::{
+    net::IpAddr,
+    time::{Duration, Instant},
+};
 use tonic::Status;
 
 /// A node opens its session within a second. A machine whose join broke off can try again after this time.
@@ -36,11 +39,13 @@ impl Claims {
         self.0
             .retain(|(node, held)| awaits_session(node) && new.at.duration_since(held.at) < HELD);
         let host = host_of(&new.address);
+        // Every machine has the loopback addresses.
+        let is_own = !host.is_empty() && !host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
         for (_, held) in self.0.iter().filter(|(_, held)| held.key != new.key) {
             if !new.hostname.is_empty() && held.hostname == new.hostname {
                 return Err(taken("hostname", &format!("host name {:?}", new.hostname)));
             }
-            if !host.is_empty() && host_of(&held.address) == host {
+            if is_own && host_of(&held.address) == host {
                 return Err(taken("address", &format!("address {host}")));
             }
         }
@@ -68,6 +73,7 @@ fn taken(field: &str, what: &str) -> Status {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use shoal_api::convert::details_of;
     use shoal_core::model::IdGen;
 
     #[test]
@@ -94,11 +100,8 @@ mod tests {
             let found = claims.check(&second, |_| awaits_session).err();
             let expected =
                 refused.map(|what| format!("another machine with the {what} is joining the cluster"));
-            assert_eq!(
-                found.as_ref().map(Status::message),
-                expected.as_deref(),
-                "{second:?}"
-            );
+            let found = found.map(|status| details_of(&status).message);
+            assert_eq!(found, expected, "{second:?}");
         }
     }
 }
