@@ -19,6 +19,11 @@ const IPCTNL_MSG_CT_GET: u16 = 1;
 const IPCTNL_MSG_CT_DELETE: u16 = 2;
 const CTA_TUPLE_ORIG: u16 = 1;
 const CTA_TUPLE_REPLY: u16 = 2;
+const CTA_PROTOINFO: u16 = 4;
+const CTA_PROTOINFO_TCP: u16 = 1;
+const CTA_PROTOINFO_TCP_STATE: u16 = 1;
+/// `TCP_CONNTRACK_LAST_ACK`, `TIME_WAIT` and `CLOSE`: both ends have closed, or one has reset.
+const TCP_ENDED: std::ops::RangeInclusive<u8> = 6..=8;
 const CTA_ID: u16 = 12;
 const CTA_TUPLE_IP: u16 = 1;
 const CTA_IP_V4_SRC: u16 = 1;
@@ -43,15 +48,17 @@ pub(crate) struct Conntrack {
 pub(crate) struct Found {
     /// All of them.
     pub(crate) entries: Vec<Entry>,
-    /// Those over TCP, as their clients see them; as many as are told.
+    /// Those over TCP that have not ended, as their clients see them; as many as are told.
     pub(crate) clients: Vec<Connection>,
 }
 
-/// What names one connection.
+/// Names one connection by its reply direction, which has the backend's address. The client's direction would not do: by
+/// the time of the deletion the client may use its port for a new connection to another backend, and the kernel's id does
+/// not tell the two apart, since it is a hash of that direction and a memory address that is reused.
 #[derive(Debug)]
 pub(crate) struct Entry {
     family: Family,
-    original: Vec<u8>,
+    reply: Vec<u8>,
     id: Vec<u8>,
 }
 
@@ -92,7 +99,7 @@ impl Conntrack {
         for entry in entries {
             let header = [entry.family.number(), 0, 0, 0];
             batch.message(message(IPCTNL_MSG_CT_DELETE), 0, &header, |m| {
-                m.bytes(CTA_TUPLE_ORIG | NESTED, &entry.original)
+                m.bytes(CTA_TUPLE_REPLY | NESTED, &entry.reply)
                     .bytes(CTA_ID, &entry.id);
             });
         }
@@ -112,7 +119,7 @@ impl Entry {
     fn read(list: &Attributes<'_>, family: Family) -> Option<Self> {
         Some(Self {
             family,
-            original: list.clone().get(CTA_TUPLE_ORIG)?.to_vec(),
+            reply: list.clone().get(CTA_TUPLE_REPLY)?.to_vec(),
             id: list.clone().get(CTA_ID)?.to_vec(),
         })
     }
@@ -135,8 +142,16 @@ fn answers(list: &Attributes<'_>, family: Family) -> Option<IpAddr> {
     Word::new(attributes(tuple.get(CTA_TUPLE_IP)?).get(kind)?).address(family)
 }
 
-/// A TCP connection, as its client sees it.
+fn tcp_state(list: &Attributes<'_>) -> Option<u8> {
+    let tcp = attributes(list.clone().get(CTA_PROTOINFO)?).get(CTA_PROTOINFO_TCP)?;
+    attributes(tcp).get(CTA_PROTOINFO_TCP_STATE)?.first().copied()
+}
+
+/// A TCP connection, as its client sees it. None for one that has ended: its port may be a new connection's.
 fn connection(list: &Attributes<'_>, family: Family) -> Option<Connection> {
+    if tcp_state(list).is_some_and(|state| TCP_ENDED.contains(&state)) {
+        return None;
+    }
     let tuple = attributes(list.clone().get(CTA_TUPLE_ORIG)?);
     let protocol = attributes(tuple.clone().get(CTA_TUPLE_PROTO)?);
     if protocol.clone().get(CTA_PROTO_NUM)? != [Transport::Tcp.number()] {
@@ -155,4 +170,70 @@ fn connection(list: &Attributes<'_>, family: Family) -> Option<Connection> {
         from: end(source, CTA_PROTO_SRC_PORT)?,
         to: end(destination, CTA_PROTO_DST_PORT)?,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::namespace::Namespace;
+    use crate::netlink::Message;
+    use std::net::Ipv4Addr;
+
+    const IPCTNL_MSG_CT_NEW: u16 = 0;
+    const CTA_TIMEOUT: u16 = 7;
+    const NLM_F_CREATE: u16 = 0x400;
+    const ESTABLISHED: u8 = 3;
+    const TIME_WAIT: u8 = 7;
+    const CLIENT: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 9);
+    const VIP: Ipv4Addr = Ipv4Addr::new(10, 0, 0, 1);
+    const STOPPED: Ipv4Addr = Ipv4Addr::new(10, 0, 0, 2);
+    const RUNNING: Ipv4Addr = Ipv4Addr::new(10, 0, 0, 3);
+
+    /// Has the kernel remember a connection from the client's one port to the VIP.
+    fn track(conntrack: &mut Conntrack, backend: Ipv4Addr, state: u8) {
+        let mut batch = Batch::new();
+        let header = [Family::V4.number(), 0, 0, 0];
+        batch.message(message(IPCTNL_MSG_CT_NEW), NLM_F_CREATE, &header, |m| {
+            m.nest(CTA_TUPLE_ORIG, |m| tuple(m, (CLIENT, 40_000), (VIP, 80)));
+            m.nest(CTA_TUPLE_REPLY, |m| tuple(m, (backend, 80), (CLIENT, 40_000)));
+            m.u32_be(CTA_TIMEOUT, 120).nest(CTA_PROTOINFO, |info| {
+                info.nest(CTA_PROTOINFO_TCP, |tcp| {
+                    tcp.u8(CTA_PROTOINFO_TCP_STATE, state);
+                });
+            });
+        });
+        assert_eq!(conntrack.socket.send(&batch).unwrap(), []);
+    }
+
+    fn tuple(m: &mut Message<'_>, from: (Ipv4Addr, u16), to: (Ipv4Addr, u16)) {
+        m.nest(CTA_TUPLE_IP, |ip| {
+            ip.bytes(CTA_IP_V4_SRC, &from.0.octets());
+            ip.bytes(CTA_IP_V4_DST, &to.0.octets());
+        });
+        m.nest(CTA_TUPLE_PROTO, |ports| {
+            ports.u8(CTA_PROTO_NUM, Transport::Tcp.number());
+            ports.bytes(CTA_PROTO_SRC_PORT, &from.1.to_be_bytes());
+            ports.bytes(CTA_PROTO_DST_PORT, &to.1.to_be_bytes());
+        });
+    }
+
+    fn found(conntrack: &mut Conntrack, backend: Ipv4Addr) -> Found {
+        conntrack.answered_by(&BTreeSet::from([backend.into()])).unwrap()
+    }
+
+    #[test]
+    fn a_new_connection_from_the_port_of_an_ended_one_is_left_alone() {
+        let namespace = Namespace::unnamed().unwrap();
+        let mut conntrack = namespace.enter(Conntrack::open).unwrap().unwrap();
+        track(&mut conntrack, STOPPED, TIME_WAIT);
+        let mut old = found(&mut conntrack, STOPPED);
+        assert_eq!((old.entries.len(), old.clients.len()), (1, 0));
+        conntrack.delete(&old.entries).unwrap();
+        track(&mut conntrack, RUNNING, ESTABLISHED);
+        // The id that the kernel gives when it reuses the old entry's memory.
+        old.entries[0].id = found(&mut conntrack, RUNNING).entries.remove(0).id;
+        conntrack.delete(&old.entries).unwrap();
+        let new = found(&mut conntrack, RUNNING);
+        assert_eq!((new.entries.len(), new.clients.len()), (1, 1));
+    }
 }
