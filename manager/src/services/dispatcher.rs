@@ -48,6 +48,9 @@ const LOOK: Duration = Duration::from_secs(5);
 /// Without a leader for so long, another manager may be better off: an election takes a second.
 const LEADERLESS: Duration = Duration::from_secs(3);
 
+/// How long a new node's welcome waits for its description to be stored: less than the three heartbeats that it may miss.
+const FIRST_DESCRIPTION: Duration = Duration::from_secs(2);
+
 #[derive(Clone, Debug)]
 pub struct DispatcherService {
     handle: Handle,
@@ -186,6 +189,18 @@ async fn hello(up: &mut Streaming<SessionUp>) -> Result<(NodeDescription, Positi
     ))
 }
 
+/// Returns once the store has the node's host name. `cluster join` ends with the welcome, and the next command may name the node.
+async fn described(handle: &Handle, node: &NodeId) {
+    let mut applied = handle.applied();
+    let is_new = || {
+        handle
+            .view()
+            .node(node)
+            .is_some_and(|node| node.description.is_none())
+    };
+    while is_new() && applied.changed().await.is_ok() {}
+}
+
 /// Returns once there has been no leader for too long.
 async fn leaderless(mut leader: watch::Receiver<LeaderState>) {
     let known = |leader: &LeaderState| leader.leader.is_some();
@@ -266,6 +281,7 @@ impl Session {
         up: &mut Streaming<SessionUp>,
         shutdown: &CancellationToken,
     ) -> Result<(), End> {
+        let _late = timeout(FIRST_DESCRIPTION, described(&self.handle, &self.node)).await;
         let view = self.handle.view();
         self.say(Down::Welcome(Welcome {
             session: self.node.to_string(),
