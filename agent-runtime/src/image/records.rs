@@ -245,9 +245,7 @@ mod tests {
         let mut first = Changes::default();
         first.put_name(&name(0), &image).expect("put");
         records.apply(first).expect("apply");
-        let filler = disk.path().join("filler");
-        let mut file = std::fs::File::create(&filler).expect("create");
-        while std::io::Write::write(&mut file, &[0; 4096]).is_ok_and(|written| written > 0) {}
+        let filler = disk.fill();
         let mut refused = Changes::default();
         refused.put_name(&name(1), &image).expect("put");
         assert!(matches!(records.apply(refused), Err(RecordError::Disk(_))));
@@ -269,8 +267,7 @@ mod tests {
             records.named(&name(0)).expect("reads are served"),
             Some(image.clone())
         );
-        drop(file);
-        std::fs::remove_file(&filler).expect("remove");
+        filler.give_room_back();
         let mut after = Changes::default();
         after.put_name(&name(1), &image).expect("put");
         records.apply(after).expect("healed");

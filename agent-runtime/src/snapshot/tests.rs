@@ -34,6 +34,23 @@ impl Disk {
     pub(crate) fn path(&self) -> &Path {
         self.scratch.path()
     }
+
+    /// Takes all room that is left.
+    pub(crate) fn fill(&self) -> Filler {
+        let mut file = File::create(self.path().join("filler")).expect("create");
+        while std::io::Write::write(&mut file, &[0; 4096]).is_ok_and(|written| written > 0) {}
+        Filler(file)
+    }
+}
+
+/// The file that fills a disk.
+pub(crate) struct Filler(File);
+
+impl Filler {
+    /// Removing it would not do: a process that another test is starting has it open until its exec, and keeps its room.
+    pub(crate) fn give_room_back(self) {
+        self.0.set_len(0).expect("truncate");
+    }
 }
 
 impl Drop for Disk {
@@ -113,17 +130,14 @@ async fn removing_an_image_frees_a_full_disk() {
     load(&images, docker_save(&[big(3)], &["big:1"]))
         .await
         .expect("load");
-    let filler = disk.path().join("filler");
-    let mut file = File::create(&filler).expect("create");
-    while std::io::Write::write(&mut file, &[0; 4096]).is_ok_and(|written| written > 0) {}
+    let filler = disk.fill();
     images
         .remove("big:1", false)
         .await
         .expect("remove on a full disk");
     assert!(images.list().await.expect("list").is_empty());
     assert_eq!(stored(disk.path()), empty);
-    drop(file);
-    std::fs::remove_file(&filler).expect("remove");
+    filler.give_room_back();
     load(&images, docker_save(&[big(3)], &["big:1"]))
         .await
         .expect("load again");
