@@ -4,21 +4,25 @@
 //! Ports are held before the kernel leads to them, and names are answered after what they stand for is there.
 
 mod activity;
+mod leaving;
 mod round;
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::sync::{Arc, Weak};
+use std::time::Instant;
 
 use tokio::sync::{mpsc, oneshot, watch};
 
 pub(crate) use self::activity::Activity;
 use self::activity::Part;
+use self::leaving::Leaving;
 use self::round::Round;
 use crate::desired::{Desired, Endpoint, EndpointId, Tables};
 use crate::engine::{self, ApplyError, AttachError, EngineThread, KernelError, NetStatus};
 use crate::message::Asker;
 use crate::namespace::NamespaceId;
-use crate::nodes::{Narrow, Nodes};
+use crate::nodes::{Narrow, Nodes, until};
 use crate::process::{Process, without_ports};
 
 /// A keeper that lags this far behind makes its callers wait. Also the most that a round takes.
@@ -41,6 +45,10 @@ pub(crate) struct Keeper {
     process: Process,
     /// Goes with the handle of the network.
     engine: Weak<EngineThread>,
+    /// As the caller gave them.
+    given: Arc<Tables>,
+    leaving: Leaving,
+    /// Those that were given, but for who is leaving.
     tables: Arc<Tables>,
     /// What was found out of the ways to other nodes.
     narrow: watch::Receiver<Narrow>,
@@ -73,6 +81,8 @@ impl Keeper {
         let keeper = Self {
             process,
             engine: Arc::downgrade(&engine),
+            given: Arc::clone(&tables),
+            leaving: Leaving::default(),
             tables,
             narrow,
             tell: engine.tell.clone(),
@@ -87,8 +97,14 @@ impl Keeper {
         self.activity.clone()
     }
 
-    /// Runs until nobody can ask for anything any more. Other nodes hear of tables once they are in force.
-    pub(crate) async fn run(mut self, mut queue: mpsc::Receiver<Command>, nodes: Weak<Nodes>) {
+    /// Runs until nobody can ask for anything any more. Other nodes hear of tables once they are in force, and say which of
+    /// their backends are `leaving`.
+    pub(crate) async fn run(
+        mut self,
+        mut queue: mpsc::Receiver<Command>,
+        mut leaving: mpsc::Receiver<Vec<IpAddr>>,
+        nodes: Weak<Nodes>,
+    ) {
         let mut commands = Vec::new();
         loop {
             tokio::select! {
@@ -99,6 +115,13 @@ impl Keeper {
                     }
                     self.work_off(Round::of(commands.drain(..)), &nodes).await;
                 }
+                Some(addresses) = leaving.recv() => {
+                    if self.leaving.add(&addresses, &self.given, Instant::now()) {
+                        tracing::info!(?addresses, "this node's tables are late; backends are drained on their node's word");
+                        self.apply_again(&nodes).await;
+                    }
+                }
+                () = until(self.leaving.next_deadline()) => self.apply_again(&nodes).await,
                 Ok(()) = self.narrow.changed() => {
                     if let Err(error) = self.lead().await {
                         tracing::error!(%error, "packets to other nodes may be too long for their way");
@@ -120,12 +143,7 @@ impl Keeper {
     /// Whoever asked may have stopped waiting, so answers may be heard by nobody.
     async fn work_off(&mut self, mut round: Round, nodes: &Weak<Nodes>) {
         if let Some((tables, replies)) = round.tables.take() {
-            let applied = self.apply(Arc::clone(&tables)).await;
-            if matches!(applied, Ok(()) | Err(ApplyError::Names { .. }))
-                && let Some(nodes) = nodes.upgrade()
-            {
-                nodes.in_force(tables);
-            }
+            let applied = self.apply(tables, nodes).await;
             for reply in replies {
                 drop(reply.send(applied.clone()));
             }
@@ -147,13 +165,21 @@ impl Keeper {
         }
     }
 
-    async fn apply(&mut self, tables: Arc<Tables>) -> Result<(), ApplyError> {
+    /// After a change of who is leaving.
+    async fn apply_again(&mut self, nodes: &Weak<Nodes>) {
+        if let Err(error) = self.apply(Arc::clone(&self.given), nodes).await {
+            tracing::warn!(%error, "what other nodes say of their backends is not wholly in force");
+        }
+    }
+
+    async fn apply(&mut self, tables: Arc<Tables>, nodes: &Weak<Nodes>) -> Result<(), ApplyError> {
         let in_force = self.tables.revision;
         if tables.revision < in_force {
             let given = tables.revision;
             return Err(ApplyError::Stale { given, in_force });
         }
-        self.tables = tables;
+        self.tables = self.leaving.lay_over(&tables, Instant::now());
+        self.given = tables;
         {
             let _busy = self.activity.begin(Part::Process);
             // When it fails here it fails below.
@@ -163,6 +189,9 @@ impl Keeper {
         let _busy = self.activity.begin(Part::Process);
         let answered = self.process.answer(&self.tables).await;
         led?;
+        if let Some(nodes) = nodes.upgrade() {
+            nodes.in_force(Arc::clone(&self.tables));
+        }
         answered
             .map(|_failures| ())
             .map_err(|why| ApplyError::Names { why })

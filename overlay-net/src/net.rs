@@ -110,9 +110,10 @@ impl Net {
         let (narrow, narrowed) = watch::channel(Narrow::default());
         let (task, engine) = Keeper::open(process, desired, narrowed, start).await?;
         let (keeper, queue) = mpsc::channel(QUEUE);
-        let nodes = Arc::new(Nodes::start(router, tables, narrow, engine.tell.clone()));
+        let (leaving, left) = mpsc::channel(QUEUE);
+        let nodes = Arc::new(Nodes::start(router, tables, narrow, leaving, engine.tell.clone()));
         let activity = task.activity();
-        tokio::spawn(task.run(queue, Arc::downgrade(&nodes)));
+        tokio::spawn(task.run(queue, left, Arc::downgrade(&nodes)));
         Ok(Self {
             engine,
             keeper,

@@ -6,7 +6,7 @@
 mod quality;
 mod talk;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::future::pending;
 use std::io;
 use std::net::{IpAddr, SocketAddrV6};
@@ -74,6 +74,8 @@ struct Task {
     waiting: BTreeMap<u64, oneshot::Sender<()>>,
     ticket: u64,
     narrow: watch::Sender<Narrow>,
+    /// Gets the backends that other nodes are about to stop, and the tables still have.
+    leaving: mpsc::Sender<Vec<IpAddr>>,
     tell: watch::Sender<NetStatus>,
 }
 
@@ -96,6 +98,7 @@ impl Nodes {
         router: PathBuf,
         tables: Arc<Tables>,
         narrow: watch::Sender<Narrow>,
+        leaving: mpsc::Sender<Vec<IpAddr>>,
         tell: watch::Sender<NetStatus>,
     ) -> Self {
         let (sender, receiver) = watch::channel(tables);
@@ -110,6 +113,7 @@ impl Nodes {
             waiting: BTreeMap::new(),
             ticket: 0,
             narrow: narrow.clone(),
+            leaving: leaving.clone(),
             tell: tell.clone(),
         };
         let (within, tests) = mpsc::channel(QUEUE);
@@ -236,6 +240,9 @@ impl Task {
                     let _heard = settled.send(());
                 }
             }
+            Output::Late { nodes, about } => self.name_late(nodes, &about),
+            // What finds the queue full is said again.
+            Output::Leaving(addresses) => drop(self.leaving.try_send(addresses)),
             Output::Silent(silent) => {
                 let port = self.port();
                 let silent = silent.into_iter();
@@ -269,6 +276,18 @@ impl Task {
                 });
             }
         }
+    }
+
+    /// Whoever looks for the cause of a refused connection finds it in the log.
+    fn name_late(&self, nodes: BTreeSet<IpAddr>, about: &Matter) {
+        let nodes: Vec<_> = nodes.into_iter().filter_map(|node| self.outside(node)).collect();
+        let (addresses, what) = match about {
+            Matter::Unserved(addresses) => {
+                (addresses, "still send connections to containers that are stopped")
+            }
+            Matter::Mine(addresses) => (addresses, "not reach new containers yet"),
+        };
+        tracing::warn!(?nodes, ?addresses, "nodes did not answer in time, and may {what}");
     }
 
     /// The UDP port that this way needs between the hosts.
@@ -381,7 +400,7 @@ async fn receive(socket: Option<&Socket>, bytes: &mut [u8]) -> io::Result<(usize
     }
 }
 
-async fn until(deadline: Option<Instant>) {
+pub(crate) async fn until(deadline: Option<Instant>) {
     match deadline {
         Some(deadline) => tokio::time::sleep_until(deadline.into()).await,
         None => pending().await,

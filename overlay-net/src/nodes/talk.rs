@@ -97,6 +97,13 @@ pub(super) enum Output {
     Settled {
         ticket: u64,
     },
+    /// The node of these backends is about to stop them, and the tables that say so are late.
+    Leaving(Vec<IpAddr>),
+    /// These nodes have not agreed about this in time.
+    Late {
+        nodes: BTreeSet<IpAddr>,
+        about: Matter,
+    },
     /// The nodes that do not hear are others than before.
     Silent(BTreeMap<IpAddr, Silence>),
     /// To these nodes the longest packets do not get through, but those that are so much shorter do.
@@ -320,8 +327,13 @@ impl Talk {
             Message::Heard { .. } => {}
             Message::Ask { number, about } => {
                 let until = now + PATIENCE;
+                let waiting = self.questions.len();
                 self.questions
                     .retain(|known| (known.from, known.number) != (from, number));
+                // The first question mostly comes a moment before the tables.
+                if self.questions.len() < waiting {
+                    outputs.extend(self.leaving(from, &about));
+                }
                 let question = Question {
                     from,
                     number,
@@ -336,6 +348,16 @@ impl Talk {
                 }
             }
         }
+    }
+
+    /// A node speaks for its own backends only.
+    fn leaving(&self, asker: IpAddr, about: &Matter) -> Option<Output> {
+        let Matter::Unserved(addresses) = about else {
+            return None;
+        };
+        let is_own = |address: &IpAddr| self.tables.others.node_of(*address) == Some(asker);
+        let own: Vec<_> = addresses.iter().copied().filter(is_own).collect();
+        (!own.is_empty()).then_some(Output::Leaving(own))
     }
 
     /// At once, or when the tables have changed.
@@ -408,11 +430,15 @@ impl Talk {
         }
         let over = |asked: &Asked| asked.nodes.is_empty() || asked.until <= now;
         for (ticket, asked) in self.asked.extract_if(.., |_, asked| over(asked)) {
-            for node in asked.nodes {
+            for node in &asked.nodes {
                 // Whether it hears at all is asked at once.
                 self.nodes
-                    .entry(node)
+                    .entry(*node)
                     .and_modify(|path| (path.late, path.test_at) = (true, now));
+            }
+            if !asked.nodes.is_empty() {
+                let Asked { nodes, about, .. } = asked;
+                outputs.push(Output::Late { nodes, about });
             }
             outputs.push(Output::Settled { ticket });
         }
@@ -641,17 +667,34 @@ mod tests {
         assert_eq!(talk.handle(stranger, now), []);
     }
 
+    /// The task is a backend on this node.
+    fn lives_on(node: IpAddr) -> Input {
+        let Input::Tables(tables) = tables(&[TASK]) else {
+            unreachable!()
+        };
+        let mut tables = Tables::clone(&tables);
+        tables.others.nodes.insert(node, Arc::new(BTreeSet::from([TASK])));
+        Input::Tables(Arc::new(tables))
+    }
+
+    #[test]
+    fn a_node_that_has_to_ask_again_is_believed_about_its_own_backends() {
+        let believed = vec![Output::Leaving(vec![TASK])];
+        for (home, expected) in [(NODE, believed), ([192, 0, 2, 4].into(), Vec::new())] {
+            let (mut talk, now) = (Talk::default(), Instant::now());
+            talk.handle(lives_on(home), now);
+            let question = Message::Ask {
+                number: 3,
+                about: Matter::Unserved(vec![TASK]),
+            };
+            assert_eq!(talk.handle(says(question.clone()), now), []);
+            assert_eq!(talk.handle(says(question), now), expected);
+        }
+    }
+
     #[test]
     fn an_address_is_the_askers_once_no_other_node_has_it() {
         let (mut talk, now) = (Talk::default(), Instant::now());
-        let lives_on = |node: IpAddr| {
-            let Input::Tables(tables) = tables(&[TASK]) else {
-                unreachable!()
-            };
-            let mut tables = Tables::clone(&tables);
-            tables.others.nodes.insert(node, Arc::new(BTreeSet::from([TASK])));
-            Input::Tables(Arc::new(tables))
-        };
         talk.handle(lives_on([192, 0, 2, 4].into()), now);
         let question = Message::Ask {
             number: 3,
@@ -691,7 +734,11 @@ mod tests {
         assert_eq!(answered, [settled(2)]);
         talk.handle(settle(3), start);
         let late = talk.handle(Input::Wake, start + PATIENCE);
-        assert!(late.contains(&settled(3)), "{late:?}");
+        let named = Output::Late {
+            nodes: BTreeSet::from([NODE]),
+            about: about(),
+        };
+        assert!(late.ends_with(&[named, settled(3)]), "{late:?}");
         assert_eq!(talk.handle(settle(4), start), [settled(4)], "not again");
     }
 }

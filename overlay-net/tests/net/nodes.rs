@@ -341,6 +341,36 @@ fn other_nodes_drop_a_container_before_it_is_stopped() {
     });
 }
 
+/// Nobody gets new tables here, as when a disk or a manager stalls.
+#[test]
+fn a_node_whose_tables_are_late_drops_a_container_on_the_word_of_its_node() {
+    in_a_cluster(2, 0, |mut cluster| async move {
+        let client = cluster.container(0, 10, &["blue"]).await;
+        let stays = cluster.container(0, 11, &["blue"]).await;
+        let leaves = cluster.container(1, 12, &["blue"]).await;
+        stays.serve(80, "stays");
+        leaves.serve(80, "leaves");
+        cluster.group("blue", 100, &[&stays, &leaves]).await;
+        cluster.publish(PORT, 101, &[&stays, &leaves], 80).await;
+        let ways = [
+            (&client.namespace, vip("blue", 100)[0], 80),
+            (&cluster.outside, cluster.nodes[0].addresses[0], PORT.port),
+        ];
+        let answering = async || {
+            let mut names = BTreeSet::new();
+            for (from, to, port) in ways.iter().flat_map(|way| [way; 32]) {
+                let answer = ask(from, *to, *port).await.unwrap();
+                names.insert(answer.split(' ').next().unwrap().to_owned());
+            }
+            Vec::from_iter(names)
+        };
+        assert_eq!(answering().await, ["leaves", "stays"]);
+        let addresses = leaves.addresses[0].iter().collect();
+        cluster.nodes[1].net.leave(addresses).await;
+        assert_eq!(answering().await, ["stays"]);
+    });
+}
+
 /// A client that is far away completes its handshake some time after its connection got a backend.
 #[test]
 fn a_container_is_not_stopped_during_a_handshake() {
