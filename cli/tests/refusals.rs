@@ -2,6 +2,7 @@
 //!
 //! Whoever has none, or the wrong one, must be told what to do about it.
 
+use rustix::fs::{CWD, FileType, mknodat};
 use rustix::{
     fs::{Mode, OFlags},
     pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt},
@@ -60,8 +61,9 @@ fn each_way_to_have_no_daemon_says_what_to_do() {
         1,
         &["there is no such socket", "shoal dev up"],
     );
-    // A daemon that was killed leaves its socket behind.
-    drop(UnixListener::bind(path.join("s")).unwrap());
+    // A daemon that was killed leaves its socket behind. A listener that is closed here would stay open in a process that
+    // another test is starting.
+    mknodat(CWD, path.join("s"), FileType::Socket, Mode::RWXU, 0).unwrap();
     check(
         &shoal(path, &["node", "ls"]),
         1,

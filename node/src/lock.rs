@@ -22,7 +22,14 @@ const PAUSE: Duration = Duration::from_millis(5);
 /// The lock; released when dropped or when the process ends.
 #[derive(Debug)]
 pub struct StateLock {
-    _file: File,
+    file: File,
+}
+
+impl Drop for StateLock {
+    /// Closing is not enough: until its exec, a process that is just being started has the file open too.
+    fn drop(&mut self) {
+        let _goes_with_the_file_otherwise = self.file.unlock();
+    }
 }
 
 /// The directory could not be locked.
@@ -72,13 +79,15 @@ impl StateLock {
         file.set_len(0).map_err(fail)?;
         file.rewind().map_err(fail)?;
         writeln!(file, "{}", std::process::id()).map_err(fail)?;
-        Ok(Self { _file: file })
+        Ok(Self { file })
     }
 
     /// Does a process hold the directory's lock now? Changes nothing.
     pub fn is_held(dir: &Path) -> bool {
-        let locked = |file: File| matches!(file.try_lock(), Err(TryLockError::WouldBlock));
-        File::open(dir.join(LOCK)).is_ok_and(locked)
+        let locked = |probe: Self| matches!(probe.file.try_lock(), Err(TryLockError::WouldBlock));
+        File::open(dir.join(LOCK))
+            .map(|file| Self { file })
+            .is_ok_and(locked)
     }
 }
 
@@ -94,19 +103,10 @@ fn holder(file: &mut File) -> String {
 }
 
 #[cfg(test)]
-pub(crate) mod tests {
+mod tests {
     use super::*;
     use std::fs;
     use std::process::{Command, Stdio};
-
-    /// Waits until nobody holds it: a program that another test starts has a copy of this process's files for a moment.
-    pub(crate) fn released(dir: &Path) {
-        let deadline = Instant::now() + PATIENCE;
-        while StateLock::is_held(dir) {
-            assert!(Instant::now() < deadline, "{} is held", dir.display());
-            thread::park_timeout(PAUSE);
-        }
-    }
 
     #[test]
     fn a_second_holder_is_told_of_the_first() {
@@ -118,8 +118,10 @@ pub(crate) mod tests {
             "{error}"
         );
         assert!(StateLock::is_held(dir.path()));
+        // As a process has that is being started.
+        let _copy = lock.file.try_clone().unwrap();
         drop(lock);
-        released(dir.path());
+        assert!(!StateLock::is_held(dir.path()));
         drop(StateLock::take(dir.path()).unwrap());
     }
 

@@ -69,6 +69,7 @@ fn parse_group(text: &str, name: &str) -> Option<u32> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use rustix::fs::{CWD, FileType, Mode, mknodat};
 
     #[test]
     fn groups_are_found_by_name() {
@@ -81,7 +82,8 @@ mod tests {
     async fn a_dead_socket_is_replaced_and_a_living_one_is_not() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("shoal.sock");
-        drop(bind(&path).unwrap());
+        // Not by a listener that is closed: a process that another test is starting would keep it open.
+        mknodat(CWD, &path, FileType::Socket, Mode::RWXU, 0).unwrap();
         let living = bind(&path).unwrap();
         let mode = std::fs::metadata(&path).unwrap().permissions().mode();
         assert_eq!(mode & 0o777, MODE);

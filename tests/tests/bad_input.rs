@@ -1,6 +1,7 @@
 //! What is wrong is named, with what to do; nothing is half-changed and nothing is left over.
 
 use anyhow::{Result, bail, ensure};
+use rustix::fs::{CWD, FileType, Mode, mknodat};
 use shoal_tests::{Host, HostOptions, PATIENCE, until};
 use std::{fs, net::TcpListener, process::Stdio};
 
@@ -200,7 +201,8 @@ fn without_a_daemon_or_with_a_socket_that_refuses_the_client_says_what_to_do() -
     )?;
     fs::create_dir_all(host.folder().join("s"))?;
     let refused = host.folder().join("s/refuse.sock");
-    drop(std::os::unix::net::UnixListener::bind(&refused)?);
+    // Not by a listener that is closed: a process that another test is starting would keep it open.
+    mknodat(CWD, &refused, FileType::Socket, Mode::RWXU, 0)?;
     let address = format!("unix://{}", refused.display());
     expect(
         &host.shoal_fails(1, &["--host", &address, "node", "ls"])?,

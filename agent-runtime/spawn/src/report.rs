@@ -54,11 +54,16 @@ impl ReportPipe {
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use super::*;
+    use std::sync::Mutex;
+
+    /// Held by tests that start processes, and by those whose pipes these would keep open.
+    pub(crate) static STARTING: Mutex<()> = Mutex::new(());
 
     #[test]
     fn a_shim_that_is_gone_is_noticed() {
+        let _alone = STARTING.lock();
         let (shim, ours) = rustix::pipe::pipe().unwrap();
         let report = ReportPipe(Rc::new(RefCell::new(File::from(ours))));
         report.tie_to_shim().unwrap();

@@ -59,6 +59,23 @@ impl Drop for Disk {
     }
 }
 
+/// Runs the calling test in a process of its own, and says so; false in that process. Processes that other tests are starting
+/// have all our files open until their exec, and keep the room of those that the product removes.
+fn ran_alone() -> bool {
+    const ALONE: &str = "SHOAL_TEST_ALONE";
+    let thread = std::thread::current();
+    // On the main thread tests run one after the other.
+    let name = thread.name().filter(|name| *name != "main");
+    let (Some(name), None) = (name, std::env::var_os(ALONE)) else {
+        return false;
+    };
+    let mut own = std::process::Command::new(std::env::current_exe().expect("this program"));
+    let ended = own.args(["--exact", name]).env(ALONE, "1").output().expect("run");
+    let said = String::from_utf8_lossy(&ended.stdout);
+    assert!(ended.status.success() && said.contains("1 passed"), "{said}");
+    true
+}
+
 fn chain(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut next = error.source();
@@ -124,6 +141,9 @@ fn a_file_system_without_what_layers_need_is_named() {
 
 #[tokio::test]
 async fn removing_an_image_frees_a_full_disk() {
+    if ran_alone() {
+        return;
+    }
     let disk = Disk::tmpfs("size=24m");
     let images = open(disk.path()).await;
     let empty = stored(disk.path());
@@ -152,6 +172,9 @@ fn big(megabytes: usize) -> Vec<u8> {
 
 #[tokio::test]
 async fn a_full_disk_is_named_and_changes_nothing() {
+    if ran_alone() {
+        return;
+    }
     let disk = Disk::tmpfs("size=24m");
     let images = open(disk.path()).await;
     load(&images, docker_save(&[big(1)], &["known:1"]))
@@ -195,6 +218,9 @@ async fn a_full_disk_is_named_and_changes_nothing() {
 
 #[tokio::test]
 async fn a_disk_without_inodes_is_full_too() {
+    if ran_alone() {
+        return;
+    }
     let disk = Disk::tmpfs("size=24m,nr_inodes=120");
     let images = open(disk.path()).await;
     let before = stored(disk.path());

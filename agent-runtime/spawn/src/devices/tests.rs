@@ -125,6 +125,7 @@ fn the_kernel_enforces_it() {
     let directory = fs::File::open(&place).unwrap();
     sys::attach_device_program(directory.as_fd(), &compile(&docker_like()).unwrap()).unwrap();
     let run = |script: &str| {
+        let _alone = crate::report::tests::STARTING.lock();
         let join = format!("echo $$ > {}/cgroup.procs && {script}", place.display());
         std::process::Command::new("sh")
             .args(["-c", &join])
