@@ -77,10 +77,22 @@ impl Roles {
             self.door.send_replace(Door::Worker);
         }
         let membership = &identity.membership;
-        let managers = Managers::new(addresses(membership, listen), &live, &membership.cluster)?;
         let role = watch::Sender::new(membership.role);
-        let worker = self.start_worker(membership, listen, role.subscribe(), managers.clone());
-        let worker = worker.await?;
+        let started = async {
+            let managers = Managers::new(addresses(membership, listen), &live, &membership.cluster)?;
+            let worker = self.start_worker(membership, listen, role.subscribe(), managers.clone());
+            Ok((worker.await?, managers))
+        };
+        let (worker, managers) = match started.await {
+            Ok(started) => started,
+            Err(error) => {
+                // The daemon may go on, and the next attempt needs the manager's port and log.
+                if let ManagerState::Running(manager) = manager {
+                    manager.stop().await;
+                }
+                return Err(error);
+            }
+        };
         self.worker.send_replace(Some(worker.view()));
         let keeper = Keeper {
             site,

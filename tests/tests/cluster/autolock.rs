@@ -40,6 +40,14 @@ fn managers_lock_and_follow_the_unlock_key() -> Result<()> {
     })?;
     restart_locked(&mut two)?;
     ensure!(unlock(&two, &old).is_err());
+    // The manager starts and the worker does not: the next attempt must find the manager's port and log free.
+    let worker = two.outside(&two.state_dir().join("worker"));
+    let aside = worker.with_extension("aside");
+    fs::rename(&worker, &aside)?;
+    fs::write(&worker, "")?;
+    expect_refusal(unlock(&two, &new), "worker")?;
+    fs::remove_file(&worker)?;
+    fs::rename(&aside, &worker)?;
     unlock(&two, &new)?;
     wait_nodes(&one, 3)?;
 
