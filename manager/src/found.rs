@@ -88,7 +88,7 @@ pub enum FoundError {
     #[error(transparent)]
     Identity(#[from] IdentityError),
     #[error(
-        "expected the root certificate that the external CA signs with, found none: add cacert=FILE to --external-ca"
+        "expected the root certificate that the external CA signs with, found none: add cacert=FILE to --external-ca of `shoal cluster init`"
     )]
     NoExternalRoot,
     #[error(transparent)]

@@ -8,9 +8,12 @@ use super::{
     pools_text,
     recover::recover,
     settings::SettingArgs,
-    unlock_key::print_instructions,
+    unlock_key::{print_instructions, warn_if_unseen},
+    update::cluster,
 };
-use crate::{output::print, verb::node::AvailabilityArg, wire::refused};
+use crate::{
+    connect::Connection, failure::hinted, output::print, verb::node::AvailabilityArg, wire::refused,
+};
 use anyhow::Result;
 use shoal_api::v1;
 
@@ -49,6 +52,7 @@ pub(crate) async fn run(client: &Client, args: InitArgs) -> Result<()> {
     }
     let connection = client.connect().await?;
     let autolock = args.settings.autolock.unwrap_or(false);
+    let port = args.data_path_port.filter(|port| *port != 0).map(Into::into);
     let request = v1::InitRequest {
         name: args.name,
         listen_address: args.listen_addr,
@@ -61,11 +65,11 @@ pub(crate) async fn run(client: &Client, args: InitArgs) -> Result<()> {
         task_history_limit: args.settings.task_history_limit,
         heartbeat_period_ns: args.settings.dispatcher_heartbeat,
         certificate_life_ns: args.settings.cert_expiry,
-        data_path_port: args.data_path_port.filter(|port| *port != 0).map(Into::into),
+        data_path_port: port,
         snapshot_interval: args.settings.snapshot_interval,
         max_snapshots: args.settings.max_snapshots,
         autolock,
-        external_cas: args.settings.external_ca,
+        external_cas: args.settings.external_ca.clone(),
     };
     let made = connection
         .bootstrap()
@@ -73,6 +77,27 @@ pub(crate) async fn run(client: &Client, args: InitArgs) -> Result<()> {
         .await
         .map_err(refused)?
         .into_inner();
+    warn_if_unseen(autolock, tell(&connection, made, &args.settings, port).await)
+}
+
+/// Says how to go on with the cluster that was made, if it has the settings and the data path port that were asked for.
+async fn tell(
+    connection: &Connection,
+    made: v1::InitResponse,
+    settings: &SettingArgs,
+    port: Option<u32>,
+) -> Result<()> {
+    let stored = cluster(connection).await?.spec.unwrap_or_default();
+    let other_port = port.is_some() && stored.data_path_port != port;
+    if let Some(flag) = settings
+        .ignored(&stored)
+        .or(other_port.then_some("--data-path-port"))
+    {
+        return Err(hinted(
+            format!("the cluster is made, but shoald has ignored {flag}"),
+            "It runs an older release: run `shoal cluster leave --force`, upgrade and restart shoald, and make the cluster again.",
+        ));
+    }
     let mut text = format!(
         "Cluster {} is made: this node ({}) is its manager.\n",
         made.cluster_id, made.node_id
@@ -81,15 +106,15 @@ pub(crate) async fn run(client: &Client, args: InitArgs) -> Result<()> {
         let pools = pools_text(&pools.try_into()?);
         text.push_str(&format!("Networks get their addresses from {pools}.\n"));
     }
-    let command = command(&made.worker_join_token, &manager_address(&connection).await?);
+    let command = command(&made.worker_join_token, &manager_address(connection).await?);
     text.push_str(&format!(
         "\nTo add a worker to this cluster, run on the new machine:\n\n    {command}\n\n\
          To add a manager, run `shoal cluster join-token manager` here and follow what it says.\n"
     ));
     print(&text)?;
-    if autolock {
+    if stored.autolock() {
         print("\n")?;
-        print_instructions(&connection).await?;
+        print_instructions(connection).await?;
     }
     Ok(())
 }

@@ -47,6 +47,23 @@ impl SettingArgs {
             spec.external_cas = Some(v1::ExternalCas { list });
         }
     }
+
+    /// A flag that the cluster does not show after it was sent: an older release skips the fields that it does not know.
+    pub(super) fn ignored(&self, stored: &v1::ClusterSpec) -> Option<&'static str> {
+        let mut wanted = stored.clone();
+        self.apply(&mut wanted);
+        let has_ca = |spec: &v1::ClusterSpec| spec.external_cas.iter().any(|cas| !cas.list.is_empty());
+        let flags = [
+            (
+                "--snapshot-interval",
+                wanted.snapshot_interval == stored.snapshot_interval,
+            ),
+            ("--max-snapshots", wanted.max_snapshots == stored.max_snapshots),
+            ("--autolock", wanted.autolock() == stored.autolock()),
+            ("--external-ca", has_ca(&wanted) == has_ca(stored)),
+        ];
+        flags.into_iter().find(|(_, shown)| !shown).map(|(flag, _)| flag)
+    }
 }
 
 /// Parses `protocol=cfssl,url=URL[,cacert=FILE]`. The manager checks the URL and the certificate.
@@ -97,6 +114,29 @@ fn nanoseconds(text: &str) -> Result<u64, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use clap::Parser;
+
+    #[derive(Parser)]
+    struct Line {
+        #[command(flatten)]
+        settings: SettingArgs,
+    }
+
+    #[test]
+    fn a_setting_that_an_older_release_skipped_is_named() {
+        for (flag, value) in [
+            ("--snapshot-interval", "=7"),
+            ("--max-snapshots", "=7"),
+            ("--autolock", ""),
+            ("--external-ca", "=protocol=cfssl,url=https://ca"),
+        ] {
+            let settings = Line::parse_from(["update", &format!("{flag}{value}")]).settings;
+            let mut stored = v1::ClusterSpec::default();
+            assert_eq!(settings.ignored(&stored), Some(flag));
+            settings.apply(&mut stored);
+            assert_eq!(settings.ignored(&stored), None);
+        }
+    }
 
     #[test]
     fn an_external_ca_is_parsed_as_docker_does() {

@@ -20,6 +20,25 @@ pub(crate) struct UnlockKeyArgs {
 pub(crate) async fn run(client: &Client, args: UnlockKeyArgs) -> Result<()> {
     let connection = client.connect().await?;
     if args.rotate {
+        // A cluster without a key is told so, and not warned of a new one.
+        key(&connection).await?;
+    }
+    warn_if_unseen(args.rotate, show(&connection, &args).await)
+}
+
+/// Managers use a new key as soon as it is stored, whatever becomes of the command that was to print it.
+pub(super) fn warn_if_unseen(makes_a_key: bool, outcome: Result<()>) -> Result<()> {
+    outcome.map_err(|error| match makes_a_key {
+        true => hinted(
+            format!("{error:#}"),
+            "There may be a new unlock key all the same: run `shoal cluster unlock-key` before a manager restarts.",
+        ),
+        false => error,
+    })
+}
+
+async fn show(connection: &Connection, args: &UnlockKeyArgs) -> Result<()> {
+    if args.rotate {
         let request = v1::RotateUnlockKeyRequest {
             request_id: request_id(),
         };
@@ -27,14 +46,14 @@ pub(crate) async fn run(client: &Client, args: UnlockKeyArgs) -> Result<()> {
         rotated.map_err(refused)?;
     }
     if args.quiet {
-        return print(&format!("{}\n", key(&connection).await?));
+        return print(&format!("{}\n", key(connection).await?));
     }
     if args.rotate {
         print(
             "The unlock key was rotated. Keep the old one until every manager has run with the new one.\n\n",
         )?;
     }
-    print_instructions(&connection).await
+    print_instructions(connection).await
 }
 
 /// Prints the key and how to use it.
@@ -59,4 +78,17 @@ async fn key(connection: &Connection) -> Result<String> {
         ));
     }
     Ok(key)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_failure_keeps_its_words_and_warns_of_a_key_that_nobody_saw() {
+        let failed = || Err(hinted("no leader", "Try again."));
+        let said = |makes_a_key| warn_if_unseen(makes_a_key, failed()).unwrap_err().to_string();
+        assert_eq!(said(false), "no leader\nTry again.");
+        assert!(said(true).starts_with("no leader\nTry again.\nThere may be a new unlock key"));
+    }
 }

@@ -2,8 +2,14 @@
 //!
 //! They are read, changed and written back; what a flag does not name stays.
 
-use super::{Client, settings::SettingArgs, unlock_key::print_instructions};
+use super::{
+    Client,
+    settings::SettingArgs,
+    unlock_key::{print_instructions, warn_if_unseen},
+};
 use crate::{
+    connect::Connection,
+    failure::hinted,
     output::print,
     verb::{request_id, rewrite::rewrite},
     wire::refused,
@@ -24,10 +30,19 @@ pub(crate) struct UpdateArgs {
 
 pub(crate) async fn run(client: &Client, args: UpdateArgs) -> Result<()> {
     let connection = client.connect().await?;
+    let makes_a_key = args.settings.autolock == Some(true);
+    warn_if_unseen(makes_a_key, update(&connection, &args).await)
+}
+
+pub(super) async fn cluster(connection: &Connection) -> Result<v1::Cluster> {
+    let answer = connection.control().get_cluster(v1::GetClusterRequest {}).await;
+    let cluster = answer.map_err(refused)?.into_inner().cluster;
+    cluster.context("the manager sent no cluster")
+}
+
+async fn update(connection: &Connection, args: &UpdateArgs) -> Result<()> {
     rewrite(async || {
-        let answer = connection.control().get_cluster(v1::GetClusterRequest {}).await;
-        let cluster = answer.map_err(refused)?.into_inner().cluster;
-        let cluster = cluster.context("the manager sent no cluster")?;
+        let cluster = cluster(connection).await?;
         let mut spec = cluster.spec.unwrap_or_default();
         spec.allow_privileged = args.allow_privileged.or(spec.allow_privileged);
         args.settings.apply(&mut spec);
@@ -39,10 +54,24 @@ pub(crate) async fn run(client: &Client, args: UpdateArgs) -> Result<()> {
         Ok(connection.control().update_cluster(request).await)
     })
     .await?;
-    print("Cluster updated.\n")?;
-    if args.settings.autolock == Some(true) {
-        print("\n")?;
-        print_instructions(&connection).await?;
+    if let Some(flag) = args
+        .settings
+        .ignored(&cluster(connection).await?.spec.unwrap_or_default())
+    {
+        return Err(hinted(
+            format!("the leader has ignored {flag}"),
+            "It may run a release without that setting: upgrade all managers, then run the command again.",
+        ));
     }
-    Ok(())
+    print("Cluster updated.\n")?;
+    match args.settings.autolock {
+        Some(true) => {
+            print("\n")?;
+            print_instructions(connection).await
+        }
+        Some(false) => {
+            print("Keep the unlock key, if there was one, until every manager has run without it.\n")
+        }
+        None => Ok(()),
+    }
 }
