@@ -48,7 +48,7 @@ const LOOK: Duration = Duration::from_secs(5);
 /// Without a leader for so long, another manager may be better off: an election takes a second.
 const LEADERLESS: Duration = Duration::from_secs(3);
 
-/// How long a new node's welcome waits for its description to be stored: less than the three heartbeats that it may miss.
+/// How long a new node's welcome waits for its description to be stored, or for two of the three heartbeats that it may miss.
 const FIRST_DESCRIPTION: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Debug)]
@@ -281,7 +281,8 @@ impl Session {
         up: &mut Streaming<SessionUp>,
         shutdown: &CancellationToken,
     ) -> Result<(), End> {
-        let _late = timeout(FIRST_DESCRIPTION, described(&self.handle, &self.node)).await;
+        let patience = FIRST_DESCRIPTION.min(self.period * 2);
+        let _late = timeout(patience, described(&self.handle, &self.node)).await;
         let view = self.handle.view();
         self.say(Down::Welcome(Welcome {
             session: self.node.to_string(),
