@@ -282,6 +282,9 @@ impl Task {
     fn name_late(&self, nodes: BTreeSet<IpAddr>, about: &Matter) {
         let nodes: Vec<_> = nodes.into_iter().filter_map(|node| self.outside(node)).collect();
         let (addresses, what) = match about {
+            Matter::Unserved(none) if none.is_empty() => {
+                (none, "still have encrypted connections on their way here")
+            }
             Matter::Unserved(addresses) => {
                 (addresses, "still send connections to containers that are stopped")
             }
