@@ -2,9 +2,8 @@
 //!
 //! Whoever has none, or the wrong one, must be told what to do about it.
 
-use rustix::fs::{CWD, FileType, mknodat};
 use rustix::{
-    fs::{Mode, OFlags},
+    fs::{CWD, FileType, Mode, OFlags, mknodat},
     pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt},
 };
 use std::{
