@@ -9,6 +9,7 @@ mod complete;
 mod compose_files;
 mod connect;
 mod context;
+mod core_dump;
 mod docker_config;
 mod failure;
 mod filter;
@@ -27,6 +28,7 @@ use clap::Parser as _;
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
+    core_dump::forbid();
     match complete::answered() {
         Ok(false) => {}
         Ok(true) => return ExitCode::SUCCESS,
