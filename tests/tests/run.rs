@@ -410,3 +410,27 @@ fn what_compose_files_ask_of_a_host_is_carried_out_or_said() -> Result<()> {
     ensure!(folder.join("file").exists());
     host.finish()
 }
+
+#[test]
+fn dockers_default_network_and_log_options_are_accepted() -> Result<()> {
+    let host = Host::with_busybox("bridge")?;
+    let flags = ["--network", "bridge", "--log-opt", "tag=web"];
+    let words = [
+        &["run", "--rm"][..],
+        &flags,
+        &["busybox:1", "ls", "/sys/class/net"],
+    ]
+    .concat();
+    let ran = host.shoal_output(&words)?;
+    ensure!(String::from_utf8_lossy(&ran.stdout).contains("eth0"), "{ran:?}");
+    let created = host.try_create("web", &flags, &SLEEP)?;
+    let updated = host.shoal_output(&["service", "update", "-q", "--log-opt", "tag=other", "web"])?;
+    for output in [ran, created, updated] {
+        let notes = String::from_utf8_lossy(&output.stderr)
+            .matches("note: --log-opt tag: no effect")
+            .count();
+        ensure!(output.status.success() && notes == 1, "{output:?}");
+    }
+    host.shoal(&["exec", "web.1", "test", "-e", "/sys/class/net/eth0"])?;
+    host.finish()
+}

@@ -44,7 +44,7 @@ pub(crate) struct CreateLists {
     /// Port to publish: [ADDRESS:][PUBLISHED:]TARGET[/udp], or published=…,target=…,protocol=…,mode=ingress|host
     #[arg(short, long, value_name = "PORT", value_parser = ports)]
     publish: Vec<Ports>,
-    /// Network to join: its name, name=…,alias=…,ip=…,ip6=…, or host or none
+    /// Network to join: its name, name=…,alias=…,ip=…,ip6=…, or bridge (the default), host or none
     #[arg(long, value_parser = network, add = names(Names::Networks))]
     network: Vec<NetworkArg>,
     /// Placement constraint: node.labels.zone==a
@@ -263,9 +263,13 @@ impl UpdateLists {
             .labels
             .retain(|key, _| !self.container_label_rm.contains(key));
         add_labels(&mut container.labels, self.container_label_add);
-        container.sysctls.retain(|name, _| !self.sysctl_rm.contains(name));
+        container
+            .sysctls
+            .retain(|name, _| !has_key(&self.sysctl_rm, name));
         add_labels(&mut container.sysctls, self.sysctl_add);
-        container.ulimits.retain(|name, _| !self.ulimit_rm.contains(name));
+        container
+            .ulimits
+            .retain(|name, _| !has_key(&self.ulimit_rm, name));
         container.ulimits.extend(self.ulimit_add);
         container
             .mounts
@@ -294,11 +298,7 @@ impl UpdateLists {
         let added = self.publish_add.into_iter().flat_map(|ports| ports.0);
         change(&mut spec.ports, &[], added.collect());
         let reserved = &mut spec.task.generic_reservations;
-        // As Docker takes it, with the number or without.
-        reserved.retain(|kind, _| {
-            let mut removed = self.generic_resource_rm.iter();
-            !removed.any(|text| text.split('=').next() == Some(kind))
-        });
+        reserved.retain(|kind, _| !has_key(&self.generic_resource_rm, kind));
         let placement = &mut spec.task.placement;
         change(
             &mut placement.constraints,
@@ -327,6 +327,11 @@ fn change_capabilities(list: &mut Vec<String>, named: &[String], opposite: &[Str
             list.push(name.clone());
         }
     }
+}
+
+/// Whether one of the values is `KEY` or `KEY=VALUE`: Docker removes by either.
+fn has_key(values: &[String], key: &str) -> bool {
+    values.iter().any(|text| text.split('=').next() == Some(key))
 }
 
 fn removed_host(text: &str) -> Result<(String, Option<String>), String> {

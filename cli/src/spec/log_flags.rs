@@ -7,6 +7,18 @@ use super::values::{Pair, pair};
 use clap::Args;
 use shoal_core::model::{Bytes, ContainerSpec, LogSpec};
 
+/// Options of Docker's json-file driver that are accepted and have no effect.
+const UNUSED_OPTIONS: [&str; 8] = [
+    "tag",
+    "labels",
+    "labels-regex",
+    "env",
+    "env-regex",
+    "compress",
+    "mode",
+    "max-buffer-size",
+];
+
 #[derive(Clone, Debug, Default, Args)]
 pub(crate) struct LogFlags {
     /// Logging driver: json-file, local or journald, which mean the files of the node
@@ -21,6 +33,7 @@ pub(crate) struct LogFlags {
 enum LogOption {
     MaxSize(Bytes),
     MaxFiles(u32),
+    Unused(&'static str),
 }
 
 impl LogFlags {
@@ -34,9 +47,22 @@ impl LogFlags {
             match *option {
                 LogOption::MaxSize(size) => log.max_size = Some(size),
                 LogOption::MaxFiles(files) => log.max_files = Some(files),
+                LogOption::Unused(_) => {}
             }
         }
         container.log = log;
+    }
+
+    /// A note for the user that names the options without effect, if any were given.
+    pub(crate) fn note(&self) -> Option<String> {
+        let given = |name: &&'static str| self.log_opt.contains(&LogOption::Unused(name));
+        let unused: Vec<&str> = UNUSED_OPTIONS.into_iter().filter(given).collect();
+        (!unused.is_empty()).then(|| {
+            format!(
+                "shoal: note: --log-opt {}: no effect: the node's logs have only the options max-size and max-file",
+                unused.join(", ")
+            )
+        })
     }
 }
 
@@ -61,7 +87,11 @@ fn option(text: &str) -> Result<LogOption, String> {
             .parse()
             .map(LogOption::MaxFiles)
             .map_err(|_not_one| format!("expected a number of files, found {value:?}")),
-        _ => Err(format!("expected max-size= or max-file=, found {text:?}")),
+        other => UNUSED_OPTIONS
+            .into_iter()
+            .find(|name| *name == other)
+            .map(LogOption::Unused)
+            .ok_or_else(|| format!("expected max-size= or max-file=, found {text:?}")),
     }
 }
 
@@ -75,7 +105,8 @@ mod tests {
             ("max-size=10m", Ok(LogOption::MaxSize(Bytes(10 << 20)))),
             ("max-file=3", Ok(LogOption::MaxFiles(3))),
             ("max-file=x", Err("a number of files")),
-            ("tag=web", Err("expected max-size=")),
+            ("tag=web", Ok(LogOption::Unused("tag"))),
+            ("syslog-format=rfc5424", Err("expected max-size=")),
         ] {
             match (option(text), expect) {
                 (Ok(found), Ok(expected)) => assert_eq!(found, expected, "{text}"),
@@ -84,5 +115,32 @@ mod tests {
             }
         }
         assert!(driver("json-file").is_ok() && driver("syslog").is_err());
+    }
+
+    #[test]
+    fn options_without_effect_are_named_in_a_note() {
+        let flags = |options: &[&str]| LogFlags {
+            log_driver: None,
+            log_opt: options.iter().map(|text| option(text).unwrap()).collect(),
+        };
+        assert_eq!(flags(&["max-size=1m", "max-file=2"]).note(), None);
+        let all = flags(&[
+            "tag={{.Name}}",
+            "labels=a,b",
+            "labels-regex=^a",
+            "env=A",
+            "env-regex=^A",
+            "compress=true",
+            "mode=non-blocking",
+            "max-buffer-size=4m",
+            "max-file=2",
+        ]);
+        let note = all.note().unwrap();
+        let expect =
+            "--log-opt tag, labels, labels-regex, env, env-regex, compress, mode, max-buffer-size: no effect";
+        assert!(note.contains(expect), "{note}");
+        let mut container = ContainerSpec::default();
+        all.apply(&mut container);
+        assert_eq!((container.log.max_size, container.log.max_files), (None, Some(2)));
     }
 }

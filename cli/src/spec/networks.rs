@@ -1,13 +1,19 @@
 //! `--network` and its like: which networks a service joins, and under which further names.
 //!
-//! `host` and `none` are no networks but the container's network mode: they stand alone.
+//! `host` and `none` are no networks but the container's network mode: they stand alone. So does `bridge`, Docker's name for
+//! the network of containers that name none.
 
-use shoal_core::model::{Addresses, NetworkMode, NetworkUse, ServiceSpec};
+use shoal_core::model::{Addresses, NetworkMode, NetworkUse, ServiceSpec, TaskSpec};
 use std::str::FromStr;
+
+/// Docker's name for the default network. `default` is not another one: for a stack's service it is the stack's network.
+const BRIDGE: &str = "bridge";
 
 /// One value of `--network`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum NetworkArg {
+    /// The network of a service that names none.
+    Default,
     Mode(NetworkMode),
     Join(NetworkUse),
     /// That of a container of this service.
@@ -22,7 +28,7 @@ pub(super) fn other_service(text: &str) -> Option<String> {
     (!name.is_empty()).then(|| name.to_owned())
 }
 
-/// `NAME`, `host`, `none`, `container:SERVICE`, or `name=NAME,alias=ALIAS,…`.
+/// `NAME`, `bridge`, `host`, `none`, `container:SERVICE`, or `name=NAME,alias=ALIAS,…`.
 pub(crate) fn network(text: &str) -> Result<NetworkArg, String> {
     if let Some(service) = other_service(text) {
         return Ok(NetworkArg::Share(service));
@@ -54,8 +60,10 @@ pub(crate) fn network(text: &str) -> Result<NetworkArg, String> {
     if wanted.network.is_empty() {
         return Err(format!("expected a network's name, host or none, found {text:?}"));
     }
-    let Some(mode) = mode_named(&wanted.network) else {
-        return Ok(NetworkArg::Join(wanted));
+    let predefined = match mode_named(&wanted.network) {
+        Some(mode) => NetworkArg::Mode(mode),
+        None if wanted.network == BRIDGE => NetworkArg::Default,
+        None => return Ok(NetworkArg::Join(wanted)),
     };
     if !wanted.aliases.is_empty() {
         return Err(format!("{} has no names, so no aliases", wanted.network));
@@ -63,7 +71,11 @@ pub(crate) fn network(text: &str) -> Result<NetworkArg, String> {
     if wanted.addresses != Addresses::default() || wanted.mac_address.is_some() {
         return Err(format!("{} gives no addresses to choose", wanted.network));
     }
-    Ok(NetworkArg::Mode(mode))
+    Ok(predefined)
+}
+
+fn is_in_default(task: &TaskSpec) -> bool {
+    task.container.network == NetworkMode::Networks && task.networks.is_empty()
 }
 
 fn parsed<T: FromStr>(text: &str, expected: &str) -> Result<T, String> {
@@ -95,6 +107,7 @@ pub(crate) fn change(
 ) -> Result<(), String> {
     let has = joined_text(spec);
     let task = &mut spec.task;
+    let was_in_default = is_in_default(task);
     for name in removed {
         let before = task.networks.len();
         task.networks.retain(|place| place.network != *name);
@@ -104,15 +117,17 @@ pub(crate) fn change(
         {
             task.container.network = NetworkMode::Networks;
             task.container.network_service = None;
-        } else if task.networks.len() == before {
+        } else if task.networks.len() == before && !(was_in_default && name == BRIDGE) {
             return Err(format!(
                 "--network-rm: the service does not join {name}; it joins {has}"
             ));
         }
     }
+    let wants_default = added.contains(&NetworkArg::Default);
     for wanted in added {
         let joins = task.container.network == NetworkMode::Networks;
         match (wanted, (joins, task.networks.first())) {
+            (NetworkArg::Default, _) => {}
             (NetworkArg::Mode(mode), (true, None)) => task.container.network = mode,
             (NetworkArg::Mode(mode), _) if mode == task.container.network => {}
             (NetworkArg::Share(service), (true, None)) => {
@@ -133,6 +148,12 @@ pub(crate) fn change(
                 );
             }
         }
+    }
+    if wants_default && !is_in_default(task) {
+        return Err(format!(
+            "bridge is the default network, for services that join no other, and this one joins {}; leave out one of them",
+            joined_text(spec)
+        ));
     }
     Ok(())
 }

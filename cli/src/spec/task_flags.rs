@@ -75,7 +75,7 @@ pub(crate) struct TaskFlags {
     #[command(flatten)]
     health: HealthFlags,
     #[command(flatten)]
-    log: LogFlags,
+    pub(crate) log: LogFlags,
     #[command(flatten)]
     windows: WindowsFlags,
 }

@@ -108,6 +108,9 @@ async fn make(
     args: CreateArgs,
     begin: Begin,
 ) -> Result<(Connection, v1::CreateContainerResponse, String)> {
+    if let Some(text) = args.log.note() {
+        note(&text);
+    }
     let env = args.lists.env_of_files()?;
     let node = args.node.clone().unwrap_or_default();
     let unless_stopped = args.restart.unless_stopped;

@@ -111,7 +111,7 @@ pub(crate) struct CreateArgs {
     #[command(flatten)]
     health: HealthFlags,
     #[command(flatten)]
-    log: LogFlags,
+    pub(super) log: LogFlags,
     #[command(flatten)]
     pub(super) lists: CreateLists,
     /// Image to run
@@ -141,12 +141,17 @@ pub(super) fn service(args: CreateArgs, env: BTreeMap<String, String>) -> Result
     args.lists.apply(&mut spec, &|name| std::env::var(name).ok())?;
     if args.ip.is_some() || args.ip6.is_some() {
         let network = spec.task.networks.first_mut();
-        let network = network.ok_or("--ip: the host's network and none give no addresses to choose")?;
+        let network = network.ok_or(
+            "--ip: bridge, host and none give no addresses to choose; name a network that you created",
+        )?;
         network.addresses.v4 = args.ip.or(network.addresses.v4);
         network.addresses.v6 = args.ip6.or(network.addresses.v6);
     }
     if !args.network_alias.is_empty() && spec.task.networks.is_empty() {
-        return Err("--network-alias: the host's network and none have no names".to_owned());
+        return Err(
+            "--network-alias: bridge, host and none have no names; name a network that you created"
+                .to_owned(),
+        );
     }
     for network in &mut spec.task.networks {
         network.aliases.extend_from_slice(&args.network_alias);
@@ -327,6 +332,8 @@ mod tests {
             ("-v x:y img", "expected SOURCE:TARGET"),
             ("--ip 10.0.0.5 img", "--network"),
             ("--network host --ip 10.0.0.5 img", "no addresses to choose"),
+            ("--network bridge --ip 10.0.0.5 img", "no addresses to choose"),
+            ("--network bridge --network-alias a img", "have no names"),
             ("-v /a:/b:/c img", "expected SOURCE:TARGET"),
             ("--network none --network-alias a img", "have no names"),
             ("--tmpfs /x:huge img", "\"huge\" is not supported"),

@@ -6,7 +6,7 @@ use super::{Client, WaitArgs, warn};
 use crate::{
     complete::{Names, names},
     failure::usage,
-    output::print,
+    output::{note, print},
     registry_login,
     spec::{CreateLists, TaskFlags, invented_name},
     verb::request_id,
@@ -58,6 +58,9 @@ pub(crate) async fn run(client: &Client, args: CreateArgs) -> Result<()> {
     let wait = args.wait;
     let (no_resolve_image, with_registry_auth) = (args.no_resolve_image, args.with_registry_auth);
     let own = |name: &str| std::env::var(name).ok();
+    if let Some(text) = args.flags.log.note() {
+        note(&text);
+    }
     let env = args.lists.env_of_files()?;
     let spec = spec(args, env, &own).map_err(usage)?;
     let connection = client.connect().await?;
@@ -266,6 +269,72 @@ pub(crate) mod tests {
             ("--max-concurrent 2 img", "expected the mode replicated-job"),
             ("--mode job img", "replicated-job, global-job"),
             ("--oom-score-adj 2000 img", "2000"),
+        ] {
+            let error = spec_of(line).unwrap_err();
+            assert!(error.contains(expect), "{line}: {error}");
+        }
+    }
+
+    #[test]
+    fn placement_restart_memory_and_group_flags_reach_their_fields() {
+        let spec = spec_of(
+            "--replicas-max-per-node 2 --reserve-cpu 0.25 --restart-window 2m --memory-swappiness 0 \
+             --group audio --group 20 --log-driver json-file --log-opt max-file=3 img",
+        );
+        let task = spec.unwrap().task;
+        assert_eq!(task.placement.max_replicas_per_node, 2);
+        assert_eq!(task.reservations.cpu.0, 250_000_000);
+        assert_eq!(task.restart.window.unwrap().as_secs(), 120);
+        assert_eq!(task.container.memory_swappiness, Some(0));
+        assert_eq!(task.container.groups, ["audio", "20"]);
+        assert_eq!(task.container.log.max_files, Some(3));
+        assert!(spec_of("--memory-swappiness 101 img").is_err());
+    }
+
+    #[test]
+    fn a_later_env_file_wins_and_a_flag_wins_over_all_files() {
+        let folder = tempfile::tempdir().unwrap();
+        let file = |name: &str, text: &str| {
+            let path = folder.path().join(name);
+            std::fs::write(&path, text).unwrap();
+            format!("--env-file={}", path.display())
+        };
+        let first = file("first", "# comment\nA=1\n\nB=1\nC=1\nRAW=\"a $B\" # kept\n");
+        let second = file("second", "B=2\r\nC=2\nEMPTY=\n");
+        let line = Line::try_parse_from(["create", "-e", "C=3", &first, &second, "img"]).unwrap();
+        let env = line.args.lists.env_of_files().unwrap();
+        let env = spec(line.args, env, &|_| None).unwrap().task.container.env;
+        let found: Vec<_> = env
+            .iter()
+            .map(|(name, value)| format!("{name}={value}"))
+            .collect();
+        assert_eq!(found, ["A=1", "B=2", "C=3", "EMPTY=", "RAW=\"a $B\" # kept"]);
+        let line = Line::try_parse_from(["create", &file("broken", "NOT OK=1\n"), "img"]).unwrap();
+        let error = line.args.lists.env_of_files().unwrap_err().to_string();
+        assert!(error.contains("broken"), "{error}");
+    }
+
+    #[test]
+    fn the_network_bridge_is_the_default_one() {
+        let plain = spec_of("--name web img").unwrap();
+        for name in ["bridge", "name=bridge"] {
+            assert_eq!(
+                spec_of(&format!("--name web --network {name} img")).unwrap(),
+                plain,
+                "{name}"
+            );
+        }
+        for (line, expect) in [
+            (
+                "--network bridge --network front img",
+                "bridge is the default network",
+            ),
+            (
+                "--network host --network bridge img",
+                "bridge is the default network",
+            ),
+            ("--network name=bridge,alias=a img", "no aliases"),
+            ("--network name=bridge,ip=10.0.0.5 img", "no addresses"),
         ] {
             let error = spec_of(line).unwrap_err();
             assert!(error.contains(expect), "{line}: {error}");

@@ -7,7 +7,7 @@ use crate::{
     complete::{Names, names},
     connect::Connection,
     failure::usage,
-    output::print,
+    output::{note, print},
     registry_login,
     spec::{TaskFlags, UpdateLists, Words, words},
     verb::{request_id, rewrite::rewrite},
@@ -18,6 +18,7 @@ use shoal_api::v1;
 use shoal_core::model::{Service, ServiceSpec};
 
 #[derive(Clone, Debug, clap::Args)]
+#[command(mut_arg("generic_resource", as_generic_resource_add))]
 pub(crate) struct UpdateArgs {
     /// Run this image
     #[arg(long)]
@@ -48,12 +49,23 @@ pub(crate) struct UpdateArgs {
     service: String,
 }
 
+/// `service create` shares this flag; Docker gives it another name in `service update`.
+fn as_generic_resource_add(flag: clap::Arg) -> clap::Arg {
+    flag.long("generic-resource-add")
+        .alias(None)
+        .alias("generic-resource")
+        .help("Add or update a reserved generic resource (0 = none)")
+}
+
 pub(crate) async fn run(client: &Client, args: UpdateArgs) -> Result<()> {
     if args.rollback {
         if changes_something(&args).map_err(usage)? {
             return Err(usage("other flags may not be combined with --rollback"));
         }
         return rollback::roll_back(client, &args.service, None, args.wait).await;
+    }
+    if let Some(text) = args.flags.log.note() {
+        note(&text);
     }
     let connection = client.connect().await?;
     let own = |name: &str| std::env::var(name).ok();
@@ -211,6 +223,12 @@ mod tests {
                 "--network b --network c",
             ),
             ("--network a", "--network-rm a", ""),
+            ("--network a", "--network-rm a --network-add bridge", ""),
+            (
+                "--network bridge",
+                "--network-rm bridge --network-add a",
+                "--network a",
+            ),
             (
                 "--network a",
                 "--network-add name=a,alias=x",
@@ -238,6 +256,13 @@ mod tests {
         for (before, update, expect) in [
             ("--network a", "--network-rm b", "does not join b; it joins a"),
             ("--network a", "--network-add host", "stand alone"),
+            (
+                "--network a",
+                "--network-add bridge",
+                "bridge is the default network",
+            ),
+            ("--network a", "--network-rm bridge", "does not join bridge"),
+            ("--network host", "--network-rm bridge", "does not join bridge"),
             ("--network host", "--network-add a", "stand alone"),
         ] {
             let before = spec_of(&format!("--name web {before} img")).unwrap();
@@ -260,6 +285,110 @@ mod tests {
             let args = Line::try_parse_from(words).unwrap().args;
             let after = changed(args, before, &|_| None).unwrap();
             assert_eq!(after.task.container.image_digest, expect);
+        }
+    }
+
+    #[test]
+    fn generic_resources_are_added_by_the_flag_that_the_help_shows() {
+        let help = <Line as clap::CommandFactory>::command()
+            .render_help()
+            .to_string();
+        assert!(help.contains("--generic-resource-add <KIND=NUMBER>"), "{help}");
+        for update in ["--generic-resource-add gpu=2", "--generic-resource gpu=2"] {
+            check(
+                "--name web img",
+                update,
+                "--name web --generic-resource gpu=2 img",
+            );
+        }
+    }
+
+    #[test]
+    fn list_flags_add_and_remove_only_what_they_name() {
+        const BASE: &str = "--name web --container-label a=1 --container-label b=2 \
+            --placement-pref spread=node.labels.a --placement-pref spread=node.labels.b --group 10 --group 20 \
+            --sysctl net.a=1 --sysctl net.b=2 --ulimit nofile=1:2 --ulimit nproc=3 --host a:192.0.2.1 \
+            --dns-search a.example --dns-search b.example --dns-option use-vc --dns-option ndots:2 img";
+        for (update, from, to) in [
+            ("--container-label-add c=3", " img", " --container-label c=3 img"),
+            ("--container-label-add a=9", "label a=1", "label a=9"),
+            ("--container-label-rm a", "--container-label a=1 ", ""),
+            (
+                "--container-label-add a=9 --container-label-rm a",
+                "label a=1",
+                "label a=9",
+            ),
+            (
+                "--placement-pref-add spread=node.labels.c",
+                " img",
+                " --placement-pref spread=node.labels.c img",
+            ),
+            ("--placement-pref-add spread=node.labels.a", "", ""),
+            (
+                "--placement-pref-rm spread=node.labels.a",
+                "--placement-pref spread=node.labels.a ",
+                "",
+            ),
+            ("--group-add 30", " img", " --group 30 img"),
+            ("--group-add 10", "", ""),
+            ("--group-rm 10", "--group 10 ", ""),
+            ("--sysctl-add net.c=3", " img", " --sysctl net.c=3 img"),
+            ("--sysctl-add net.a=9", "net.a=1", "net.a=9"),
+            ("--sysctl-rm net.a", "--sysctl net.a=1 ", ""),
+            ("--sysctl-rm net.a=1", "--sysctl net.a=1 ", ""),
+            ("--ulimit-add core=0", " img", " --ulimit core=0 img"),
+            ("--ulimit-add nofile=5:6", "nofile=1:2", "nofile=5:6"),
+            ("--ulimit-rm nofile", "--ulimit nofile=1:2 ", ""),
+            ("--ulimit-rm nofile=1:2", "--ulimit nofile=1:2 ", ""),
+            ("--host-add a:192.0.2.2", " img", " --host a:192.0.2.2 img"),
+            ("--host-add a:192.0.2.1", "", ""),
+            ("--dns-search-rm a.example", "--dns-search a.example ", ""),
+            ("--dns-option-rm ndots:2", "--dns-option ndots:2 ", ""),
+        ] {
+            assert!(BASE.contains(from), "{from}");
+            check(BASE, update, &BASE.replace(from, to));
+        }
+    }
+
+    #[test]
+    fn a_device_rule_is_added_once() {
+        let mut spec = spec_of("--name web img").unwrap();
+        for rule in ["c 42:* rmw", "b 8:0 r", "c 42:* rmw"] {
+            let line = Line::try_parse_from(["update", "--device-cgroup-rule-add", rule, "web"]);
+            spec = changed(line.unwrap().args, spec, &|_| None).unwrap();
+        }
+        assert_eq!(spec.task.container.device_rules, ["c 42:* rmw", "b 8:0 r"]);
+    }
+
+    #[test]
+    fn single_settings_are_kept_changed_and_reset() {
+        for (setting, other, reset) in [
+            (
+                "--replicas-max-per-node=2",
+                "--replicas-max-per-node=3",
+                "--replicas-max-per-node=0",
+            ),
+            ("--reserve-cpu=0.5", "--reserve-cpu=2", "--reserve-cpu=0"),
+            (
+                "--restart-window=1m",
+                "--restart-window=5s",
+                "--restart-window=0s",
+            ),
+            (
+                "--memory-swappiness=60",
+                "--memory-swappiness=0",
+                "--memory-swappiness=-1",
+            ),
+            (
+                "--log-opt=max-file=3",
+                "--log-opt=max-size=1m",
+                "--log-driver=local",
+            ),
+        ] {
+            let create = format!("--name web {setting} img");
+            check(&create, "--env-rm A", &create);
+            check(&create, other, &create.replace(setting, other));
+            check(&create, reset, "--name web img");
         }
     }
 }
