@@ -2,6 +2,8 @@
 //!
 //! `SHOAL_BLESS=1 cargo test -p shoal-cli documentation` writes them anew.
 
+mod refused_values;
+
 use super::Arguments;
 use clap::CommandFactory;
 use shoal_core::model::{ClusterSpec, UpdateConfig, UpdateOrder};
@@ -230,7 +232,7 @@ fn the_document_on_swarm_lists_flags_and_defaults() {
     let document = fs::read_to_string(&path).unwrap();
     let (before, rest) = document.split_once(BEGIN).expect("the line before the tables");
     let (found, after) = rest.split_once(END).expect("the line after the tables");
-    let written = format!("{}\n{}", commands(), defaults());
+    let written = format!("{}\n{}\n{}", commands(), refused_values::table(), defaults());
     if std::env::var_os("SHOAL_BLESS").is_some() {
         fs::write(&path, format!("{before}{BEGIN}{written}{END}{after}")).unwrap();
     } else {

@@ -1,0 +1,173 @@
+//! The table in `docs/swarm.md` of flag values that Docker accepts and Shoal refuses.
+//!
+//! Each row has examples, which a test gives to the command line's parser and to the managers' checks of a service.
+
+use crate::{args::Arguments, verb::spec_of};
+use clap::{Parser, error::ErrorKind};
+use shoal_core::validate;
+use std::fmt::Write as _;
+
+struct RefusedValues {
+    command: &'static str,
+    flag: &'static str,
+    description: &'static str,
+    instead: &'static str,
+    refused: &'static [&'static str],
+    /// These show that the value is refused, and not the rest of the command.
+    accepted: &'static [&'static str],
+}
+
+const ROWS: &[RefusedValues] = &[
+    RefusedValues {
+        command: "service create",
+        flag: "log-driver",
+        description: "drivers other than `json-file`, `local` and `journald`",
+        instead: "the node keeps all logs; `shoal service logs` shows them",
+        refused: &[
+            "none", "syslog", "gelf", "fluentd", "awslogs", "splunk", "gcplogs",
+        ],
+        accepted: &["json-file", "local", "journald"],
+    },
+    RefusedValues {
+        command: "service create",
+        flag: "log-opt",
+        description: "options that the driver `json-file` does not have",
+        instead: "`max-size` and `max-file`; its other options are accepted and have no effect",
+        refused: &["syslog-format=rfc5424", "fluentd-async=true"],
+        accepted: &["max-size=1m", "max-file=2", "tag=web"],
+    },
+    RefusedValues {
+        command: "service create",
+        flag: "network",
+        description: "`driver-opt=`, `link-local-ip=`, `gw-priority=`",
+        instead: "`alias=`, `ip=`, `ip6=` and `mac-address=`; the first network is the way out",
+        refused: &[
+            "name=a,driver-opt=b=c",
+            "name=a,link-local-ip=169.254.1.1",
+            "name=a,gw-priority=1",
+        ],
+        accepted: &["name=a,alias=b", "bridge"],
+    },
+    RefusedValues {
+        command: "service create",
+        flag: "mount",
+        description: "`type=cluster`, `type=npipe`",
+        instead: "the types `bind`, `volume`, `tmpfs` and `image`",
+        refused: &["type=cluster,src=data,dst=/a", "type=npipe,src=data,dst=/a"],
+        accepted: &["type=volume,src=data,dst=/a"],
+    },
+    RefusedValues {
+        command: "service create",
+        flag: "mount",
+        description: "`volume-driver=` with a plugin",
+        instead: "the driver `local`, which mounts NFS and CIFS too",
+        refused: &["src=data,dst=/a,volume-driver=rclone"],
+        accepted: &["src=data,dst=/a,volume-driver=local"],
+    },
+    RefusedValues {
+        command: "service create",
+        flag: "stop-grace-period",
+        description: "more than an hour",
+        instead: "at most `1h`",
+        refused: &["61m"],
+        accepted: &["1h"],
+    },
+    RefusedValues {
+        command: "run",
+        flag: "security-opt",
+        description: "`label=` other than `label=disable`; `writable-cgroups=`",
+        instead: "containers have no SELinux labels",
+        refused: &[
+            "label=type:svirt_apache_t",
+            "label=level:s0",
+            "writable-cgroups=true",
+        ],
+        accepted: &["label=disable"],
+    },
+    RefusedValues {
+        command: "run",
+        flag: "ipc",
+        description: "`none`",
+        instead: "`private`, `shareable`, `host` or `container:NAME`",
+        refused: &["none"],
+        accepted: &["private", "shareable", "host", "container:web"],
+    },
+    RefusedValues {
+        command: "run",
+        flag: "gpus",
+        description: "`options=`",
+        instead: "the node's CDI files describe its GPUs",
+        refused: &["all,options=a=b"],
+        accepted: &["all"],
+    },
+    RefusedValues {
+        command: "run",
+        flag: "tmpfs",
+        description: "`mpol=`, and mount flags such as `mand` and `dirsync`",
+        instead: "`size=`, `mode=`, `uid=`, `gid=`, `nr_inodes=`, `exec`, `ro` and other common options",
+        refused: &["/a:mpol=local", "/a:mand", "/a:dirsync"],
+        accepted: &["/a:size=1m,mode=700,uid=1,gid=1,nr_inodes=1k,exec,ro"],
+    },
+    RefusedValues {
+        command: "network create",
+        flag: "driver",
+        description: "plugins",
+        instead: "`overlay`, `bridge`, `macvlan` or `ipvlan`",
+        refused: &["weave"],
+        accepted: &["overlay", "bridge", "macvlan", "ipvlan"],
+    },
+    RefusedValues {
+        command: "service inspect",
+        flag: "format",
+        description: "templates with `with` or variables, in other commands too",
+        instead: "`if`, `range` and full field names",
+        refused: &["{{with .ID}}{{.}}{{end}}", "{{$id := .ID}}"],
+        accepted: &["{{if .ID}}{{.ID}}{{end}}"],
+    },
+];
+
+pub(super) fn table() -> String {
+    let mut out = "| flag | values that only Docker accepts | in Shoal |\n|---|---|---|\n".to_owned();
+    for row in ROWS {
+        let RefusedValues {
+            command,
+            flag,
+            description,
+            instead,
+            ..
+        } = row;
+        writeln!(out, "| `{command} --{flag}` | {description} | {instead} |").unwrap();
+    }
+    out
+}
+
+/// Why the value is refused, if it is.
+fn refusal(row: &RefusedValues, value: &str) -> Option<String> {
+    let flag = format!("--{}={value}", row.flag);
+    let words = ["shoal"].into_iter().chain(row.command.split(' '));
+    if let Err(error) = Arguments::try_parse_from(words.chain([flag.as_str(), "name"])) {
+        let kind = error.kind();
+        assert!(
+            matches!(kind, ErrorKind::ValueValidation | ErrorKind::InvalidValue),
+            "{error}"
+        );
+        return Some(error.to_string());
+    }
+    if row.command != "service create" {
+        return None;
+    }
+    let faults = validate::service(&spec_of(&format!("{flag} name")).unwrap());
+    faults.into_iter().next().map(|fault| fault.message)
+}
+
+#[test]
+fn the_listed_values_are_refused() {
+    for row in ROWS {
+        for value in row.refused {
+            assert!(refusal(row, value).is_some(), "--{} {value}", row.flag);
+        }
+        for value in row.accepted {
+            assert_eq!(refusal(row, value), None, "--{} {value}", row.flag);
+        }
+    }
+}
