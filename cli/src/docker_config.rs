@@ -179,8 +179,9 @@ impl DockerConfig {
     fn helper(&self, registry: &str) -> Option<Helper> {
         let own = self.json.get("credHelpers").and_then(Value::as_object);
         let own = own.and_then(|helpers| {
-            let mut found = helpers.iter().filter(|(key, _)| host_of(key) == registry);
-            found.next().map(|(_, name)| name)
+            let mut by_host = helpers.iter().filter(|(key, _)| host_of(key) == registry);
+            let exact = helpers.get(key_of(registry));
+            exact.or_else(|| by_host.next().map(|(_, name)| name))
         });
         let name = own.or_else(|| self.json.get("credsStore"))?.as_str()?;
         (!name.is_empty()).then(|| Helper::new(name))
@@ -310,5 +311,49 @@ mod tests {
         ] {
             assert_eq!(host_of(typed), expect, "{typed}");
         }
+    }
+
+    #[test]
+    fn a_registrys_own_helper_wins_over_the_store_and_the_store_over_the_file() {
+        // No such helpers exist, so the error names the one that was chosen.
+        let (_folder, config) = config(
+            r#"{
+                "auths": {"own.example": {"auth": "YTpi"}, "other.example": {"auth": "YTpi"}, "file.example": {"auth": "YTpi"}},
+                "credsStore": "absent-store",
+                "credHelpers": {
+                    "https://own.example": "absent-address", "own.example": "absent-own",
+                    "https://old.example/v1/": "absent-old", "file.example": "",
+                    "docker.io": "absent-short", "https://index.docker.io/v1/": "absent-hub"
+                }
+            }"#,
+        );
+        for (registry, helper) in [
+            ("own.example", "absent-own"),
+            ("old.example", "absent-old"),
+            ("docker.io", "absent-hub"),
+            ("own.example:5000", "absent-store"),
+            ("other.example", "absent-store"),
+        ] {
+            let error = config.login(registry).unwrap_err().to_string();
+            assert!(
+                error.contains(&format!("docker-credential-{helper},")),
+                "{registry}: {error}"
+            );
+        }
+        // As in Docker, an empty name chooses the file.
+        assert_eq!(config.login("file.example").unwrap(), Some(login("a", "b")));
+    }
+
+    #[test]
+    fn a_login_is_not_written_to_the_file_when_its_helper_fails() {
+        let text = r#"{"credHelpers": {"own.example": "absent-own"}}"#;
+        let (folder, mut config) = config(text);
+        let path = folder.path().join("config.json");
+        assert!(config.keep("own.example", &login("a", "b")).is_err());
+        assert_eq!(fs::read_to_string(&path).unwrap(), text);
+        assert_eq!(
+            config.keep("other.example", &login("a", "b")).unwrap(),
+            Kept::File(path)
+        );
     }
 }
