@@ -8,6 +8,9 @@ mod containers;
 #[path = "planning/large.rs"]
 mod large;
 #[cfg(test)]
+#[path = "planning/powers.rs"]
+mod powers;
+#[cfg(test)]
 #[path = "planning/properties.rs"]
 mod properties;
 #[cfg(test)]

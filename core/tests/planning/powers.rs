@@ -1,0 +1,111 @@
+//! The cluster setting `allow-privileged=false` refuses each power over the host.
+//!
+//! Each is tried in a new service and in an update, and is accepted where the setting is true.
+
+use super::world::{self, World};
+use shoal_core::{model::*, request::Request};
+
+type SpecChange = fn(&mut ContainerSpec);
+
+/// Each power, with the field that its refusal names.
+const POWERS: &[(&str, SpecChange)] = &[
+    ("privileged", |spec| spec.privileged = true),
+    ("devices", |spec| spec.devices.push(fuse())),
+    ("device_rules", |spec| {
+        spec.device_rules.push("c 42:* rmw".to_owned());
+    }),
+    ("host_pid", |spec| spec.host_pid = true),
+    ("ipc", |spec| spec.ipc = IpcMode::Host),
+    ("seccomp_unconfined", |spec| spec.seccomp_unconfined = true),
+    ("apparmor", |spec| spec.apparmor = Some("unconfined".to_owned())),
+    ("system_paths_unconfined", |spec| {
+        spec.system_paths_unconfined = true;
+    }),
+    ("cap_add", |spec| spec.cap_add.push("SYS_ADMIN".to_owned())),
+    ("cap_add", |spec| spec.cap_add.push("ALL".to_owned())),
+    ("cap_add", |spec| {
+        spec.cap_add = vec!["CHOWN".to_owned(), "cap_net_admin".to_owned()];
+    }),
+    ("post_start", |spec| {
+        spec.post_start = vec![hook(false), hook(true)];
+    }),
+    ("pre_stop", |spec| spec.pre_stop.push(hook(true))),
+];
+
+fn fuse() -> Device {
+    Device {
+        host_path: "/dev/fuse".to_owned(),
+        path: "/dev/fuse".to_owned(),
+        permissions: "rwm".to_owned(),
+    }
+}
+
+fn hook(privileged: bool) -> Hook {
+    Hook {
+        command: vec!["true".to_owned()],
+        privileged,
+        ..Hook::default()
+    }
+}
+
+fn cluster(allow_privileged: bool) -> World {
+    let mut world = World::new(1);
+    let cluster = world.view().cluster().unwrap();
+    let request = Request::UpdateCluster {
+        version: cluster.meta.version,
+        spec: ClusterSpec {
+            allow_privileged,
+            ..cluster.spec.clone()
+        },
+    };
+    world.request(&request).unwrap();
+    world
+}
+
+fn service(name: &str, change: SpecChange) -> ServiceSpec {
+    let mut spec = world::service(name, Mode::Replicated { replicas: 1 });
+    change(&mut spec.task.container);
+    spec
+}
+
+/// The refusals of a new service with the change, and of an update that makes it.
+fn refusals(allow_privileged: bool, change: SpecChange) -> [Option<String>; 2] {
+    let mut world = cluster(allow_privileged);
+    let spec = service("old", |_| {});
+    world.request(&Request::CreateService { spec }).unwrap();
+    let update = Request::UpdateService {
+        reference: "old".to_owned(),
+        version: world.view().service_by_name("old").unwrap().meta.version,
+        spec: service("old", change),
+        force: false,
+    };
+    let spec = service("new", change);
+    [Request::CreateService { spec }, update]
+        .map(|request| world.request(&request).err().map(|refusal| refusal.to_string()))
+}
+
+#[test]
+fn each_power_is_refused_only_where_the_cluster_forbids_it() {
+    for (field, change) in POWERS {
+        assert_eq!(refusals(true, *change), [None, None], "{field}");
+        for refusal in refusals(false, *change) {
+            let refusal = refusal.expect(field);
+            assert!(
+                refusal.starts_with(&format!("task.container.{field}: ")),
+                "{refusal}"
+            );
+            assert!(refusal.contains("allow-privileged is false"), "{refusal}");
+        }
+    }
+}
+
+#[test]
+fn default_capabilities_and_plain_hooks_are_no_powers() {
+    let harmless: SpecChange = |spec| {
+        spec.cap_add = vec!["CHOWN".to_owned(), "cap_net_bind_service".to_owned()];
+        spec.cap_drop = vec!["ALL".to_owned()];
+        spec.post_start = vec![hook(false)];
+        spec.no_new_privileges = true;
+    };
+    assert_eq!(refusals(false, harmless), [None, None]);
+}
