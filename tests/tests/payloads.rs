@@ -11,7 +11,7 @@ use shoal_api::{
 use shoal_core::model::{
     ContainerSpec, Labels, Mode, Mount, MountSource, PayloadKind, PayloadSpec, PayloadUse, ServiceSpec,
 };
-use shoal_tests::{Host, Lan, PATIENCE, cluster, finish, until};
+use shoal_tests::{Host, Lan, PATIENCE, SLEEP, cluster, finish, until};
 use std::{fs, path::Path};
 use tonic::transport::{Channel, Endpoint};
 
@@ -106,6 +106,39 @@ fn with_text(folder: &Path, text: &str, found: &mut Vec<String>) -> Result<()> {
     Ok(())
 }
 
+/// Provokes errors of templates that have the secret `key` as a value: one when a service is created, and one in the task
+/// of the service `failing` on the node `w`.
+fn fail_templates(manager: &Host) -> Result<()> {
+    const ERROR: &str = "the service has no secret with this target";
+    let always = r#"template {{secret "key"}} {{secret (secret "key")}}"#;
+    let on_worker =
+        r#"template {{secret "key"}} {{if eq .Node.Hostname "w"}}{{secret (secret "key")}}{{end}}"#;
+    create(manager, PayloadKind::Config, "always", always.as_bytes())?;
+    create(manager, PayloadKind::Config, "on-worker", on_worker.as_bytes())?;
+    let flags = |config| {
+        [
+            "--detach",
+            "--secret=key",
+            "--constraint=node.hostname==w",
+            "--restart-condition=none",
+            "--config",
+            config,
+        ]
+    };
+    let refused = manager.try_create("refused", &flags("always"), &SLEEP)?;
+    let message = String::from_utf8([refused.stdout, refused.stderr].concat())?;
+    ensure!(
+        !refused.status.success() && message.contains(ERROR) && !message.contains(SECRET),
+        "{message}"
+    );
+    manager.create("failing", &flags("on-worker"), &SLEEP)?;
+    until("the task to report the error of its template", PATIENCE, || {
+        let tasks = manager.shoal(&["service", "ps", "--no-trunc", "failing"])?;
+        ensure!(tasks.contains(ERROR), "{tasks}");
+        Ok(())
+    })
+}
+
 #[test]
 fn containers_have_their_files_and_no_node_has_them_on_disk() -> Result<()> {
     let lan = Lan::new()?;
@@ -154,8 +187,22 @@ fn containers_have_their_files_and_no_node_has_them_on_disk() -> Result<()> {
     }
     let volumes = hosts[1].shoal(&["volume", "ls", "-q"])?;
     ensure!(volumes.lines().any(|name| name == "data-w"), "{volumes}");
-    let shown = manager.shoal(&["service", "inspect", "a"])?;
-    ensure!(!shown.contains(SECRET), "{shown}");
+    fail_templates(manager)?;
+    for words in [
+        &["service", "inspect", "a", "failing"][..],
+        &["service", "ps", "--no-trunc", "a", "failing"],
+        &["service", "ps", "--no-trunc", "--format", "json", "a", "failing"],
+        &["service", "why", "failing"],
+        &["events", "--since", "1h", "--until", "0s"],
+        &["events", "--since", "1h", "--until", "0s", "--format", "json"],
+    ] {
+        let output = manager.shoal_output(words)?;
+        let shown = String::from_utf8([output.stdout, output.stderr].concat())?;
+        ensure!(
+            shown.contains("failing") && !shown.contains(SECRET),
+            "{words:?}: {shown}"
+        );
+    }
     let mut found = Vec::new();
     for host in &hosts {
         with_text(host.folder(), SECRET, &mut found)?;
