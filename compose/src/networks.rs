@@ -107,7 +107,7 @@ pub(crate) fn joined(
 fn read(reader: &mut Reader<'_>, name: &str, field: &Field<'_>) -> Declared {
     let mut spec = own();
     let mut external = None;
-    let mut ipv6 = None;
+    let (mut ipv4, mut ipv6, mut ipv6_option) = (None, None, None);
     let mut shaping: Vec<&str> = Vec::new();
     for (key, value) in reader.entries(field, keys::NETWORK) {
         if !matches!(key, "name" | "external") && !value.node.asks_nothing() {
@@ -119,17 +119,20 @@ fn read(reader: &mut Reader<'_>, name: &str, field: &Field<'_>) -> Declared {
             "driver" => spec.driver = driver(reader, &value),
             "driver_opts" => {
                 spec.options = driver_options(reader, &value);
-                ipv6 = families(reader, &mut spec, &value).or(ipv6);
+                ipv6_option = families(reader, &mut spec, &value);
             }
             "internal" => spec.internal = reader.boolean(&value).unwrap_or_default(),
             "attachable" => spec.attachable = reader.boolean(&value).unwrap_or_default(),
-            "enable_ipv4" => spec.without_ipv4 = reader.boolean(&value) == Some(false),
+            "enable_ipv4" => ipv4 = reader.boolean(&value),
             "enable_ipv6" => ipv6 = reader.boolean(&value).map(|wanted| (wanted, value)),
             "ipam" => ipam(reader, &value, &mut spec),
             // labels
             _ => spec.labels = reader.plain_pairs(&value),
         }
     }
+    // As in Docker, the keys win over the options of the driver.
+    spec.without_ipv4 = ipv4.map_or(spec.without_ipv4, |wanted| !wanted);
+    let ipv6 = ipv6.or(ipv6_option);
     let with_v6 = spec.subnets.iter().any(|subnet| subnet.addr().is_ipv6());
     spec.ipv6_names = Some(with_v6 || spec.without_ipv4);
     // On a link of the hosts a range of the cluster's means nothing to the others there.

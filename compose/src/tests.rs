@@ -6,6 +6,7 @@
 use crate::{Diagnostic, FileError, Files, Loaded, Options, SourceFile, load};
 use proptest::prelude::*;
 use serde_json::Value;
+use shoal_core::model::{RestartCondition, StackNetwork};
 use std::{collections::BTreeMap, fmt::Write as _, fs, path::PathBuf};
 
 struct Map(BTreeMap<&'static str, &'static str>);
@@ -255,6 +256,94 @@ fn strict_accepts_notes() {
     let loaded = load(&strict, &mut files());
     assert!(loaded.stack.is_some(), "{:?}", loaded.diagnostics);
     assert!(!loaded.diagnostics.is_empty());
+}
+
+#[test]
+fn log_options_without_effect_get_a_note_and_pass_strict() {
+    let text = "services: {web: {image: a, logging: {options: {tag: web, max-file: 3, compress: 'true'}}}}";
+    let strict = Options {
+        strict: true,
+        ..options("any", vec![("compose.yaml".to_owned(), text.to_owned())])
+    };
+    let loaded = load(&strict, &mut files());
+    let messages: Vec<_> = loaded.diagnostics.iter().map(Diagnostic::to_string).collect();
+    assert_eq!(messages.len(), 2, "{messages:?}");
+    for (message, option) in messages.iter().zip(["tag", "compress"]) {
+        let expect = format!("note: services.web.logging.options.{option}: no effect");
+        assert!(message.contains(&expect), "{message}");
+    }
+    assert_eq!(
+        loaded.stack.unwrap().services["web"].task.container.log.max_files,
+        Some(3)
+    );
+}
+
+#[test]
+fn restart_conditions_have_the_words_of_restart_too() {
+    for (word, expect) in [
+        ("no", RestartCondition::None),
+        ("'no'", RestartCondition::None),
+        ("false", RestartCondition::None),
+        ("always", RestartCondition::Any),
+        ("unless-stopped", RestartCondition::Any),
+        ("on-failure", RestartCondition::OnFailure),
+    ] {
+        for key in [
+            format!("restart: {word}"),
+            format!("deploy: {{restart_policy: {{condition: {word}}}}}"),
+        ] {
+            let loaded = load_text(&format!("services: {{web: {{image: a, {key}}}}}"));
+            assert_eq!(loaded.diagnostics, [], "{key}");
+            let found = loaded.stack.unwrap().services["web"].task.restart.condition;
+            assert_eq!(found, expect, "{key}");
+        }
+    }
+}
+
+#[test]
+fn driver_options_choose_address_families_unless_the_keys_do() {
+    let with_network = |keys: &str| {
+        let keys = keys.replace("OPTION_", "com.docker.network.enable_");
+        load_text(&format!(
+            "services: {{web: {{image: a}}}}\nnetworks: {{default: {{{keys}}}}}"
+        ))
+    };
+    // IPv4 addresses, IPv6 addresses, and IPv6 addresses in answers for names.
+    for (keys, expect) in [
+        ("driver: overlay", (true, true, false)),
+        ("driver_opts: {OPTION_ipv6: 'true'}", (true, true, true)),
+        ("driver_opts: {OPTION_ipv6: 1}", (true, true, true)),
+        ("driver_opts: {OPTION_ipv6: false}", (true, false, false)),
+        (
+            "driver_opts: {OPTION_ipv6: true}, enable_ipv6: false",
+            (true, false, false),
+        ),
+        (
+            "enable_ipv6: false, driver_opts: {OPTION_ipv6: true}",
+            (true, false, false),
+        ),
+        ("driver_opts: {OPTION_ipv4: false}", (false, true, true)),
+        (
+            "enable_ipv4: true, driver_opts: {OPTION_ipv4: false}",
+            (true, true, false),
+        ),
+    ] {
+        let loaded = with_network(keys);
+        assert_eq!(loaded.diagnostics, [], "{keys}");
+        let stack = loaded.stack.unwrap();
+        let StackNetwork::Own(spec) = &stack.networks["default"] else {
+            panic!("{keys}: the network is external");
+        };
+        assert_eq!(
+            (!spec.without_ipv4, spec.ipv6, spec.ipv6_names == Some(true)),
+            expect,
+            "{keys}"
+        );
+        assert!(spec.options.is_empty(), "{keys}");
+    }
+    let wrong = with_network("driver_opts: {OPTION_ipv6: maybe}");
+    assert!(wrong.stack.is_none());
+    assert!(wrong.diagnostics[0].message.contains("to be true or false"));
 }
 
 #[test]

@@ -112,15 +112,20 @@ fn logging(reader: &mut Reader<'_>, container: &mut ContainerSpec, field: &Field
     }
 }
 
-/// How much is kept; all else says something to the driver.
+/// Reads how much is kept. Other options get a note: they do not change how the service runs.
 fn log_options(reader: &mut Reader<'_>, field: &Field<'_>) -> LogSpec {
     let mut log = LogSpec::default();
     for (key, value) in reader.named(field) {
         match key {
-            // Below zero it is not bounded, which a node's log always is.
-            "max-size" if !is_unbounded(&value) => log.max_size = reader.bytes(&value),
+            "max-size" if is_unbounded(&value) => {
+                reader.note(&value, "no effect: the node always limits the size of a log");
+            }
+            "max-size" => log.max_size = reader.bytes(&value),
             "max-file" => log.max_files = reader.parsed(&value, "a number of files"),
-            _ => {}
+            _ => reader.note(
+                &value,
+                "no effect: the node's logs have only the options max-size and max-file",
+            ),
         }
     }
     log.max_size = log.max_size.filter(|size| size.0 > 0);
