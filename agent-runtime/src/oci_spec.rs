@@ -175,7 +175,7 @@ fn first_process(inputs: &Inputs<'_>) -> Result<FinalProcess, SpecError> {
         oom_score_adj: oom_score_adj(spec)?,
         init: spec.init,
         terminal: spec.tty,
-        seccomp: !(spec.privileged || spec.seccomp_unconfined),
+        seccomp: spec.seccomp_profile.is_some() || !(spec.privileged || spec.seccomp_unconfined),
         seccomp_flags: 0,
     })
 }

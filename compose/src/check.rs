@@ -76,6 +76,7 @@ const KEYS: &[(&str, &[&str])] = &[
         &["gpus", "deploy.resources.reservations.devices", "devices"],
     ),
     ("task.container.apparmor", &["security_opt"]),
+    ("task.container.seccomp_profile", &["security_opt"]),
     (
         "task.generic_reservations",
         &["deploy.resources.reservations.generic_resources"],

@@ -85,6 +85,19 @@ pub(crate) fn rebase_service(service: &mut Node, folder: &str) {
     at_key(service, "volumes", |volumes| {
         each(volumes, |mount| rebase_mount(mount, folder));
     });
+    at_key(service, "security_opt", |options| {
+        each(options, |option| rebase_seccomp(option, folder));
+    });
+}
+
+fn rebase_seccomp(option: &mut Node, folder: &str) {
+    if let Value::Scalar(scalar) = &mut option.value
+        && let Some(("seccomp", path)) = scalar.text.split_once(['=', ':'])
+        && !matches!(path, "" | "unconfined" | "builtin")
+        && !path.starts_with(['/', '~'])
+    {
+        scalar.text = format!("seccomp={}", absolute(path, folder, ""));
+    }
 }
 
 fn rebase_context(context: &mut Node, folder: &str) {

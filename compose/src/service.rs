@@ -104,7 +104,7 @@ pub(crate) fn read(
         let taken = program::take(reader, &mut draft, key, &inner)
             || limits::take(reader, &mut draft, key, &inner)
             || draft.network.take(key, &inner)
-            || confinement::take(reader, &mut draft.container, key, (&inner, scope))
+            || confinement::take(reader, &mut draft.container, key, (&inner, &mut *scope))
             || names::take(reader, &mut draft.container, key, &inner)
             || draft.environment.take(key, &inner)
             || hooks::take(reader, &mut draft.container, key, (&inner, scope))

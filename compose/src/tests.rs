@@ -60,6 +60,15 @@ fn files() -> Map {
             "services: {cache: {image: \"two:$TAG$FROM_CALLER\"}}",
         ),
         ("/project/other/vars.env", "TAG=vars\n"),
+        ("/project/log.json", "{ \"defaultAction\": \"SCMP_ACT_LOG\" }\n"),
+        (
+            "/project/other/log.json",
+            "{\"defaultAction\": \"SCMP_ACT_ALLOW\"}",
+        ),
+        (
+            "/project/other/filtered.yaml",
+            "services: {base: {image: x, security_opt: [seccomp=log.json]}}",
+        ),
     ]))
 }
 

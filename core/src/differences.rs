@@ -122,12 +122,12 @@ pub(crate) fn of_specs(old: &ServiceSpec, new: &ServiceSpec) -> Vec<String> {
     lines
 }
 
-fn security_options(spec: &ContainerSpec) -> (bool, bool, bool, &Option<String>) {
+fn security_options(spec: &ContainerSpec) -> (bool, bool, bool, [&Option<String>; 2]) {
     (
         spec.no_new_privileges,
         spec.seccomp_unconfined,
         spec.system_paths_unconfined,
-        &spec.apparmor,
+        [&spec.apparmor, &spec.seccomp_profile],
     )
 }
 

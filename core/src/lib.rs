@@ -28,6 +28,7 @@ pub mod resolve;
 pub mod restart;
 mod rollback;
 mod scheduler;
+pub mod seccomp;
 pub mod stack_history;
 pub mod store;
 mod updater;

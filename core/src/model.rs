@@ -26,8 +26,8 @@ pub mod wire;
 pub use bytes::Bytes;
 pub use cluster::{Cluster, ClusterSpec, ClusterStatus, ExternalCa, JoinTokens};
 pub use container::{
-    AWAITS_CLIENT, BlockIo, ContainerSpec, Device, DeviceIo, DnsSpec, HealthCheck, HealthTest, Hook, IpcMode,
-    Limits, LogSpec, Mount, MountSource, NetworkMode, Propagation, Ulimit, VolumeDriver,
+    AWAITS_CLIENT, BindRecursive, BlockIo, ContainerSpec, Device, DeviceIo, DnsSpec, HealthCheck, HealthTest,
+    Hook, IpcMode, Limits, LogSpec, Mount, MountSource, NetworkMode, Propagation, Ulimit, VolumeDriver,
 };
 pub use devices::{CdiDevices, GenericAmount, GenericResources, GpuChoice, GpuRequest};
 pub use id::{

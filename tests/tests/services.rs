@@ -629,6 +629,56 @@ fn system_paths_are_open_where_that_is_asked_for(host: &Host) -> Result<()> {
 }
 
 #[test]
+fn a_custom_seccomp_profile_refuses_system_calls() -> Result<()> {
+    let host = Host::with_busybox("seccomp")?;
+    let option = |name: &str, json: &str| -> Result<String> {
+        let path = host.folder().join(name);
+        std::fs::write(&path, json)?;
+        Ok(format!("seccomp={}", path.display()))
+    };
+    let rules = r#""syscalls": [{"names": ["mkdir", "mkdirat"], "action": "SCMP_ACT_ERRNO"}]"#;
+    let good = option(
+        "good.json",
+        &format!(r#"{{"defaultAction": "SCMP_ACT_ALLOW", {rules}}}"#),
+    )?;
+    let mkdir = ["busybox", "mkdir", "/new"];
+    let is_refused = |words: &[&str]| -> Result<bool> {
+        let output = host.shoal_output(&[words, &mkdir].concat())?;
+        let said = String::from_utf8(output.stderr)?;
+        ensure!(
+            output.status.success() || said.contains("Operation not permitted"),
+            "{said}"
+        );
+        Ok(!output.status.success())
+    };
+    ensure!(is_refused(&[
+        "run",
+        "--rm",
+        "--network=none",
+        "--security-opt",
+        &good,
+        "busybox:1"
+    ])?);
+    host.create("a", &["--security-opt", &good], &SLEEP)?;
+    ensure!(is_refused(&["exec", &host.running("a", 1)?[0]])?);
+    let shown = host.shoal(&["service", "inspect", "a"])?;
+    ensure!(shown.contains("\"custom\""), "{shown}");
+    host.shoal(&["service", "update", "-q", "--security-opt-rm", "seccomp", "a"])?;
+    ensure!(!is_refused(&["exec", &host.running("a", 1)?[0]])?);
+
+    host.shoal(&["cluster", "update", "--allow-privileged=false"])?;
+    for (option, expect) in [
+        (option("bad.json", "{}")?, "defaultAction"),
+        (good, "allow-privileged"),
+    ] {
+        let refused = host.try_create("b", &["--security-opt", &option], &SLEEP)?;
+        let refused = String::from_utf8(refused.stderr)?;
+        ensure!(refused.contains(expect), "{refused}");
+    }
+    host.finish()
+}
+
+#[test]
 fn devices_and_generic_resources_are_given_and_powers_forbidden() -> Result<()> {
     let options = HostOptions {
         daemon_args: vec!["--generic-resource=gpu=UUID1,gpu=UUID2,gpu=UUID3".to_owned()],

@@ -14,7 +14,8 @@ use shoal_agent_runtime::{
 };
 use shoal_core::devices;
 use shoal_core::model::{
-    self, HealthCheck, HealthTest, IpcMode, MountSource, NetworkMode, Propagation, Slot, VolumeDriver,
+    self, BindRecursive, HealthCheck, HealthTest, IpcMode, MountSource, NetworkMode, Propagation, Slot,
+    VolumeDriver,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -73,6 +74,7 @@ pub fn container_spec(
     spec.host_pid = wanted.host_pid;
     spec.host_ipc = wanted.ipc == IpcMode::Host;
     spec.seccomp_unconfined = wanted.seccomp_unconfined;
+    spec.seccomp_profile.clone_from(&wanted.seccomp_profile);
     spec.system_paths_unconfined = wanted.system_paths_unconfined;
     spec.apparmor.clone_from(&wanted.apparmor);
     spec.log_limits = log_limits(&wanted.log);
@@ -371,14 +373,27 @@ fn mounts(id: &ContainerId, task: &AssignedTask) -> Vec<Mount> {
 fn one_mount(id: &ContainerId, place: usize, mount: &model::Mount) -> Mount {
     let (kind, source, options) = match &mount.source {
         MountSource::Bind {
-            path, propagation, ..
+            path,
+            propagation,
+            recursive,
+            ..
         } => {
             let propagation = match propagation {
                 Propagation::Private => None,
                 Propagation::Slave => Some("rslave".to_owned()),
                 Propagation::Shared => Some("rshared".to_owned()),
             };
-            (MountKind::Bind, path.clone(), propagation.into_iter().collect())
+            let submounts = match recursive {
+                // The runtime always makes the submounts of a read-only bind read-only, or fails.
+                BindRecursive::Enabled | BindRecursive::Readonly => None,
+                BindRecursive::Disabled => Some("bind-recursive=disabled".to_owned()),
+                BindRecursive::Writable => Some("bind-recursive=writable".to_owned()),
+            };
+            (
+                MountKind::Bind,
+                path.clone(),
+                propagation.into_iter().chain(submounts).collect(),
+            )
         }
         MountSource::Volume {
             name,
@@ -527,6 +542,7 @@ mod tests {
             path: "/".to_owned(),
             create: false,
             propagation: Propagation::Slave,
+            recursive: BindRecursive::Disabled,
         };
         container.mounts[1].source = MountSource::Volume {
             name: Some("data".to_owned()),
@@ -546,7 +562,7 @@ mod tests {
             (spec.devices[0].permissions.as_str(), spec.device_rules.len()),
             ("rw", 1)
         );
-        assert_eq!(spec.mounts[0].options, ["rslave"]);
+        assert_eq!(spec.mounts[0].options, ["rslave", "bind-recursive=disabled"]);
         assert_eq!(spec.mounts[1].options, ["volume-subpath=a/b"]);
         // The host's shared memory keeps its size.
         assert!(

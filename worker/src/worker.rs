@@ -353,5 +353,6 @@ async fn describe(runtime: &Runtime, config: &WorkerConfig, volumes: BTreeSet<St
         volumes,
         encryption: None,
         paths: BTreeMap::new(),
+        model_version: shoal_core::store::ENTRY_VERSION,
     }
 }

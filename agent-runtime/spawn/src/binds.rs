@@ -23,6 +23,11 @@ use crate::sys::{self, MountChange};
 /// Where the terminal of a container is mounted.
 const CONSOLE: &str = "/dev/console";
 
+/// Clones the mount of a descriptor, without the mounts below it.
+const CLONE_MOUNT: OpenTreeFlags = OpenTreeFlags::OPEN_TREE_CLONE
+    .union(OpenTreeFlags::OPEN_TREE_CLOEXEC)
+    .union(OpenTreeFlags::AT_EMPTY_PATH);
+
 /// The trees of such mounts, with their place among the mounts of the configuration.
 #[derive(Debug)]
 pub(crate) struct Binds(Vec<(Bind, usize, Source)>);
@@ -154,9 +159,13 @@ fn open_source(bind: &Bind, mount: &Mount) -> Result<OwnedFd, Failure> {
             bind.target.display()
         ))?;
     }
-    let tree = clone_tree(&opened).doing(format_args!("mounting {}", bind.target.display()))?;
+    let options = mount.options().as_deref().unwrap_or_default();
+    let tree = match options.iter().any(|option| option == "bind") {
+        true => open_tree(&opened, "", CLONE_MOUNT),
+        false => clone_tree(&opened),
+    };
+    let tree = tree.doing(format_args!("mounting {}", bind.target.display()))?;
     if let Some(propagation) = bind.propagation {
-        let options = mount.options().as_deref().unwrap_or_default();
         for change in changes(propagation, options) {
             sys::change_mount(tree.as_fd(), change)
                 .doing(format_args!("mounting {} as asked", bind.target.display()))?;
@@ -189,7 +198,7 @@ fn tree_of_container(namespace: &Path, path: &Path) -> Result<OwnedFd, Failure> 
     tree.doing(&doing)
 }
 
-/// As the configuration has them: what a read-only mount has below it is read-only too.
+/// As the configuration has them: `rro` makes the mounts below it read-only too, `ro` does not.
 fn changes(propagation: Propagation, options: &[String]) -> [MountChange; 2] {
     let has = |word: &str| options.iter().any(|option| option == word);
     let all = MountChange {
@@ -199,6 +208,7 @@ fn changes(propagation: Propagation, options: &[String]) -> [MountChange; 2] {
         ..MountChange::default()
     };
     let first = MountChange {
+        read_only: has("ro"),
         no_suid: has("nosuid"),
         no_devices: has("nodev"),
         no_exec: has("noexec"),
@@ -208,11 +218,7 @@ fn changes(propagation: Propagation, options: &[String]) -> [MountChange; 2] {
 }
 
 fn clone_tree(source: &OwnedFd) -> rustix::io::Result<OwnedFd> {
-    let flags = OpenTreeFlags::OPEN_TREE_CLONE
-        | OpenTreeFlags::OPEN_TREE_CLOEXEC
-        | OpenTreeFlags::AT_RECURSIVE
-        | OpenTreeFlags::AT_EMPTY_PATH;
-    open_tree(source, "", flags)
+    open_tree(source, "", CLONE_MOUNT | OpenTreeFlags::AT_RECURSIVE)
 }
 
 /// A place in the container's tree. Others may write to its volumes: a link that was put there meanwhile is refused.

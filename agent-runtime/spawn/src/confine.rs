@@ -105,12 +105,13 @@ fn confine(process: &FinalProcess, seccomp: Option<&[u8]>, report: &ReportPipe) 
     if process.no_new_privileges {
         set_no_new_privs(true).doing("setting no_new_privs")?;
     }
+    // Before the filter: a custom profile need not allow close_range.
+    sys::close_on_exec_from(3).doing("closing descriptors on exec")?;
     // Needs CAP_SYS_ADMIN unless no_new_privs is set, so it comes before the capabilities go.
     if let Some(filter) = seccomp {
         sys::load_seccomp(filter, process.seccomp_flags).doing("loading the seccomp filter")?;
     }
     drop_capabilities(&process.capabilities)?;
-    sys::close_on_exec_from(3).doing("closing descriptors on exec")?;
     // Credentials have changed for the last time, which unties us.
     report.tie_to_shim()
 }

@@ -32,6 +32,7 @@ pub struct Mount {
     /// Whether the container may not write.
     pub read_only: bool,
     /// Further options, as mount(8) takes them: `size=64m`, `mode=1777`, `nosuid`; for a bind mount its propagation
-    /// (`rslave`, `rshared`), for a volume `nocopy` and `volume-subpath=FOLDER`, for an image `image-subpath=PATH`.
+    /// (`rslave`, `rshared`) and `bind-recursive=disabled` or `=writable`,
+    /// for a volume `nocopy` and `volume-subpath=FOLDER`, for an image `image-subpath=PATH`.
     pub options: Vec<String>,
 }

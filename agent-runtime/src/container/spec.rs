@@ -141,6 +141,9 @@ pub struct ContainerSpec {
     /// Whether its system calls are not filtered.
     #[serde(default)]
     pub seccomp_unconfined: bool,
+    /// A profile in Docker's JSON format that replaces the default one. It applies to a privileged container too.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub seccomp_profile: Option<String>,
     /// Whether the files of /proc and /sys that are masked or read-only elsewhere are as the kernel has them.
     #[serde(default)]
     pub system_paths_unconfined: bool,
@@ -232,6 +235,7 @@ impl ContainerSpec {
             host_pid: false,
             host_ipc: false,
             seccomp_unconfined: false,
+            seccomp_profile: None,
             system_paths_unconfined: false,
             apparmor: None,
             log_limits: LogLimits::default(),

@@ -42,6 +42,12 @@ const PROPAGATIONS: [(&str, Propagation); 6] = [
     ("rshared", Propagation::Shared),
 ];
 
+/// The option of a bind that leaves out the mounts below its source.
+const NO_SUBMOUNTS: &str = "bind-recursive=disabled";
+
+/// The option of a read-only bind that leaves the mounts below its source writable.
+const WRITABLE_SUBMOUNTS: &str = "bind-recursive=writable";
+
 /// The option that names a folder of a volume.
 const SUBPATH: &str = "volume-subpath=";
 
@@ -358,16 +364,20 @@ fn bind_options(field: &str, wanted: &Mount) -> Result<Vec<String>, SpecError> {
     let is_known = |option: &str| match wanted.kind {
         MountKind::Volume => option.starts_with(SUBPATH),
         MountKind::Image => option.starts_with(IMAGE_SUBPATH),
-        MountKind::Bind | MountKind::Tmpfs => PROPAGATIONS.iter().any(|(word, _)| *word == option),
+        MountKind::Bind | MountKind::Tmpfs => {
+            [NO_SUBMOUNTS, WRITABLE_SUBMOUNTS].contains(&option)
+                || PROPAGATIONS.iter().any(|(word, _)| *word == option)
+        }
     };
     let mut flags = flags_of(field, wanted, &[], is_known)?;
     flags.retain(|flag| !is_known(flag));
     let read_only = wanted.read_only || flags.iter().any(|flag| flag == "ro");
     flags.retain(|flag| flag != "ro" && flag != "rw");
-    let mut options = vec!["rbind".to_owned()];
+    let has = |word: &str| wanted.options.iter().any(|option| option == word);
+    let mut options = vec![if has(NO_SUBMOUNTS) { "bind" } else { "rbind" }.to_owned()];
     options.append(&mut flags);
     if read_only {
-        options.push("rro".to_owned());
+        options.push(if has(WRITABLE_SUBMOUNTS) { "ro" } else { "rro" }.to_owned());
     }
     Ok(options)
 }

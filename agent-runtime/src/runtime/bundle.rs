@@ -100,6 +100,14 @@ fn compile_filter(
     process: &FinalProcess,
 ) -> Result<Option<crate::seccomp::Filter>, CreateError> {
     let capabilities = CapabilitySet::from_bits(process.capabilities.bounding);
+    if let Some(json) = &parts.spec.seccomp_profile {
+        let profile = SeccompProfile::from_docker_json(json.as_bytes());
+        let filter = profile.and_then(|profile| parts.inner.seccomp.filter(&profile, capabilities));
+        return filter.map_err(|error| CreateError::Spec {
+            field: "seccomp_profile".to_owned(),
+            message: error.to_string(),
+        });
+    }
     let filter = parts.inner.seccomp.filter(&SeccompProfile::Default, capabilities);
     filter.map_err(|error| CreateError::Spawn {
         id: parts.spec.id.clone(),

@@ -207,6 +207,54 @@ async fn later_mounts_are_seen_as_the_propagation_says() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn submounts_are_left_out_or_writable_as_bind_recursive_says() {
+    let world = World::new().await;
+    let shared = SharedMount::new(world.directory.path().join("shared"));
+    let submount = shared.0.join("later");
+    mount("none", &submount, "tmpfs", MountFlags::empty(), None).unwrap();
+    fs::write(submount.join("file"), "").unwrap();
+    let script = "[ -e /host/later/file ] && echo seen; \
+        (: > /host/new) 2> /dev/null && echo top; (: > /host/later/new) 2> /dev/null && echo below";
+    for (options, expect) in [
+        (&[][..], "seen\ntop\nbelow\n"),
+        (&["ro"], "seen\n"),
+        (&["ro", "bind-recursive=writable"], "seen\nbelow\n"),
+        (&["bind-recursive=disabled"], "top\nbelow\n"),
+        (&["ro", "bind-recursive=disabled"], ""),
+    ] {
+        // `libcontainer` mounts a private bind, and `shoal-spawn` the others.
+        for propagation in ["rprivate", "rslave"] {
+            let options = [options, &[propagation]].concat();
+            let mut spec = world.spec(&["sh", "-c", script]);
+            spec.mounts = vec![bind(&shared.0, "/host", &options)];
+            assert_eq!(world.run(spec).await.1, expect, "{options:?}");
+        }
+    }
+    assert_eq!(world.remains(), Vec::<String>::new());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_custom_seccomp_profile_filters_the_first_process_and_exec() {
+    let world = World::new().await;
+    let profile = r#"{"defaultAction":"SCMP_ACT_ALLOW","syscalls":[
+        {"names":["mkdir","mkdirat"],"action":"SCMP_ACT_ERRNO","errnoRet":28}]}"#;
+    for privileged in [false, true] {
+        let change = |spec: &mut ContainerSpec| {
+            spec.seccomp_profile = Some(profile.to_owned());
+            spec.privileged = privileged;
+        };
+        for text in said(&world, change, "busybox mkdir /tmp/new").await {
+            assert!(text.contains("No space left"), "{privileged}: {text}");
+        }
+    }
+    let mut spec = world.spec(&["true"]);
+    spec.seccomp_profile = Some(r#"{"defaultAction":"SCMP_ACT_ALLOW","architectures":["z80"]}"#.to_owned());
+    let refused = world.runtime.create(spec).await.unwrap_err().to_string();
+    assert!(refused.contains("z80"), "{refused}");
+    assert_eq!(world.remains(), Vec::<String>::new());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_hosts_dev_is_mounted_as_it_is() {
     let world = World::new().await;
     let names = || {

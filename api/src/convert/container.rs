@@ -8,18 +8,33 @@ use super::{
 };
 use crate::v1;
 use shoal_core::model::{
-    BlockIo, Bytes, ContainerSpec, CpuNanos, Device, DeviceIo, DnsSpec, HealthCheck, HealthTest, Hook,
-    IpcMode, Limits, LogSpec, Mount, MountSource, NetworkMode, Propagation, Ulimit, VolumeDriver,
+    BindRecursive, BlockIo, Bytes, ContainerSpec, CpuNanos, Device, DeviceIo, DnsSpec, HealthCheck,
+    HealthTest, Hook, IpcMode, Limits, LogSpec, Mount, MountSource, NetworkMode, Propagation, Ulimit,
+    VolumeDriver,
 };
 use std::time::Duration;
 
 same_variants!(NetworkMode, v1::NetworkMode, Networks, Host, None, Service);
 same_variants!(IpcMode, v1::IpcMode, Private, Host);
 same_variants!(Propagation, v1::Propagation, Private, Slave, Shared);
+same_variants!(
+    BindRecursive,
+    v1::BindRecursive,
+    Enabled,
+    Disabled,
+    Writable,
+    Readonly
+);
 
 impl From<ContainerSpec> for v1::ContainerSpec {
     fn from(spec: ContainerSpec) -> Self {
         let extra_host = |(name, address)| v1::ExtraHost { name, address };
+        let network = i32::from(v1::NetworkMode::from(spec.network));
+        // Without `network` an older program refuses the spec, and does not drop what it does not know.
+        let (network, network_since_11) = match spec.needs_format_11() {
+            true => (v1::NetworkMode::Unspecified.into(), Some(network)),
+            false => (network, None),
+        };
         Self {
             image: spec.image,
             image_digest: spec.image_digest,
@@ -32,7 +47,8 @@ impl From<ContainerSpec> for v1::ContainerSpec {
             hostname: spec.hostname,
             labels: spec.labels,
             mounts: spec.mounts.into_iter().map(Into::into).collect(),
-            network: v1::NetworkMode::from(spec.network).into(),
+            network,
+            network_since_11,
             network_service: spec.network_service,
             limits: Some(spec.limits.into()),
             ulimits: spec
@@ -62,6 +78,7 @@ impl From<ContainerSpec> for v1::ContainerSpec {
             host_pid: spec.host_pid,
             ipc: Some(v1::IpcMode::from(spec.ipc).into()),
             seccomp_unconfined: spec.seccomp_unconfined,
+            seccomp_profile: spec.seccomp_profile,
             system_paths_unconfined: spec.system_paths_unconfined,
             cpuset: spec.cpuset,
             cpu_shares: spec.cpu_shares,
@@ -99,7 +116,10 @@ impl TryFrom<v1::ContainerSpec> for ContainerSpec {
             hostname: spec.hostname,
             labels: spec.labels,
             mounts: repeated(spec.mounts, "mounts")?,
-            network: enumerated::<v1::NetworkMode, _>(spec.network, "network")?,
+            network: enumerated::<v1::NetworkMode, _>(
+                spec.network_since_11.unwrap_or(spec.network),
+                "network",
+            )?,
             network_service: spec.network_service,
             limits: spec.limits.unwrap_or_default().into(),
             ulimits: spec
@@ -133,6 +153,7 @@ impl TryFrom<v1::ContainerSpec> for ContainerSpec {
             host_pid: spec.host_pid,
             ipc: enumerated_or_default::<v1::IpcMode, _>(spec.ipc, "ipc")?,
             seccomp_unconfined: spec.seccomp_unconfined,
+            seccomp_profile: spec.seccomp_profile,
             system_paths_unconfined: spec.system_paths_unconfined,
             cpuset: spec.cpuset,
             cpu_shares: spec.cpu_shares,
@@ -187,10 +208,13 @@ impl From<Mount> for v1::Mount {
                 path,
                 create,
                 propagation,
+                recursive,
             } => Source::Bind(v1::BindSource {
                 path,
                 create,
                 propagation: Some(v1::Propagation::from(propagation).into()),
+                recursive: (recursive != BindRecursive::Enabled)
+                    .then(|| v1::BindRecursive::from(recursive).into()),
             }),
             MountSource::Volume {
                 name,
@@ -240,6 +264,7 @@ impl TryFrom<v1::Mount> for Mount {
                 path: bind.path,
                 create: bind.create,
                 propagation: enumerated_or_default::<v1::Propagation, _>(bind.propagation, "propagation")?,
+                recursive: enumerated_or_default::<v1::BindRecursive, _>(bind.recursive, "recursive")?,
             },
             Some(Source::Volume(volume)) => MountSource::Volume {
                 name: volume.name,
@@ -457,6 +482,49 @@ impl TryFrom<v1::HealthTest> for HealthTest {
             Some(Test::Cmd(list)) => Ok(Self::Cmd(list.values)),
             Some(Test::CmdShell(line)) => Ok(Self::CmdShell(line)),
             None => Err(Malformed::new("", "is of a kind not known here")),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_specs_with_seccomp_profiles_or_submount_choices_are_refused_by_older_programs() {
+        let with = |recursive, profile: Option<&str>| {
+            let source = MountSource::Bind {
+                path: "/a".to_owned(),
+                create: false,
+                propagation: Propagation::Private,
+                recursive,
+            };
+            v1::ContainerSpec::from(ContainerSpec {
+                mounts: vec![Mount {
+                    source,
+                    target: "/a".to_owned(),
+                    read_only: true,
+                }],
+                seccomp_profile: profile.map(str::to_owned),
+                ..ContainerSpec::default()
+            })
+        };
+        let as_older_reads = |spec| {
+            ContainerSpec::try_from(v1::ContainerSpec {
+                network_since_11: None,
+                ..spec
+            })
+        };
+        let plain = with(BindRecursive::Enabled, None);
+        let source = &plain.mounts[0].source;
+        assert!(matches!(source, Some(v1::mount::Source::Bind(bind)) if bind.recursive.is_none()));
+        assert!(plain.network_since_11.is_none() && as_older_reads(plain).is_ok());
+        for newer in [
+            with(BindRecursive::Writable, None),
+            with(BindRecursive::Enabled, Some("{}")),
+        ] {
+            assert!(ContainerSpec::try_from(newer.clone()).is_ok());
+            assert!(as_older_reads(newer).is_err());
         }
     }
 }

@@ -135,6 +135,7 @@ impl From<NodeDescription> for v1::NodeDescription {
             volumes: description.volumes.into_iter().collect(),
             encryption: description.encryption.map(Into::into),
             paths: description.paths.into_iter().map(path).collect(),
+            model_version: description.model_version,
         }
     }
 }
@@ -160,6 +161,7 @@ impl TryFrom<v1::NodeDescription> for NodeDescription {
             volumes: description.volumes.into_iter().collect(),
             encryption: optional(description.encryption, "encryption")?,
             paths: paths(&description.paths)?,
+            model_version: description.model_version,
         })
     }
 }

@@ -14,7 +14,12 @@ use clap::Args;
 use shoal_core::{
     devices::is_device_name,
     model::{ContainerSpec, Device, GpuChoice, GpuRequest, IpcMode, MacAddress},
+    seccomp::Seccomp,
 };
+use std::{fs::File, io::Read as _};
+
+/// Of a seccomp profile with its white space; the limit of the profile itself is lower.
+const MAX_PROFILE_FILE_BYTES: u64 = 1 << 20;
 
 /// What has one value; absent flags change nothing.
 #[derive(Clone, Debug, Default, Args)]
@@ -75,7 +80,7 @@ pub(super) struct CreateIsolation {
     /// Rule to add to the cgroup's allowed devices: 'c 42:* rmw'
     #[arg(long, value_name = "RULE", value_parser = device_rule)]
     device_cgroup_rule: Vec<String>,
-    /// Security option: no-new-privileges, seccomp=unconfined, apparmor=PROFILE or apparmor=unconfined
+    /// Security option: no-new-privileges, seccomp=FILE, seccomp=unconfined, apparmor=PROFILE or apparmor=unconfined
     #[arg(long, value_name = "OPTION", value_parser = security_option)]
     security_opt: Vec<SecurityOption>,
 }
@@ -113,7 +118,7 @@ enum DeviceArg {
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum SecurityOption {
     NoNewPrivileges(bool),
-    SeccompUnconfined(bool),
+    Seccomp(Seccomp),
     SystemPathsUnconfined(bool),
     /// A profile, or the usual one.
     Apparmor(Option<String>),
@@ -125,7 +130,7 @@ impl SecurityOption {
     fn apply(self, container: &mut ContainerSpec) {
         match self {
             Self::NoNewPrivileges(on) => container.no_new_privileges = on,
-            Self::SeccompUnconfined(on) => container.seccomp_unconfined = on,
+            Self::Seccomp(choice) => container.set_seccomp(choice),
             Self::SystemPathsUnconfined(on) => container.system_paths_unconfined = on,
             Self::Apparmor(profile) => container.apparmor = profile,
             Self::NoLabel => {}
@@ -280,28 +285,40 @@ fn security_option(text: &str) -> Result<SecurityOption, String> {
     match text.split_once(['=', ':']).unwrap_or((text, "")) {
         ("no-new-privileges", "" | "true") => Ok(SecurityOption::NoNewPrivileges(true)),
         ("no-new-privileges", "false") => Ok(SecurityOption::NoNewPrivileges(false)),
-        ("seccomp", "unconfined") => Ok(SecurityOption::SeccompUnconfined(true)),
-        ("seccomp", "builtin") => Ok(SecurityOption::SeccompUnconfined(false)),
-        ("seccomp", _) => {
-            Err("expected seccomp=unconfined or seccomp=builtin: other profiles are not built yet".to_owned())
-        }
+        ("seccomp", "unconfined") => Ok(SecurityOption::Seccomp(Seccomp::Unconfined)),
+        ("seccomp", "builtin") => Ok(SecurityOption::Seccomp(Seccomp::Builtin)),
+        ("seccomp", "") => Err("expected seccomp=FILE, seccomp=unconfined or seccomp=builtin".to_owned()),
+        ("seccomp", path) => seccomp_profile(path).map(SecurityOption::Seccomp),
         ("systempaths", "unconfined") => Ok(SecurityOption::SystemPathsUnconfined(true)),
         ("label", "disable") => Ok(SecurityOption::NoLabel),
         ("apparmor", profile) if !profile.is_empty() => {
             Ok(SecurityOption::Apparmor(Some(profile.to_owned())))
         }
         _ => Err(format!(
-            "expected no-new-privileges, seccomp=unconfined, systempaths=unconfined or apparmor=PROFILE, found {text:?}: other security options \
+            "expected no-new-privileges, seccomp=FILE, seccomp=unconfined, systempaths=unconfined or apparmor=PROFILE, found {text:?}: other security options \
              are not built yet"
         )),
     }
+}
+
+fn seccomp_profile(path: &str) -> Result<Seccomp, String> {
+    let mut json = String::new();
+    let read =
+        File::open(path).and_then(|file| file.take(MAX_PROFILE_FILE_BYTES + 1).read_to_string(&mut json));
+    let bytes = read.map_err(|error| format!("the seccomp profile {path} cannot be read: {error}"))?;
+    if bytes as u64 > MAX_PROFILE_FILE_BYTES {
+        return Err(format!(
+            "expected a seccomp profile of at most 64 KiB, found more than 1 MiB in {path}"
+        ));
+    }
+    Seccomp::from_json(&json).map_err(|error| error.to_string())
 }
 
 /// An option to remove, by its name alone or as it was given.
 fn security_option_name(text: &str) -> Result<SecurityOption, String> {
     match text.split_once(['=', ':']).map_or(text, |(name, _)| name) {
         "no-new-privileges" => Ok(SecurityOption::NoNewPrivileges(false)),
-        "seccomp" => Ok(SecurityOption::SeccompUnconfined(false)),
+        "seccomp" => Ok(SecurityOption::Seccomp(Seccomp::Builtin)),
         "systempaths" => Ok(SecurityOption::SystemPathsUnconfined(false)),
         "apparmor" => Ok(SecurityOption::Apparmor(None)),
         _ => Err(format!(
@@ -405,10 +422,19 @@ mod tests {
                 "no-new-privileges=false",
                 Ok(SecurityOption::NoNewPrivileges(false)),
             ),
-            ("seccomp=unconfined", Ok(SecurityOption::SeccompUnconfined(true))),
-            ("seccomp:unconfined", Ok(SecurityOption::SeccompUnconfined(true))),
-            ("seccomp=builtin", Ok(SecurityOption::SeccompUnconfined(false))),
-            ("seccomp=profile.json", unbuilt()),
+            (
+                "seccomp=unconfined",
+                Ok(SecurityOption::Seccomp(Seccomp::Unconfined)),
+            ),
+            (
+                "seccomp:unconfined",
+                Ok(SecurityOption::Seccomp(Seccomp::Unconfined)),
+            ),
+            ("seccomp=builtin", Ok(SecurityOption::Seccomp(Seccomp::Builtin))),
+            ("seccomp=none-such.json", Err("none-such.json cannot be read")),
+            ("seccomp=Cargo.toml", Err("expected JSON")),
+            ("seccomp=/dev/zero", Err("more than 1 MiB")),
+            ("seccomp=", Err("expected seccomp=FILE")),
             (
                 "systempaths=unconfined",
                 Ok(SecurityOption::SystemPathsUnconfined(true)),

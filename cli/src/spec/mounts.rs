@@ -3,7 +3,7 @@
 //! Called by clap, so that a wrong value is a usage error before anything is asked of a daemon.
 
 use super::values::{Pair, fields, pair};
-use shoal_core::model::{Bytes, Labels, Mount, MountSource, Propagation, VolumeDriver};
+use shoal_core::model::{BindRecursive, Bytes, Labels, Mount, MountSource, Propagation, VolumeDriver};
 use std::path::{Component, PathBuf};
 
 /// `type=bind|volume|tmpfs|image,source=…,target=…,readonly,…`; the type is volume if none is given.
@@ -66,6 +66,7 @@ pub(crate) fn volume(text: &str) -> Result<Mount, String> {
             path: host_path(path)?,
             create: true,
             propagation,
+            recursive: BindRecursive::Enabled,
         },
         _ if propagation != Propagation::Private => {
             return Err(format!(
@@ -119,6 +120,7 @@ struct MountParts {
     options_of: Vec<&'static str>,
     create: bool,
     propagation: Propagation,
+    recursive: BindRecursive,
     no_copy: bool,
     subpath: Option<String>,
     driver: VolumeDriver,
@@ -170,8 +172,13 @@ impl MountParts {
                 self.mode = Some(mode.ok_or_else(|| format!("expected an octal mode in {part:?}"))?);
             }
             "consistency" => {}
-            "bind-recursive" if value == "enabled" => {}
-            "bind-recursive" | "bind-nonrecursive" => return Err(format!("{key} is not built yet")),
+            "bind-recursive" => {
+                let found = BindRecursive::WORDS.into_iter().find(|(word, _)| *word == value);
+                let fail = || format!("expected enabled, disabled, writable or readonly in {part:?}");
+                self.recursive = found.ok_or_else(fail)?.1;
+            }
+            "bind-nonrecursive" if switch()? => self.recursive = BindRecursive::Disabled,
+            "bind-nonrecursive" => self.recursive = BindRecursive::Enabled,
             _ => return Err(format!("unknown option {part:?} of a mount")),
         }
         Ok(())
@@ -185,11 +192,17 @@ impl MountParts {
                 "options that begin with {foreign}- are for mounts of type {foreign}, not {kind}"
             ));
         }
+        if matches!(self.recursive, BindRecursive::Writable | BindRecursive::Readonly) && !self.read_only {
+            return Err(
+                "bind-recursive=writable and bind-recursive=readonly need the option readonly".to_owned(),
+            );
+        }
         match (kind, self.source) {
             ("bind", Some(path)) if path.starts_with(['/', '.']) => Ok(MountSource::Bind {
                 path: host_path(&path)?,
                 create: self.create,
                 propagation: self.propagation,
+                recursive: self.recursive,
             }),
             ("bind", Some(path)) => Err(format!(
                 "expected an absolute source for a bind, or one that starts with ./, found {path:?}"
@@ -288,6 +301,27 @@ mod tests {
                     panic!("{word}: no bind");
                 };
                 assert_eq!(propagation, expect, "{word}");
+            }
+        }
+    }
+
+    #[test]
+    fn binds_take_a_choice_about_submounts() {
+        for (options, expect) in [
+            ("bind-recursive=enabled", Ok(BindRecursive::Enabled)),
+            ("bind-recursive=disabled", Ok(BindRecursive::Disabled)),
+            ("bind-nonrecursive", Ok(BindRecursive::Disabled)),
+            ("bind-nonrecursive=false", Ok(BindRecursive::Enabled)),
+            ("bind-recursive=writable,ro", Ok(BindRecursive::Writable)),
+            ("ro,bind-recursive=readonly", Ok(BindRecursive::Readonly)),
+            ("bind-recursive=writable", Err("need the option readonly")),
+            ("bind-recursive", Err("expected enabled, disabled")),
+        ] {
+            let found = mount(&format!("type=bind,src=/a,dst=/b,{options}"));
+            match (found.map(|mount| mount.source), expect) {
+                (Ok(MountSource::Bind { recursive, .. }), Ok(expect)) => assert_eq!(recursive, expect),
+                (Err(error), Err(expect)) => assert!(error.contains(expect), "{options}: {error}"),
+                (found, _) => panic!("{options}: {found:?}"),
             }
         }
     }

@@ -274,6 +274,7 @@ fn host_access(container: &ContainerSpec) -> Vec<String> {
             "privileged hooks",
         ),
         (container.seccomp_unconfined, "all system calls"),
+        (container.seccomp_profile.is_some(), "custom seccomp profile"),
         (container.system_paths_unconfined, "all of /proc and /sys"),
         (
             container.apparmor.as_deref() == Some("unconfined"),

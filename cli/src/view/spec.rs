@@ -4,12 +4,13 @@
 
 use super::pruned;
 use crate::spec::{file_name, mode_name};
+use base64::{Engine as _, engine::general_purpose::STANDARD};
 use serde_json::{Map, Value, json};
 use shoal_core::model::{
-    BlockIo, CdiDevices, ContainerSpec, Device, DeviceIo, DnsSpec, EndpointMode, FailureAction, GpuChoice,
-    HealthCheck, HealthTest, Hook, IpcMode, LogSpec, Mode, Mount, MountSource, NetworkUse, PayloadKey,
-    PayloadKind, PayloadUse, PortMode, Preference, Propagation, PublishedPort, RestartCondition, ServiceSpec,
-    TaskSpec, Ulimit, UpdateConfig, UpdateOrder,
+    BindRecursive, BlockIo, CdiDevices, ContainerSpec, Device, DeviceIo, DnsSpec, EndpointMode,
+    FailureAction, GpuChoice, HealthCheck, HealthTest, Hook, IpcMode, LogSpec, Mode, Mount, MountSource,
+    NetworkUse, PayloadKey, PayloadKind, PayloadUse, PortMode, Preference, Propagation, PublishedPort,
+    RestartCondition, ServiceSpec, TaskSpec, Ulimit, UpdateConfig, UpdateOrder,
 };
 use std::{collections::BTreeMap, time::Duration};
 
@@ -185,7 +186,7 @@ fn container_json(container: &ContainerSpec, payloads: &[PayloadKey]) -> Value {
         "Groups": container.groups,
         "Privileges": {
             "NoNewPrivileges": container.no_new_privileges,
-            "Seccomp": {"Mode": container.seccomp_unconfined.then_some("unconfined")},
+            "Seccomp": seccomp_json(container),
             "AppArmor": {"Mode": apparmor},
             "SystemPaths": container.system_paths_unconfined.then_some("unconfined"),
         },
@@ -341,15 +342,28 @@ fn ulimit_json((name, limit): (&String, &Ulimit)) -> Value {
     json!({"Name": name, "Soft": number(limit.soft), "Hard": number(limit.hard)})
 }
 
+fn seccomp_json(container: &ContainerSpec) -> Value {
+    match &container.seccomp_profile {
+        Some(profile) => json!({"Mode": "custom", "Profile": STANDARD.encode(profile)}),
+        None => json!({"Mode": container.seccomp_unconfined.then_some("unconfined")}),
+    }
+}
+
 fn mount_json(mount: &Mount) -> Value {
     pruned(match &mount.source {
         MountSource::Bind {
             path,
             create,
             propagation,
+            recursive,
         } => json!({
             "Type": "bind", "Source": path, "Target": mount.target, "ReadOnly": mount.read_only,
-            "BindOptions": {"CreateMountpoint": create, "Propagation": propagation_name(*propagation)},
+            "BindOptions": {
+                "CreateMountpoint": create, "Propagation": propagation_name(*propagation),
+                "NonRecursive": *recursive == BindRecursive::Disabled,
+                "ReadOnlyNonRecursive": *recursive == BindRecursive::Writable,
+                "ReadOnlyForceRecursive": *recursive == BindRecursive::Readonly,
+            },
         }),
         MountSource::Volume {
             name,

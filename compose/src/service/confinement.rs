@@ -3,15 +3,17 @@
 //! A word that asks for what every container has is taken without a message; one that would leave the container less
 //! confined than the file says is an error.
 
-use super::{Scope, devices, network};
+use super::{Scope, devices, mounts, network};
 use crate::{
     keys,
+    load::{read_text, unreadable},
     reader::{Field, Reader},
     tree::Value,
 };
 use shoal_core::{
     devices::is_device_name,
     model::{ContainerSpec, Device, IpcMode},
+    seccomp::Seccomp,
 };
 
 const EVERYTHING: &str = "rwm";
@@ -21,7 +23,7 @@ pub(super) fn take(
     reader: &mut Reader<'_>,
     container: &mut ContainerSpec,
     key: &str,
-    (field, scope): (&Field<'_>, &Scope<'_>),
+    (field, scope): (&Field<'_>, &mut Scope<'_>),
 ) -> bool {
     match key {
         "privileged" => container.privileged = reader.boolean(field).unwrap_or_default(),
@@ -69,7 +71,7 @@ pub(super) fn take(
         }
         "security_opt" => {
             for option in reader.list(field) {
-                security_option(reader, container, &option);
+                security_option(reader, container, &option, scope);
             }
         }
         _ => return false,
@@ -150,28 +152,40 @@ fn are_permissions(text: &str) -> bool {
     (1..=3).contains(&text.len()) && text.chars().all(|c| EVERYTHING.contains(c))
 }
 
-fn security_option(reader: &mut Reader<'_>, container: &mut ContainerSpec, field: &Field<'_>) {
+fn security_option(
+    reader: &mut Reader<'_>,
+    container: &mut ContainerSpec,
+    field: &Field<'_>,
+    scope: &mut Scope<'_>,
+) {
     let Some(text) = reader.text(field) else { return };
     let (name, value) = text.split_once(['=', ':']).unwrap_or((&text, ""));
     match (name, value) {
         ("no-new-privileges", "" | "true" | "True" | "1") => container.no_new_privileges = true,
         ("no-new-privileges", "false" | "False" | "0") => {}
-        ("seccomp", "unconfined") => container.seccomp_unconfined = true,
+        ("seccomp", "unconfined") => container.set_seccomp(Seccomp::Unconfined),
+        ("seccomp", "builtin") => container.set_seccomp(Seccomp::Builtin),
+        ("seccomp", path) if !path.is_empty() => match seccomp_profile(path, scope) {
+            Ok(profile) => container.set_seccomp(profile),
+            Err(message) => reader.error(field, message),
+        },
         ("systempaths", "unconfined") => container.system_paths_unconfined = true,
-        // What every container has: the usual filter of system calls, and no label of SELinux.
-        ("seccomp", "builtin") | ("apparmor", "docker-default") | ("label", "disable") => {}
+        // What every container has: the default AppArmor profile, and no label of SELinux.
+        ("apparmor", "docker-default") | ("label", "disable") => {}
         ("apparmor", profile) if !profile.is_empty() => container.apparmor = Some(profile.to_owned()),
         ("label", _) => reader.warn(field, "not carried out: SELinux labels are not built yet"),
-        ("seccomp", _) => reader.error(
-            field,
-            "not supported: filters of your own are not built yet; take it away for the usual filter, or write seccomp=unconfined",
-        ),
         _ => reader.error(
             field,
             format!(
-                "{text:?} is not supported; expected no-new-privileges, seccomp=unconfined, \
+                "{text:?} is not supported; expected no-new-privileges, seccomp=FILE, seccomp=unconfined, \
                  systempaths=unconfined, apparmor=PROFILE or label=disable"
             ),
         ),
     }
+}
+
+fn seccomp_profile(path: &str, scope: &mut Scope<'_>) -> Result<Seccomp, String> {
+    let path = mounts::absolute(path, scope);
+    let json = read_text(scope.files, &path).map_err(|error| unreadable("seccomp profile", &path, &error))?;
+    Seccomp::from_json(&json).map_err(|error| format!("{path}: {error}"))
 }

@@ -9,7 +9,9 @@ use crate::{
     reader::{Field, Reader},
     volumes::Volume,
 };
-use shoal_core::model::{Bytes, ContainerSpec, Labels, Mount, MountSource, Propagation, VolumeDriver};
+use shoal_core::model::{
+    BindRecursive, Bytes, ContainerSpec, Labels, Mount, MountSource, Propagation, VolumeDriver,
+};
 
 /// Takes the keys of this file; says whether `key` was one of them.
 pub(super) fn take(
@@ -138,6 +140,7 @@ fn short(reader: &mut Reader<'_>, field: &Field<'_>, scope: &Scope<'_>) -> Optio
             path: absolute(path, scope),
             create: true,
             propagation,
+            recursive: BindRecursive::Enabled,
         },
         Some(name) => declared(reader, field, name, scope)?.mounted(no_copy, None, &Labels::new()),
     };
@@ -164,6 +167,7 @@ struct Long {
     read_only: bool,
     create: Option<bool>,
     propagation: Propagation,
+    recursive: BindRecursive,
     no_copy: bool,
     subpath: Option<String>,
     labels: Labels,
@@ -247,6 +251,7 @@ fn source_of(
             path: absolute(&path, scope),
             create: read.create.unwrap_or(true),
             propagation: read.propagation,
+            recursive: read.recursive,
         }),
         (MountType::Bind, None) => {
             reader.error(field, "the bind names no source");
@@ -296,15 +301,7 @@ fn bind_options(reader: &mut Reader<'_>, field: &Field<'_>, read: &mut Long) {
         match key {
             "create_host_path" => read.create = reader.boolean(&value),
             "propagation" => read.propagation = reader.word(&value, PROPAGATION).unwrap_or_default(),
-            // recursive
-            _ => {
-                if reader.text(&value).is_some_and(|choice| choice != "enabled") {
-                    reader.error(
-                        &value,
-                        "not supported: a bind takes what is mounted below it; other choices are not built yet",
-                    );
-                }
-            }
+            _ => read.recursive = reader.word(&value, &BindRecursive::WORDS).unwrap_or_default(),
         }
     }
 }

@@ -4,6 +4,7 @@
 //! "what Docker does"; nothing here is resolved but the image's digest.
 
 use super::{Bytes, CdiDevices, CpuNanos, Labels, MacAddress, PayloadUse};
+use crate::seccomp::Seccomp;
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, net::IpAddr, time::Duration};
 
@@ -100,9 +101,26 @@ pub struct ContainerSpec {
     pub block_io: BlockIo,
     /// The hardware address of its first link, unless the network's use names one.
     pub mac_address: Option<MacAddress>,
+    /// A profile in Docker's JSON format that replaces the default filter of system calls, in a privileged container too.
+    pub seccomp_profile: Option<String>,
 }
 
 impl ContainerSpec {
+    /// Whether it has a seccomp profile or a bind that is not plainly recursive. Programs of entry format 10 know neither.
+    pub fn needs_format_11(&self) -> bool {
+        let is_special = |mount: &Mount| matches!(mount.source, MountSource::Bind { recursive, .. } if recursive != BindRecursive::Enabled);
+        self.seccomp_profile.is_some() || self.mounts.iter().any(is_special)
+    }
+
+    /// Chooses the filter of system calls, in the place of an earlier choice.
+    pub fn set_seccomp(&mut self, choice: Seccomp) {
+        self.seccomp_unconfined = choice == Seccomp::Unconfined;
+        self.seccomp_profile = match choice {
+            Seccomp::Profile(profile) => Some(profile),
+            Seccomp::Builtin | Seccomp::Unconfined => None,
+        };
+    }
+
     /// The service whose containers it shares namespaces with: one at most, whatever is shared.
     pub fn shares_with(&self) -> Option<&str> {
         let named = [&self.network_service, &self.pid_service, &self.ipc_service];
@@ -199,6 +217,8 @@ pub enum MountSource {
         create: bool,
         #[serde(default)]
         propagation: Propagation,
+        #[serde(default)]
+        recursive: BindRecursive,
     },
     /// A volume of the node; `None` is an anonymous one that goes with the task.
     Volume {
@@ -235,6 +255,7 @@ impl MountSource {
             path: path.into(),
             create,
             propagation: Propagation::default(),
+            recursive: BindRecursive::default(),
         }
     }
 
@@ -259,6 +280,30 @@ pub enum Propagation {
     Slave,
     /// Both see the other's.
     Shared,
+}
+
+/// What a bind mount does with the mounts below its source (submounts).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum BindRecursive {
+    /// They are included, and read-only if the bind is.
+    #[default]
+    Enabled,
+    /// They are left out.
+    Disabled,
+    /// They are included, and stay writable in a read-only bind.
+    Writable,
+    /// They are included and read-only. The bind must be read-only and private, so that no writable one appears later.
+    Readonly,
+}
+
+impl BindRecursive {
+    /// The values of Docker's `bind-recursive`.
+    pub const WORDS: [(&str, Self); 4] = [
+        ("enabled", Self::Enabled),
+        ("disabled", Self::Disabled),
+        ("writable", Self::Writable),
+        ("readonly", Self::Readonly),
+    ];
 }
 
 /// How a volume is made and mounted.

@@ -79,6 +79,8 @@ pub struct NodeDescription {
     pub encryption: Option<NodeEncryption>,
     /// Nodes to which its containers' packets do not get through as they should, by their addresses.
     pub paths: BTreeMap<IpAddr, PathFault>,
+    /// The newest entry format whose task specs its worker knows; 0 for workers of format 10 and older.
+    pub model_version: u32,
 }
 
 /// What is wrong with the way from one node to another.

@@ -18,6 +18,9 @@ use std::{
 /// Reports that wait to be planned. Every task of the largest cluster that is tested could report once.
 const MAX_QUEUED_REPORTS: usize = 100_000;
 
+/// The entry format since which descriptions of nodes say which format their worker knows.
+const MODEL_VERSIONS: u32 = 11;
+
 /// The entry format since which descriptions of nodes have their volumes.
 const VOLUMES: u32 = 5;
 /// And that since which they have a key.
@@ -272,6 +275,9 @@ fn turn_node(draft: &mut Draft<'_>, id: &NodeId, turned: Turned) -> bool {
     let Turned::Opened(mut description) = turned else {
         return moved;
     };
+    if draft.view().version() < MODEL_VERSIONS {
+        description.model_version = 0;
+    }
     if draft.view().version() < VOLUMES {
         description.volumes.clear();
     }

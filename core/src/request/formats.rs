@@ -49,6 +49,9 @@ pub(super) const STACK_HISTORY: u32 = 10;
 /// Since which format a cluster has a data path port, snapshot settings, autolock and external CAs.
 const CLUSTER_SETTINGS: u32 = 11;
 
+/// Since which format containers can have their own seccomp profile, and binds a choice about submounts.
+const SECCOMP_AND_SUBMOUNTS: u32 = 11;
+
 /// Refuses changes that a manager would not understand which reads `version` at most.
 pub(super) fn check(changes: &[Change], version: u32) -> Result<(), Refusal> {
     if version >= CLUSTER_SETTINGS {
@@ -70,6 +73,8 @@ fn needed(object: &Object) -> u32 {
     let has_links = |task: &TaskSpec| task.networks.iter().any(|used| !used.links.is_empty());
     if matches!(object, Object::Cluster(cluster) if has_later_settings(&cluster.spec)) {
         CLUSTER_SETTINGS
+    } else if is_of_task(object, |task| task.container.needs_format_11()) {
+        SECCOMP_AND_SUBMOUNTS
     } else if has_port(object, |port| port.protocol == Protocol::Sctp) {
         SCTP
     } else if has_network(object, network_since_plans) {

@@ -84,6 +84,12 @@ fn power(spec: &ContainerSpec) -> Option<(&'static str, String)> {
             "seccomp_unconfined",
             "seccomp=unconfined",
         ),
+        // A profile can allow every system call.
+        (
+            spec.seccomp_profile.is_some(),
+            "seccomp_profile",
+            "custom seccomp profiles",
+        ),
         (
             spec.system_paths_unconfined,
             "system_paths_unconfined",

@@ -26,6 +26,8 @@ pub(crate) struct Demand {
     pub(crate) volumes: Vec<String>,
     /// The encrypted networks that they join, by name.
     pub(crate) encrypted: Vec<String>,
+    /// The least `NodeDescription::model_version` of a worker that carries out all of the spec.
+    pub(crate) model_version: u32,
 }
 
 impl Demand {
@@ -48,6 +50,11 @@ impl Demand {
             preferences: placement.preferences.clone(),
             volumes: volumes::on_disk(&revision.task.container).cloned().collect(),
             encrypted: encrypted.map(|network| network.spec.name.clone()).collect(),
+            model_version: if revision.task.container.needs_format_11() {
+                11
+            } else {
+                0
+            },
         }
     }
 }

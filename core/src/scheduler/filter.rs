@@ -20,6 +20,7 @@ pub(crate) enum Filter {
     Constraint,
     Device,
     Encryption,
+    Version,
     Resources,
     HostPort,
     MaxReplicas,
@@ -54,6 +55,9 @@ pub(crate) fn check(entry: &Entry, demand: &Demand) -> Result<(), Filter> {
     let has_key = described.is_some_and(|described| described.encryption.is_some());
     if !demand.encrypted.is_empty() && !has_key {
         return Err(Filter::Encryption);
+    }
+    if described.map_or(0, |described| described.model_version) < demand.model_version {
+        return Err(Filter::Version);
     }
     if demand.resources.cpu > entry.free.cpu
         || demand.resources.memory > entry.free.memory
@@ -128,9 +132,9 @@ impl Refused {
     pub(crate) fn code(&self) -> WaitCode {
         match self.furthest() {
             None | Some(Filter::Ready) => WaitCode::NoReadyNode,
-            Some(Filter::Platform | Filter::Constraint | Filter::Device | Filter::Encryption) => {
-                WaitCode::ConstraintUnmet
-            }
+            Some(
+                Filter::Platform | Filter::Constraint | Filter::Device | Filter::Encryption | Filter::Version,
+            ) => WaitCode::ConstraintUnmet,
             Some(Filter::Resources) => WaitCode::InsufficientResources,
             Some(Filter::HostPort) => WaitCode::HostPortTaken,
             Some(Filter::MaxReplicas) => WaitCode::MaxReplicasReached,
@@ -181,6 +185,7 @@ pub(super) fn what(filter: Filter, demand: &Demand) -> String {
             "no key for encrypted networks ({}): the node's version of Shoal is too old for them",
             listed(demand.encrypted.iter().cloned())
         ),
+        Filter::Version => "Shoal must be upgraded for a seccomp profile or bind-recursive".to_owned(),
         Filter::Resources => {
             let Resources { cpu, memory } = demand.resources;
             let cpu = (cpu.0 > 0).then(|| format!("{} cpus", cores(cpu)));

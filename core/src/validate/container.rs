@@ -9,9 +9,10 @@ use super::{
 use crate::{
     devices::is_device_name,
     model::{
-        BlockIo, Bytes, ContainerSpec, CpuNanos, GpuChoice, GpuRequest, HealthCheck, HealthTest, IpcMode,
-        LogSpec, MountSource, TaskSpec,
+        BindRecursive, BlockIo, Bytes, ContainerSpec, CpuNanos, GpuChoice, GpuRequest, HealthCheck,
+        HealthTest, IpcMode, LogSpec, Mount, MountSource, Propagation, TaskSpec,
     },
+    seccomp,
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -69,6 +70,20 @@ pub(super) fn check(faults: &mut Faults, task: &TaskSpec) {
     }
     hooks::check(faults, spec);
     shared_namespaces(faults, spec);
+    seccomp_profile(faults, spec);
+}
+
+fn seccomp_profile(faults: &mut Faults, spec: &ContainerSpec) {
+    const FIELD: &str = "task.container.seccomp_profile";
+    let Some(profile) = &spec.seccomp_profile else {
+        return;
+    };
+    if spec.seccomp_unconfined {
+        faults.expected(FIELD, "either a profile or seccomp=unconfined", "both");
+    }
+    if let Err(error) = seccomp::check(profile) {
+        faults.invalid(FIELD, error.to_string());
+    }
 }
 
 /// Whose processes and IPC it has. `network::uses` looks at the network.
@@ -185,7 +200,10 @@ fn mounts<'a>(faults: &mut Faults, spec: &'a ContainerSpec) -> BTreeSet<&'a str>
             faults.invalid(field("target"), format!("{target:?} is mounted twice"));
         }
         match &mount.source {
-            MountSource::Bind { path, .. } => names::check_absolute(faults, &field("source"), path),
+            MountSource::Bind { path, .. } => {
+                names::check_absolute(faults, &field("source"), path);
+                submounts(faults, field("recursive"), mount);
+            }
             MountSource::Volume {
                 name,
                 subpath,
@@ -229,6 +247,23 @@ fn mounts<'a>(faults: &mut Faults, spec: &'a ContainerSpec) -> BTreeSet<&'a str>
         }
     }
     targets
+}
+
+/// Mounts that propagate into a bind later are writable, so `readonly` could not be kept.
+fn submounts(faults: &mut Faults, field: String, mount: &Mount) {
+    if let MountSource::Bind {
+        propagation,
+        recursive,
+        ..
+    } = mount.source
+        && recursive == BindRecursive::Readonly
+        && !(mount.read_only && propagation == Propagation::Private)
+    {
+        faults.invalid(
+            field,
+            "readonly needs a read-only bind with the propagation rprivate",
+        );
+    }
 }
 
 /// No node has another driver, so a task with one could never start.

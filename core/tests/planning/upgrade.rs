@@ -151,3 +151,95 @@ fn encrypted_networks_need_every_manager_and_the_nodes_that_run_their_tasks() {
         "{detail}"
     );
 }
+
+const PROFILE: &str = r#"{"defaultAction":"SCMP_ACT_LOG"}"#;
+
+fn bind(recursive: BindRecursive, propagation: Propagation, read_only: bool) -> Mount {
+    let source = MountSource::Bind {
+        path: "/srv".to_owned(),
+        create: false,
+        propagation,
+        recursive,
+    };
+    Mount {
+        source,
+        target: "/srv".to_owned(),
+        read_only,
+    }
+}
+
+#[test]
+fn seccomp_profiles_and_submount_choices_need_every_manager_and_an_upgraded_worker() {
+    let changes: [fn(&mut ContainerSpec); 2] = [
+        |container| container.seccomp_profile = Some(PROFILE.to_owned()),
+        |container| container.mounts = vec![bind(BindRecursive::Disabled, Propagation::Private, false)],
+    ];
+    for change in changes {
+        for mode in [Mode::Replicated { replicas: 1 }, Mode::Global] {
+            let mut world = World::of_version(1, &AddressPools::default(), 10);
+            for (name, model_version) in [("old", 0), ("new", ENTRY_VERSION)] {
+                let (node, description) = world::node(&mut world.ids, name);
+                world.add_node(
+                    node,
+                    NodeDescription {
+                        model_version,
+                        ..description
+                    },
+                );
+            }
+            world.settle();
+            let stored = world.view().nodes().filter_map(|node| node.description.as_ref());
+            assert_eq!(
+                stored.map(|it| it.model_version).max(),
+                Some(0),
+                "older managers would drop it"
+            );
+            let create = |name: &str| {
+                let mut spec = world::service(name, mode);
+                spec.task.placement.constraints = vec![format!("node.hostname=={name}")];
+                change(&mut spec.task.container);
+                Request::CreateService { spec }
+            };
+            let refusal = world.request(&create("new")).unwrap_err();
+            assert_eq!(refusal.hint.as_deref(), Some("upgrade all managers first"));
+
+            world.version = ENTRY_VERSION;
+            world.request(&create("new")).unwrap();
+            world.request(&create("old")).unwrap();
+            world.heartbeats();
+            world.settle();
+            world.run_workers();
+            let view = world.view();
+            let why = |name| explain::service(view, view.service_by_name(name).unwrap(), world.now);
+            assert_eq!((why("new").running, why("old").running), (1, 0), "{mode:?}");
+            let detail: String = why("old")
+                .reasons
+                .into_iter()
+                .map(|reason| reason.detail)
+                .collect();
+            assert!(detail.contains("Shoal must be upgraded"), "{mode:?}: {detail}");
+        }
+    }
+}
+
+#[test]
+fn managers_check_seccomp_profiles_and_submount_choices() {
+    let refusal = |change: fn(&mut ContainerSpec)| {
+        let mut spec = world::service("web", Mode::Global);
+        change(&mut spec.task.container);
+        format!(
+            "{:?}",
+            World::new(1)
+                .request(&Request::CreateService { spec })
+                .unwrap_err()
+        )
+    };
+    assert!(refusal(|it| it.seccomp_profile = Some("{}".to_owned())).contains("defaultAction"));
+    let both = refusal(|it| (it.seccomp_profile, it.seccomp_unconfined) = (Some(PROFILE.to_owned()), true));
+    assert!(both.contains("either a profile or"), "{both}");
+    let writable = refusal(|it| it.mounts = vec![bind(BindRecursive::Readonly, Propagation::Private, false)]);
+    let slave = refusal(|it| it.mounts = vec![bind(BindRecursive::Readonly, Propagation::Slave, true)]);
+    for found in [writable, slave] {
+        assert!(found.contains("needs a read-only bind"), "{found}");
+    }
+}

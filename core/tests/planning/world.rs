@@ -650,6 +650,7 @@ pub(crate) fn node(ids: &mut IdGen, hostname: &str) -> (Node, NodeDescription) {
             next_key: None,
             userspace: false,
         }),
+        model_version: ENTRY_VERSION,
         ..NodeDescription::default()
     };
     (node, description)

@@ -5,12 +5,13 @@
 
 use super::read::NO_LOG;
 use crate::{images::split, stacks, time::rfc3339};
+use base64::{Engine as _, engine::general_purpose::STANDARD};
 use serde_json::{Value, json};
 use shoal_api::v1;
 use shoal_core::model::{
-    ContainerSpec, EndpointMode, FailureAction, HealthCheck, HealthTest, LogSpec, Mode, Mount, MountSource,
-    NetworkMode, PayloadKey, PayloadKind, PayloadUse, Preference, Propagation, PublishedPort, ResolvedUse,
-    RestartCondition, Service, TaskSpec, Ulimit, UpdateConfig, UpdateOrder, UpdateState,
+    BindRecursive, ContainerSpec, EndpointMode, FailureAction, HealthCheck, HealthTest, LogSpec, Mode, Mount,
+    MountSource, NetworkMode, PayloadKey, PayloadKind, PayloadUse, Preference, Propagation, PublishedPort,
+    ResolvedUse, RestartCondition, Service, TaskSpec, Ulimit, UpdateConfig, UpdateOrder, UpdateState,
 };
 use std::time::Duration;
 
@@ -266,7 +267,7 @@ fn container(container: &ContainerSpec, payloads: &[PayloadKey]) -> Value {
         "Groups": container.groups,
         "Privileges": {
             "NoNewPrivileges": container.no_new_privileges,
-            "Seccomp": {"Mode": container.seccomp_unconfined.then_some("unconfined")},
+            "Seccomp": seccomp(container),
             "AppArmor": {"Mode": apparmor.map(|_| "disabled")},
             // Labels are not set anywhere.
             "SELinuxContext": {"Disable": true},
@@ -321,19 +322,32 @@ fn ulimit((name, limit): (&String, &Ulimit)) -> Value {
     json!({"Name": name, "Soft": number(limit.soft), "Hard": number(limit.hard)})
 }
 
+fn seccomp(container: &ContainerSpec) -> Value {
+    match &container.seccomp_profile {
+        Some(profile) => json!({"Mode": "custom", "Profile": STANDARD.encode(profile)}),
+        None => json!({"Mode": container.seccomp_unconfined.then_some("unconfined")}),
+    }
+}
+
 fn mount(mount: &Mount) -> Value {
     let mut shown = match &mount.source {
         MountSource::Bind {
             path,
             create,
             propagation,
+            recursive,
         } => {
             let propagation = match propagation {
                 Propagation::Private => None,
                 Propagation::Slave => Some("rslave"),
                 Propagation::Shared => Some("rshared"),
             };
-            json!({"Type": "bind", "Source": path, "BindOptions": {"CreateMountpoint": create, "Propagation": propagation}})
+            json!({"Type": "bind", "Source": path, "BindOptions": {
+                "CreateMountpoint": create, "Propagation": propagation,
+                "NonRecursive": *recursive == BindRecursive::Disabled,
+                "ReadOnlyNonRecursive": *recursive == BindRecursive::Writable,
+                "ReadOnlyForceRecursive": *recursive == BindRecursive::Readonly,
+            }})
         }
         MountSource::Volume {
             name,
@@ -430,6 +444,53 @@ mod tests {
         };
         let shown = super::service(&service, "", false)["Spec"].clone();
         assert_eq!(read(shown), spec);
+    }
+
+    #[test]
+    fn seccomp_profiles_and_submount_choices_come_back() {
+        let read = |container: &Value| {
+            let body = json!({"Name": "web", "TaskTemplate": {"ContainerSpec": container}});
+            read::spec(Fields::of("", body).unwrap(), &[])
+        };
+        let with = |seccomp: &Value, options: Value| {
+            json!({"Image": "x", "Privileges": {"Seccomp": seccomp}, "Mounts": [
+                {"Type": "bind", "Source": "/a", "Target": "/b", "ReadOnly": true, "BindOptions": options},
+            ]})
+        };
+        let custom =
+            json!({"Mode": "custom", "Profile": STANDARD.encode(r#"{"defaultAction":"SCMP_ACT_LOG"}"#)});
+        for option in ["NonRecursive", "ReadOnlyNonRecursive", "ReadOnlyForceRecursive"] {
+            let spec = read(&with(&custom, json!({option: true}))).unwrap();
+            let shown = service(
+                &Service {
+                    spec,
+                    ..testing_service()
+                },
+                "",
+                false,
+            );
+            let shown = &shown["Spec"]["TaskTemplate"]["ContainerSpec"];
+            assert_eq!(shown["Privileges"]["Seccomp"], custom);
+            assert_eq!(shown["Mounts"][0]["BindOptions"][option], true, "{option}");
+        }
+        for wrong in [
+            with(&json!({"Mode": "custom"}), json!({})),
+            with(&json!({"Mode": "custom", "Profile": "?"}), json!({})),
+            with(
+                &json!({"Mode": "custom", "Profile": STANDARD.encode("{}")}),
+                json!({}),
+            ),
+            with(
+                &json!({"Mode": "default", "Profile": custom["Profile"]}),
+                json!({}),
+            ),
+            with(
+                &custom,
+                json!({"ReadOnlyNonRecursive": true, "ReadOnlyForceRecursive": true}),
+            ),
+        ] {
+            assert!(read(&wrong).is_err(), "{wrong}");
+        }
     }
 
     fn testing_service() -> Service {

@@ -205,6 +205,7 @@ impl Draw {
                 generic: d.map(Self::generic_amount),
                 devices: d.list(Self::text),
                 engine_version: d.text(),
+                model_version: d.small(),
                 engine_labels: d.labels(),
                 address: d.text(),
                 routes: d.list(Self::range),
@@ -247,6 +248,7 @@ impl Draw {
                 path: self.text(),
                 create: self.flag(),
                 propagation: self.pick(&[Propagation::Private, Propagation::Slave, Propagation::Shared]),
+                recursive: self.pick(&shoal_core::model::BindRecursive::WORDS).1,
             },
             1 => MountSource::Volume {
                 name: self.maybe(Self::text),
@@ -365,6 +367,7 @@ impl Draw {
             host_pid: self.flag(),
             ipc: self.pick(&[IpcMode::Private, IpcMode::Host]),
             seccomp_unconfined: self.flag(),
+            seccomp_profile: self.maybe(Self::text),
             system_paths_unconfined: self.flag(),
             cpuset: self.maybe(Self::text),
             cpu_shares: self.maybe(Self::number),

@@ -4,9 +4,10 @@
 
 use crate::{fields::Fields, refusal::Refusal};
 use shoal_core::model::{
-    BlockIo, Bytes, ContainerSpec, CpuNanos, Device, DeviceIo, GpuChoice, GpuRequest, Labels, Mount,
-    MountSource, Propagation, VolumeDriver,
+    BindRecursive, BlockIo, Bytes, ContainerSpec, CpuNanos, Device, DeviceIo, GpuChoice, GpuRequest, Labels,
+    Mount, MountSource, Propagation, VolumeDriver,
 };
+use shoal_core::seccomp::Seccomp;
 
 /// Docker's period where a quota has none, in microseconds.
 const PERIOD: u64 = 100_000;
@@ -51,6 +52,7 @@ pub(super) fn bind(text: &str) -> Result<Mount, Refusal> {
             path: source.to_owned(),
             create: true,
             propagation,
+            recursive: BindRecursive::Enabled,
         },
         false => MountSource::Volume {
             name: Some(source.to_owned()),
@@ -118,13 +120,18 @@ pub(super) fn namespace(
 
 pub(super) fn security(fields: &mut Fields, container: &mut ContainerSpec) -> Result<(), Refusal> {
     for option in fields.take::<Vec<String>>("SecurityOpt")? {
-        let pair = option.split_once('=').or_else(|| option.split_once(':'));
+        let pair = option.split_once(['=', ':']);
         match pair.unwrap_or((&option, "")) {
             ("no-new-privileges", "" | "true") => container.no_new_privileges = true,
             ("no-new-privileges", "false") | ("label", "disable") => {}
-            ("seccomp", "unconfined") => container.seccomp_unconfined = true,
+            ("seccomp", "unconfined") => container.set_seccomp(Seccomp::Unconfined),
             ("systempaths", "unconfined") => container.system_paths_unconfined = true,
-            ("seccomp", "builtin") => {}
+            ("seccomp", "builtin") => container.set_seccomp(Seccomp::Builtin),
+            // Clients send the content of the file.
+            ("seccomp", json) => {
+                let refusal = |error| Refusal::bad(format!("{}: {error}", fields.path("SecurityOpt")));
+                container.set_seccomp(Seccomp::from_json(json).map_err(refusal)?);
+            }
             ("apparmor", profile) if !profile.is_empty() => container.apparmor = Some(profile.to_owned()),
             _ => {
                 return Err(Refusal::unsupported(format!(
@@ -255,5 +262,21 @@ mod tests {
             }
         );
         assert!(tmpfs("/t".to_owned(), "uid=7").is_err());
+    }
+
+    #[test]
+    fn a_seccomp_profile_is_json_in_the_option() {
+        let read = |option: String| {
+            let body = serde_json::json!({"SecurityOpt": ["seccomp=unconfined", option]});
+            let mut container = ContainerSpec::default();
+            security(&mut Fields::of("HostConfig", body)?, &mut container)?;
+            Ok::<_, Refusal>((container.seccomp_unconfined, container.seccomp_profile))
+        };
+        let profile = r#"{"defaultAction":"SCMP_ACT_LOG"}"#;
+        for separator in ['=', ':'] {
+            let found = read(format!("seccomp{separator}{profile}")).unwrap();
+            assert_eq!(found, (false, Some(profile.to_owned())));
+        }
+        assert!(read("seccomp=profile.json".to_owned()).is_err());
     }
 }

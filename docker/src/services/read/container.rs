@@ -4,10 +4,12 @@
 
 use super::{duration, word};
 use crate::{fields::Fields, images::split, refusal::Refusal};
+use base64::{Engine as _, engine::general_purpose::STANDARD};
 use shoal_core::model::{
-    Bytes, ContainerSpec, DnsSpec, HealthCheck, HealthTest, Labels, Mount, MountSource, PayloadKind,
-    PayloadUse, Propagation, Ulimit, VolumeDriver,
+    BindRecursive, Bytes, ContainerSpec, DnsSpec, HealthCheck, HealthTest, Labels, Mount, MountSource,
+    PayloadKind, PayloadUse, Propagation, Ulimit, VolumeDriver,
 };
+use shoal_core::seccomp::Seccomp;
 use std::collections::BTreeMap;
 
 /// Where relative names of secrets and configs are.
@@ -203,8 +205,7 @@ pub(crate) fn health(fields: &mut Fields) -> Result<Option<HealthCheck>, Refusal
 fn privileges(container: &mut ContainerSpec, mut fields: Fields) -> Result<(), Refusal> {
     container.no_new_privileges = fields.take("NoNewPrivileges")?;
     let mut seccomp = fields.object("Seccomp")?;
-    let modes = [("default", false), ("unconfined", true)];
-    container.seccomp_unconfined = word(&mut seccomp, "Mode", &modes)?.unwrap_or(false);
+    container.set_seccomp(seccomp_choice(&mut seccomp)?);
     let mut labels = fields.object("SELinuxContext")?;
     // There are none.
     labels.pass_over(&["Disable"]);
@@ -216,6 +217,23 @@ fn privileges(container: &mut ContainerSpec, mut fields: Fields) -> Result<(), R
         part.finish()?;
     }
     Ok(())
+}
+
+fn seccomp_choice(fields: &mut Fields) -> Result<Seccomp, Refusal> {
+    let modes = ["default", "unconfined", "custom"].map(|mode| (mode, mode));
+    match word(fields, "Mode", &modes)? {
+        Some("custom") => {}
+        Some("unconfined") => return Ok(Seccomp::Unconfined),
+        _ => return Ok(Seccomp::Builtin),
+    }
+    let encoded: String = fields.take("Profile")?;
+    let refusal = |reason: String| Refusal::bad(format!("{}: {reason}", fields.path("Profile")));
+    let json = STANDARD
+        .decode(encoded)
+        .ok()
+        .and_then(|bytes| String::from_utf8(bytes).ok());
+    let json = json.ok_or_else(|| refusal("expected JSON in base64".to_owned()))?;
+    Seccomp::from_json(&json).map_err(|error| refusal(error.to_string()))
 }
 
 pub(crate) fn mount(mut fields: Fields) -> Result<Mount, Refusal> {
@@ -269,12 +287,30 @@ fn bind(fields: &mut Fields, path: String) -> Result<MountSource, Refusal> {
     ];
     let propagation = word(&mut options, "Propagation", &modes)?.unwrap_or_default();
     let create = options.take("CreateMountpoint")?;
+    let recursive = recursive(&mut options)?;
     options.finish()?;
     Ok(MountSource::Bind {
         path,
         create,
         propagation,
+        recursive,
     })
+}
+
+fn recursive(options: &mut Fields) -> Result<BindRecursive, Refusal> {
+    let disabled: bool = options.take("NonRecursive")?;
+    let writable: bool = options.take("ReadOnlyNonRecursive")?;
+    let readonly: bool = options.take("ReadOnlyForceRecursive")?;
+    match (disabled, writable, readonly) {
+        (_, true, true) => Err(Refusal::bad(format!(
+            "{}: expected this or ReadOnlyNonRecursive, found both",
+            options.path("ReadOnlyForceRecursive")
+        ))),
+        (true, _, _) => Ok(BindRecursive::Disabled),
+        (false, true, false) => Ok(BindRecursive::Writable),
+        (false, false, true) => Ok(BindRecursive::Readonly),
+        (false, false, false) => Ok(BindRecursive::Enabled),
+    }
 }
 
 fn volume(fields: &mut Fields, name: String) -> Result<MountSource, Refusal> {
