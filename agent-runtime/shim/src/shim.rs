@@ -18,6 +18,7 @@ use shoal_run_dir::exit::ExitRecord;
 use shoal_run_dir::message::{OLDEST_PROTOCOL, PROTOCOL, Reply, Request};
 
 use crate::connection::{Connection, Incoming};
+use crate::flood::Flood;
 use crate::follower::{Followers, LEAVING};
 use crate::log::Log;
 use crate::process::{self, Reaped};
@@ -71,6 +72,7 @@ pub(crate) struct Shim {
     /// Where the container's standard input comes from, as long as it is to stay open.
     stdin: Option<OwnedFd>,
     sources: Vec<Source>,
+    flood: Flood,
     followers: Followers,
     log: Log,
     connections: Vec<Connection>,
@@ -109,6 +111,7 @@ impl Shim {
             console: None,
             stdin: None,
             sources: Vec::new(),
+            flood: Flood::default(),
             followers: Followers::default(),
             log: Log::new(
                 conf.log_dir.clone(),
@@ -132,6 +135,7 @@ impl Shim {
             for token in tokens {
                 self.handle(token);
             }
+            self.flood.advance(Instant::now());
             let childless = self.reap();
             if self.advance(childless) {
                 return Ok(());
@@ -159,7 +163,7 @@ impl Shim {
             self.sources
                 .iter()
                 .enumerate()
-                .filter(|(_, s)| !self.followers.hold_up(s.stream(), room))
+                .filter(|(_, s)| !self.flood.is_resting() && !self.followers.hold_up(s.stream(), room))
                 .map(|(i, s)| (Token::Source(i), s.descriptor.as_fd())),
         );
         tokens.extend(
@@ -175,7 +179,8 @@ impl Shim {
             tokens.push((Token::Follower { id, gone: false }, pipe));
             polled.push(PollFd::from_borrowed_fd(pipe, flags));
         }
-        let timeout = self.deadline().map(|until| {
+        let first = self.deadline().into_iter().chain(self.flood.deadline()).min();
+        let timeout = first.map(|until| {
             let left = until.saturating_duration_since(Instant::now());
             // Rounded up, so that the deadline has passed when poll returns.
             Timespec {
@@ -251,12 +256,16 @@ impl Shim {
 
     fn read_source(&mut self, index: usize) {
         let at_ns = process::now_ns();
-        let mut records = Vec::new();
         let Some(source) = self.sources.get_mut(index) else {
             return;
         };
-        let (read, count) = source.read(&mut records, at_ns, &mut self.followers);
-        self.log.append(&records, count, at_ns);
+        let (buffer, records) = self.flood.buffers();
+        let (read, count) = source.read(buffer, records, at_ns, &mut self.followers);
+        self.log.append(records, count, at_ns);
+        // A terminal holds too little to be left alone.
+        if let (Read::Some(bytes), false) = (&read, self.conf.terminal) {
+            self.flood.read(*bytes, Instant::now());
+        }
         // Removed when all were handled, so that the other indexes stay right: an ended source is readable again.
         if read == Read::End {
             let ended = self.sources.remove(index);

@@ -9,9 +9,6 @@ use shoal_run_dir::log::{PARTIAL, RecordEnd, Stream, append_lines, append_record
 
 use crate::follower::Followers;
 
-/// Read at once: as much as a pipe holds by default.
-const CHUNK: usize = 64 * 1024;
-
 /// One stream of the container.
 #[derive(Debug)]
 pub(crate) struct Source {
@@ -23,8 +20,8 @@ pub(crate) struct Source {
 /// What a read brought.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Read {
-    /// Perhaps records, and perhaps there is more.
-    Some,
+    /// So many bytes, and perhaps there is more.
+    Some(usize),
     /// Nothing for now.
     Nothing,
     /// The stream has ended.
@@ -53,13 +50,18 @@ impl Source {
 
     /// Reads once, copies it to the followers, and appends complete records to `out`. Returns how many with what came
     /// of it.
-    pub(crate) fn read(&mut self, out: &mut Vec<u8>, at_ns: u64, followers: &mut Followers) -> (Read, u64) {
-        let mut buffer = vec![0; CHUNK];
-        match rustix::io::read(&self.descriptor, &mut buffer) {
+    pub(crate) fn read(
+        &mut self,
+        buffer: &mut [u8],
+        out: &mut Vec<u8>,
+        at_ns: u64,
+        followers: &mut Followers,
+    ) -> (Read, u64) {
+        match rustix::io::read(&self.descriptor, &mut *buffer) {
             Ok(0) => (Read::End, self.flush(out, at_ns)),
             Ok(count) => {
                 followers.copy(self.stream, &buffer[..count]);
-                (Read::Some, self.cut(&buffer[..count], out, at_ns))
+                (Read::Some(count), self.cut(&buffer[..count], out, at_ns))
             }
             Err(Errno::AGAIN | Errno::INTR) => (Read::Nothing, 0),
             // A terminal whose last user is gone says EIO.
