@@ -29,12 +29,6 @@ same_variants!(
 impl From<ContainerSpec> for v1::ContainerSpec {
     fn from(spec: ContainerSpec) -> Self {
         let extra_host = |(name, address)| v1::ExtraHost { name, address };
-        let network = i32::from(v1::NetworkMode::from(spec.network));
-        // Without `network` an older program refuses the spec, and does not drop what it does not know.
-        let (network, network_since_11) = match spec.needs_format_11() {
-            true => (v1::NetworkMode::Unspecified.into(), Some(network)),
-            false => (network, None),
-        };
         Self {
             image: spec.image,
             image_digest: spec.image_digest,
@@ -47,8 +41,7 @@ impl From<ContainerSpec> for v1::ContainerSpec {
             hostname: spec.hostname,
             labels: spec.labels,
             mounts: spec.mounts.into_iter().map(Into::into).collect(),
-            network,
-            network_since_11,
+            network: v1::NetworkMode::from(spec.network).into(),
             network_service: spec.network_service,
             limits: Some(spec.limits.into()),
             ulimits: spec
@@ -116,10 +109,7 @@ impl TryFrom<v1::ContainerSpec> for ContainerSpec {
             hostname: spec.hostname,
             labels: spec.labels,
             mounts: repeated(spec.mounts, "mounts")?,
-            network: enumerated::<v1::NetworkMode, _>(
-                spec.network_since_11.unwrap_or(spec.network),
-                "network",
-            )?,
+            network: enumerated::<v1::NetworkMode, _>(spec.network, "network")?,
             network_service: spec.network_service,
             limits: spec.limits.unwrap_or_default().into(),
             ulimits: spec
@@ -490,41 +480,19 @@ impl TryFrom<v1::HealthTest> for HealthTest {
 mod tests {
     use super::*;
 
+    /// A spec without the choice is written as the release before it wrote it.
     #[test]
-    fn only_specs_with_seccomp_profiles_or_submount_choices_are_refused_by_older_programs() {
-        let with = |recursive, profile: Option<&str>| {
-            let source = MountSource::Bind {
+    fn a_bind_with_all_its_submounts_has_no_field_that_says_so() {
+        let mount = v1::Mount::from(Mount {
+            source: MountSource::Bind {
                 path: "/a".to_owned(),
                 create: false,
                 propagation: Propagation::Private,
-                recursive,
-            };
-            v1::ContainerSpec::from(ContainerSpec {
-                mounts: vec![Mount {
-                    source,
-                    target: "/a".to_owned(),
-                    read_only: true,
-                }],
-                seccomp_profile: profile.map(str::to_owned),
-                ..ContainerSpec::default()
-            })
-        };
-        let as_older_reads = |spec| {
-            ContainerSpec::try_from(v1::ContainerSpec {
-                network_since_11: None,
-                ..spec
-            })
-        };
-        let plain = with(BindRecursive::Enabled, None);
-        let source = &plain.mounts[0].source;
-        assert!(matches!(source, Some(v1::mount::Source::Bind(bind)) if bind.recursive.is_none()));
-        assert!(plain.network_since_11.is_none() && as_older_reads(plain).is_ok());
-        for newer in [
-            with(BindRecursive::Writable, None),
-            with(BindRecursive::Enabled, Some("{}")),
-        ] {
-            assert!(ContainerSpec::try_from(newer.clone()).is_ok());
-            assert!(as_older_reads(newer).is_err());
-        }
+                recursive: BindRecursive::Enabled,
+            },
+            target: "/a".to_owned(),
+            read_only: true,
+        });
+        assert!(matches!(mount.source, Some(v1::mount::Source::Bind(bind)) if bind.recursive.is_none()));
     }
 }
