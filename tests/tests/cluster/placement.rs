@@ -65,6 +65,28 @@ fn labels_pauses_and_drains_decide_where_tasks_run() -> Result<()> {
 }
 
 #[test]
+fn a_removal_does_not_wait_for_a_node_that_is_down() -> Result<()> {
+    let lan = Lan::new()?;
+    let mut hosts = cluster(&lan, &["one"], &["two", "three"])?;
+    hosts[0].create("web", &["--mode=global"], &SLEEP)?;
+    hosts[0].running("web", 3)?;
+    hosts[1].kill_daemon()?;
+    let removal = ["service", "rm", "--detach=false", "web"];
+    let ended = hosts[0].shoal_output(&removal)?;
+    let said = String::from_utf8_lossy(&ended.stderr);
+    ensure!(ended.status.success() && said.contains("down (two)"), "{said}");
+    for host in [&hosts[0], &hosts[2]] {
+        ensure!(host.shoal(&["ps", "-q"])?.is_empty());
+    }
+    hosts[1].start_daemon()?;
+    until("its container to end", PATIENCE, || {
+        ensure!(hosts[1].containers()?.is_empty());
+        Ok(())
+    })?;
+    finish(hosts)
+}
+
+#[test]
 fn workers_that_are_cut_off_together_keep_their_tasks() -> Result<()> {
     let lan = Lan::new()?;
     let hosts = cluster(&lan, &["one"], &["two", "three"])?;
