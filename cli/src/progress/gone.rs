@@ -1,4 +1,4 @@
-//! Waits on the watch until nothing of removed services is left, but on nodes that are down.
+//! Waits on the watch until nothing of removed services is left, except on nodes that are down.
 //!
 //! Called by `service rm` and `stack rm`, which by themselves return as soon as the removal is stored.
 
@@ -16,7 +16,7 @@ const LOOK: Duration = Duration::from_secs(1);
 /// The flag of verbs that remove; as Docker's `stack rm` they do not wait unless told to.
 #[derive(Clone, Copy, Debug, clap::Args)]
 pub(crate) struct GoneArgs {
-    /// Return when the removal is stored; with --detach=false when the containers have ended, but for those on
+    /// Return when the removal is stored; with --detach=false when the containers have ended, except on
     /// nodes that are down
     #[arg(short, long, num_args = 0..=1, require_equals = true, default_value = "true", default_missing_value = "true", action = clap::ArgAction::Set)]
     pub(crate) detach: bool,
