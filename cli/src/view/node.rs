@@ -98,8 +98,13 @@ pub(crate) fn listing(nodes: &[Summary]) -> Listing {
     listing
 }
 
-/// `blocked: two, three; slow: four`; nothing where all is well.
+/// `blocked: two, three; slow: four`; nothing where all is well. That a node is down explains its silence, and what it
+/// said last is out of date.
 fn bad_paths(node: &Node, nodes: &[Summary]) -> String {
+    let is_down = |node: &Node| node.status.state == NodeState::Down;
+    if is_down(node) {
+        return String::new();
+    }
     let paths = node.description.iter().flat_map(|description| &description.paths);
     let mut faults: BTreeMap<PathFault, Vec<String>> = BTreeMap::new();
     for (address, fault) in paths {
@@ -108,7 +113,13 @@ fn bad_paths(node: &Node, nodes: &[Summary]) -> String {
             let description = other.node.description.as_ref();
             description.is_some_and(|description| description.address == address)
         };
-        let other = nodes.iter().find(is_there);
+        let other = nodes
+            .iter()
+            .filter(is_there)
+            .min_by_key(|other| is_down(&other.node));
+        if other.is_some_and(|other| is_down(&other.node)) {
+            continue;
+        }
         let name = other.map_or(address.clone(), |other| other.hostname().to_owned());
         faults.entry(*fault).or_default().push(name);
     }

@@ -167,7 +167,7 @@ fn keys_are_changed_and_nobody_notices() -> Result<()> {
 #[test]
 fn verify_names_a_way_that_is_blocked() -> Result<()> {
     let lan = Lan::new()?;
-    let hosts = cluster(&lan, &["one"], &["two"])?;
+    let mut hosts = cluster(&lan, &["one"], &["two"])?;
     let verify = ["network", "verify"];
     let said = until("all is as it should be", PATIENCE, || hosts[0].shoal(&verify))?;
     ensure!(said.contains("2 nodes"), "{said}");
@@ -187,6 +187,14 @@ fn verify_names_a_way_that_is_blocked() -> Result<()> {
         ensure!(listed.contains("blocked: two"), "{listed}");
         Ok(())
     })?;
+    hosts[1].kill_daemon()?;
+    let listed = until("the node to be down", PATIENCE, || {
+        let listed = hosts[0].shoal(&["node", "ls"])?;
+        ensure!(listed.contains("Down"), "{listed}");
+        Ok(listed)
+    })?;
+    ensure!(!listed.contains("blocked"), "{listed}");
+    hosts[1].start_daemon()?;
     hosts[1].run("nft", "delete table inet wall")?;
     until("all is well again", PATIENCE, || hosts[0].shoal(&verify))?;
     finish(hosts)
