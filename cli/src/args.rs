@@ -22,7 +22,9 @@ pub(crate) struct Arguments {
     pub(crate) command: Command,
 }
 
+// `defer`, here and in the verbs: only the flags of the command that is called are prepared.
 #[derive(Clone, Debug, Subcommand)]
+#[command(defer = true)]
 pub(crate) enum Command {
     /// Run a one-node cluster on this machine
     #[command(subcommand)]
@@ -140,6 +142,22 @@ mod tests {
     #[test]
     fn the_tree_is_sound() {
         Arguments::command().debug_assert();
+    }
+
+    /// The comment of deferred flags would take the place of their command's description, if it began with `///`.
+    #[test]
+    fn deferred_flags_leave_descriptions_alone() {
+        let described =
+            |command: &clap::Command| (command.get_about().cloned(), command.get_long_about().cloned());
+        let mut open = vec![Arguments::command()];
+        while let Some(mut command) = open.pop() {
+            let before = described(&command);
+            if !command.has_subcommands() {
+                command.build();
+            }
+            assert_eq!(described(&command), before, "{}", command.get_name());
+            open.extend(command.get_subcommands().cloned());
+        }
     }
 
     #[test]

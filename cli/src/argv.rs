@@ -18,8 +18,7 @@ pub(crate) fn separated(words: impl IntoIterator<Item = OsString>) -> Vec<OsStri
 
 /// The place behind the image or the container of a command that takes a program's words.
 fn program(words: &[OsString]) -> Option<usize> {
-    let root = Arguments::command();
-    let mut command = &root;
+    let mut command = Arguments::command();
     let mut at = 1;
     while let Some(word) = words.get(at) {
         let word = word.to_string_lossy();
@@ -28,9 +27,13 @@ fn program(words: &[OsString]) -> Option<usize> {
             return None;
         }
         if let Some(flag) = word.strip_prefix('-').filter(|flag| !flag.is_empty()) {
-            at += usize::from(takes_the_next(command, flag));
-        } else if let Some(inner) = command.find_subcommand(word.as_ref()) {
-            command = inner;
+            at += usize::from(takes_the_next(&command, flag));
+        } else if let Some(inner) = command.find_subcommand_mut(word.as_ref()) {
+            command = std::mem::take(inner);
+            if !command.has_subcommands() {
+                // Its flags are deferred.
+                command.build();
+            }
         } else {
             let last = command.get_positionals().skip(1).last();
             return last.filter(|last| last.is_trailing_var_arg_set()).map(|_| at);

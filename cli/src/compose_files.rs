@@ -15,7 +15,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// The flags of the verbs that read compose files.
+// The flags of the verbs that read compose files.
 #[derive(Clone, Debug, Default, clap::Args)]
 pub(crate) struct ComposeArgs {
     /// Compose file, or - for standard input; later ones are merged on top

@@ -69,7 +69,7 @@ pub(crate) struct TlsFiles {
     pub(crate) key: Option<Pem>,
 }
 
-/// The flags that choose; as Docker's they stand before the command (`service create` has a --host of its own).
+// The flags that choose; as Docker's they stand before the command (`service create` has a --host of its own).
 #[derive(Clone, Debug, Default, clap::Args)]
 #[command(next_help_heading = "Connection")]
 pub(crate) struct HostArgs {

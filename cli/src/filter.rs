@@ -23,7 +23,7 @@ impl std::str::FromStr for Filter {
     }
 }
 
-/// The flag of every list.
+// The flag of every list.
 #[derive(Clone, Debug, Default, clap::Args)]
 pub(crate) struct FilterArgs {
     /// Only show what matches: KEY=VALUE; the same key again is an alternative

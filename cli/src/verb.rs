@@ -71,7 +71,7 @@ impl Client {
     }
 }
 
-/// For commands on what is each node's own.
+// For commands on what is each node's own.
 #[derive(Clone, Debug, Default, clap::Args)]
 pub(crate) struct NodeArg {
     /// Node that is meant, by host name or id (the one whose daemon is asked if not given)

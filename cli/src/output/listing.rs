@@ -33,7 +33,7 @@ impl Column {
     }
 }
 
-/// The flags of a list.
+// The flags of a list.
 #[derive(Clone, Debug, Default, clap::Args)]
 pub(crate) struct ListArgs {
     /// `table`, `json` (an object a line), or a template such as '{{.Name}}' or 'table {{.ID}}\t{{.Name}}'

@@ -13,7 +13,7 @@ use tokio::sync::watch;
 /// How often the nodes are listed while tasks are left: the watch has no nodes.
 const LOOK: Duration = Duration::from_secs(1);
 
-/// The flag of verbs that remove; as Docker's `stack rm` they do not wait unless told to.
+// The flag of verbs that remove; as Docker's `stack rm` they do not wait unless told to.
 #[derive(Clone, Copy, Debug, clap::Args)]
 pub(crate) struct GoneArgs {
     /// Return when the removal is stored; with --detach=false when the containers have ended, except on

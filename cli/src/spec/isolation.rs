@@ -21,7 +21,7 @@ use std::{fs::File, io::Read as _};
 /// Of a seccomp profile with its white space; the limit of the profile itself is lower.
 const MAX_PROFILE_FILE_BYTES: u64 = 1 << 20;
 
-/// What has one value; absent flags change nothing.
+// What has one value; absent flags change nothing.
 #[derive(Clone, Debug, Default, Args)]
 pub(crate) struct IsolationFlags {
     /// Give extended privileges to the container: all capabilities and devices of the host

@@ -143,7 +143,7 @@ pub(crate) struct HealthFlags {
     no_healthcheck: bool,
 }
 
-/// Docker's flags for containers of Windows: refused with the reason, not as unknown.
+// Docker's flags for containers of Windows: refused with the reason, not as unknown.
 #[derive(Clone, Debug, Default, Args)]
 struct WindowsFlags {
     #[arg(long, hide = true, value_parser = not_built("means something on Windows only"))]

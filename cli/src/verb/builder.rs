@@ -16,6 +16,7 @@ pub(crate) struct Builder {
 }
 
 #[derive(Clone, Debug, clap::Subcommand)]
+#[command(defer = true)]
 enum Verb {
     /// Remove the build cache
     Prune {

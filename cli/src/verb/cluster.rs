@@ -24,6 +24,7 @@ use shoal_api::v1;
 use shoal_core::model::AddressPools;
 
 #[derive(Clone, Debug, clap::Subcommand)]
+#[command(defer = true)]
 pub(crate) enum Verb {
     /// Make this node the first of a cluster
     Init(Box<init::InitArgs>),
@@ -65,7 +66,7 @@ pub(crate) async fn run(client: &Client, verb: Verb) -> Result<()> {
     }
 }
 
-/// Where networks' subnets come from; fixed when the cluster is made.
+// Where networks' subnets come from; fixed when the cluster is made.
 #[derive(Clone, Debug, Default, clap::Args)]
 pub(crate) struct PoolArgs {
     /// Range of IPv4 addresses that networks get theirs from; may be repeated

@@ -24,7 +24,7 @@ use shoal_core::model::{Protocol, PublishedPort, Service};
 use std::time::Duration;
 pub(crate) use update::{UpdateArgs, update};
 
-/// Whose containers are meant.
+// Whose containers are meant.
 #[derive(Clone, Debug, Default, clap::Args)]
 pub(crate) struct OfNode {
     /// Node whose containers are meant, by host name or id (the one whose daemon is asked, then all others)

@@ -10,6 +10,7 @@ mod rm;
 use anyhow::Result;
 
 #[derive(Clone, Debug, clap::Subcommand)]
+#[command(defer = true)]
 pub(crate) enum Verb {
     /// Take in a context that `shoal cluster client-cert` wrote
     Import(import::ImportArgs),

@@ -14,6 +14,7 @@ use std::{
 };
 
 #[derive(Clone, Debug, clap::Subcommand)]
+#[command(defer = true)]
 pub(crate) enum Verb {
     /// Start the cluster, or take it up where it was
     Up(up::UpArgs),
@@ -32,7 +33,7 @@ pub(crate) async fn run(client: &Client, verb: Verb) -> Result<()> {
     }
 }
 
-/// Where the cluster of `dev` keeps itself.
+// Where the cluster of `dev` keeps itself.
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct Folders {
     /// Folder of its data

@@ -29,6 +29,7 @@ pub(crate) struct Images {
 }
 
 #[derive(Clone, Debug, clap::Subcommand)]
+#[command(defer = true)]
 pub(crate) enum Verb {
     /// Load images from an archive of `docker save` or an OCI layout
     Load(load::LoadArgs),

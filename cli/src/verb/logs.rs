@@ -26,7 +26,7 @@ pub(crate) struct LogsArgs {
     options: LogOptions,
 }
 
-/// The flags of both verbs.
+// The flags of both verbs.
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct LogOptions {
     /// Go on with what is written from now

@@ -16,6 +16,7 @@ use super::Client;
 use anyhow::Result;
 
 #[derive(Clone, Debug, clap::Subcommand)]
+#[command(defer = true)]
 pub(crate) enum Verb {
     /// Create a network
     Create(Box<create::CreateArgs>),

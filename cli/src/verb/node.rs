@@ -20,6 +20,7 @@ use anyhow::{Context, Result};
 use shoal_api::v1;
 
 #[derive(Clone, Debug, clap::Subcommand)]
+#[command(defer = true)]
 pub(crate) enum Verb {
     /// List the cluster's nodes
     #[command(visible_alias = "list")]

@@ -48,6 +48,7 @@ impl Noun for Config {
 }
 
 #[derive(Clone, Debug, clap::Subcommand)]
+#[command(defer = true)]
 pub(crate) enum Verb<N: Noun> {
     #[command(about = format!("Create a {} from a file, standard input or an environment variable", N::NAME))]
     Create(create::CreateArgs<N>),

@@ -26,6 +26,7 @@ use super::Client;
 use anyhow::Result;
 
 #[derive(Clone, Debug, clap::Subcommand)]
+#[command(defer = true)]
 pub(crate) enum Verb {
     /// Create a service
     Create(Box<create::CreateArgs>),
@@ -75,7 +76,7 @@ pub(crate) async fn run(client: &Client, verb: Verb) -> Result<()> {
     }
 }
 
-/// The flags of every verb that makes a cluster move.
+// The flags of every verb that makes a cluster move.
 #[derive(Clone, Copy, Debug, clap::Args)]
 pub(crate) struct WaitArgs {
     /// Do not wait for the tasks to run

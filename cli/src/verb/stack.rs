@@ -19,6 +19,7 @@ use super::Client;
 use anyhow::Result;
 
 #[derive(Clone, Debug, clap::Subcommand)]
+#[command(defer = true)]
 pub(crate) enum Verb {
     /// Deploy a compose file as a stack, or update the stack to it
     #[command(visible_alias = "up")]

@@ -17,6 +17,7 @@ pub(crate) struct System {
 }
 
 #[derive(Clone, Debug, clap::Subcommand)]
+#[command(defer = true)]
 pub(crate) enum Verb {
     /// Show what images, containers and volumes take up on disk
     Df(df::DfArgs),

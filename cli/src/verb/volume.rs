@@ -20,6 +20,7 @@ pub(crate) struct Volumes {
 }
 
 #[derive(Clone, Debug, clap::Subcommand)]
+#[command(defer = true)]
 pub(crate) enum Verb {
     /// Create a volume
     Create(create::CreateArgs),

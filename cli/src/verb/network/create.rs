@@ -81,7 +81,7 @@ enum Driver {
     Ipvlan,
 }
 
-/// Docker's flags that are known and not carried out.
+// Docker's flags that are known and not carried out.
 #[derive(Clone, Debug, clap::Args)]
 struct Refused {
     #[arg(long, hide = true, value_parser = not_built("addresses are given by the cluster"))]

@@ -31,7 +31,7 @@ pub(crate) struct RunArgs {
     pub(super) container: CreateArgs,
 }
 
-/// What a container is made with, started or not.
+// What a container is made with, started or not.
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct CreateArgs {
     /// Assign a name to the container (random by default)

@@ -25,7 +25,7 @@ pub(crate) struct PsArgs {
     show: TaskListArgs,
 }
 
-/// The flags of every list of tasks.
+// The flags of every list of tasks.
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct TaskListArgs {
     /// Do not cut long texts
