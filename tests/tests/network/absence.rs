@@ -6,7 +6,7 @@
 
 use crate::{addresses, client, v4, with_blue};
 use anyhow::{Context, Result, ensure};
-use shoal_tests::{HOST_V4, Host, Netns, Outside, PATIENCE, text, until};
+use shoal_tests::{HOST_V4, Host, Netns, Outside, PATIENCE, as_soon_as, text, until};
 use std::{
     collections::BTreeSet,
     fs,
@@ -156,7 +156,7 @@ fn a_container_that_dies_while_the_daemon_is_away_is_asked_no_more() -> Result<(
     host.signal("-KILL", &dies)?;
     let died = Instant::now();
     let rest = BTreeSet::from([pages[1].clone()]);
-    until("the rest to answer alone", NOTICED, || {
+    as_soon_as("the rest to answer alone", NOTICED, || {
         leads_to(&host, &outside, &asker, &rest)
     })?;
     ensure!(died.elapsed() < NOTICED, "after {:?}", died.elapsed());

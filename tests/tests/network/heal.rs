@@ -2,7 +2,9 @@
 
 use crate::{addresses, at, client, v4, with_blue};
 use anyhow::{Context, Result, ensure};
-use shoal_tests::{ECHO, HOST_V4, Host, Netns, OUTSIDE_V4, OUTSIDE_V6, Outside, PATIENCE, echo_over, until};
+use shoal_tests::{
+    ECHO, HOST_V4, Host, Netns, OUTSIDE_V4, OUTSIDE_V6, Outside, PATIENCE, as_soon_as, echo_over, until,
+};
 use std::{
     net::TcpStream,
     time::{Duration, Instant},
@@ -82,7 +84,7 @@ impl Used {
             done => done.map(drop)?,
         }
         let harmed = Instant::now();
-        until(&format!("all to work after `{harm}`"), SOON, || self.works())
+        as_soon_as(&format!("all to work after `{harm}`"), SOON, || self.works())
             .with_context(|| self.host.daemon_log())?;
         // An attempt that begins just in time may end too late.
         let took = harmed.elapsed();

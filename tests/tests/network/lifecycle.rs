@@ -2,7 +2,9 @@
 
 use crate::{addresses, at, client, load_hello, v4, with_blue};
 use anyhow::{Context, Result, ensure};
-use shoal_tests::{ECHO, HOST_V4, Hammer, Host, Netns, Outside, PATIENCE, SLEEP, echo_over, text, until};
+use shoal_tests::{
+    ECHO, HOST_V4, Hammer, Host, Netns, Outside, PATIENCE, SLEEP, as_soon_as, echo_over, text, until,
+};
 use std::{
     fs,
     net::TcpStream,
@@ -359,7 +361,7 @@ fn a_killed_shoal_net_is_back_within_a_second() -> Result<()> {
         let killed = Instant::now();
         // Only what it passes on itself ends with it.
         all.live_on("the host")?;
-        until("names and ports again", PATIENCE, || all.come_about())?;
+        as_soon_as("names and ports again", PATIENCE, || all.come_about())?;
         let took = killed.elapsed();
         ensure!(took < Duration::from_secs(1), "back after {took:?}");
     }

@@ -5,7 +5,7 @@
 use super::{Cluster, swarm::Swarm};
 use crate::bench::report::{Better, Figure, Report};
 use anyhow::{Result, ensure};
-use shoal_tests::{PATIENCE, is_running, text, until};
+use shoal_tests::{PATIENCE, as_soon_as, is_running, text};
 use std::time::Instant;
 
 const LEADERS: usize = 20;
@@ -105,7 +105,7 @@ fn worker(cluster: &mut Cluster) -> Result<f64> {
     ensure!(left? < TASKS, "{name} has no task to lose");
     let begun = Instant::now();
     cluster.hosts[lost].kill_daemon()?;
-    until("the tasks to run elsewhere", PATIENCE, || {
+    as_soon_as("the tasks to run elsewhere", PATIENCE, || {
         let running: Result<usize> = elsewhere(cluster);
         let running = running?;
         ensure!(running == TASKS, "{running} of {TASKS} run");

@@ -3,7 +3,7 @@
 //! Its daemons are killed and started again with the words they were started with; nothing else of it is touched.
 
 use anyhow::{Context, Result, ensure};
-use shoal_tests::{Netns, until};
+use shoal_tests::{Netns, as_soon_as, until};
 use std::{
     env,
     process::{Command, Output, Stdio},
@@ -123,7 +123,7 @@ impl Swarm {
             "sleep",
             "1000000",
         ];
-        until("Docker Swarm to take a write", PATIENCE, || {
+        as_soon_as("Docker Swarm to take a write", PATIENCE, || {
             self.run(host, &words)
         })
         .map(drop)
@@ -205,7 +205,7 @@ impl Swarm {
             "{{.Node}} {{.CurrentState}}",
             name,
         ];
-        until("tasks of Docker Swarm", PATIENCE, || {
+        as_soon_as("tasks of Docker Swarm", PATIENCE, || {
             let listed = self.run(host, &words)?;
             let counts = |line: &&str| {
                 line.contains(" Running ")

@@ -4,7 +4,9 @@
 
 use super::{HOSTS, all_meet, deploy, task_on_each, wait_verified, web_address};
 use anyhow::{Result, ensure};
-use shoal_tests::{Host, HostOptions, Lan, PATIENCE, cluster, cluster_with, finish, text, until, wait_nodes};
+use shoal_tests::{
+    Host, HostOptions, Lan, PATIENCE, as_soon_as, cluster, cluster_with, finish, text, until, wait_nodes,
+};
 use std::time::{Duration, Instant};
 
 #[test]
@@ -38,7 +40,7 @@ fn a_node_whose_clock_is_a_day_behind_is_back_within_5_seconds() -> Result<()> {
     hosts[1].start_daemon()?;
     let started = Instant::now();
     for (from, to) in [(1, 0), (0, 1)] {
-        until("the other task", PATIENCE, || {
+        as_soon_as("the other task", PATIENCE, || {
             tasks[from].get(&web_address(&tasks[to])?)
         })?;
     }
