@@ -68,5 +68,4 @@ pub use stats::detailed::{BlockCount, DetailedStats, Interface, Throttling};
 pub use stats::{Stats, StatsError};
 
 /// The points at which a test build ends itself: the daemon around this runtime has more of its own.
-#[cfg(feature = "crash-points")]
 pub use shoal_run_dir::crash;

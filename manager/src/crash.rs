@@ -1,8 +1,7 @@
 //! Named points of a write's way at which a test build ends `shoald`.
 //!
 //! As the worker's points for tasks: [`POINTS`] is the closed table that a test goes through. Who strikes
-//! is set once by the node, which knows where a test names its point; without the feature `crash-points` everything
-//! here is nothing.
+//! is set once by the node, which knows where a test names its point; in other builds nobody is set.
 
 /// Every point, in the order in which a write meets them.
 pub const POINTS: &[&str] = &[
@@ -17,28 +16,19 @@ pub const POINTS: &[&str] = &[
 ];
 
 /// Ends the process, if a test has named this point.
-#[cfg(feature = "crash-points")]
 pub type Strike = fn(&str);
 
-#[cfg(feature = "crash-points")]
 static STRIKE: std::sync::OnceLock<Strike> = std::sync::OnceLock::new();
 
 /// Sets who strikes. The first call counts.
-#[cfg(feature = "crash-points")]
 pub fn install(strike: Strike) {
     STRIKE.get_or_init(|| strike);
 }
 
 /// Ends this process if a test has named this point.
-#[cfg(feature = "crash-points")]
 pub(crate) fn reached(point: &str) {
     debug_assert!(POINTS.contains(&point), "{point} is not in the table");
     if let Some(strike) = STRIKE.get() {
         strike(point);
     }
 }
-
-/// Nothing, in a build without crash points.
-#[cfg(not(feature = "crash-points"))]
-#[inline]
-pub(crate) fn reached(_point: &str) {}

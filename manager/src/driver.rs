@@ -19,11 +19,6 @@ pub use measures::Measures;
 
 use crate::{
     crash,
-    machine::{
-        Codec, Input, Machine, MachineConfig, Now, Output, Planning, ProposeError, ReadError, RestoreError,
-        StopReason, TICK, Token, Write,
-    },
-    restore::{SnapshotError, restore},
     storage::{LogStore, Room, Storage, StorageError},
     transport::Outbox,
 };
@@ -32,6 +27,10 @@ use events::EventLog;
 use handle::Command;
 use sessions::Sessions;
 use shoal_core::{model::WallTime, request::Response, store::StoreView};
+use shoal_machine::{
+    Codec, Input, Machine, MachineConfig, Now, Output, Planning, ProposeError, ReadError, RestoreError,
+    SnapshotError, StopReason, TICK, Token, Write, restore,
+};
 use std::{
     collections::BTreeMap,
     sync::Arc,

@@ -10,9 +10,7 @@ pub use pools::{PoolsAsked, PoolsError};
 
 use crate::{
     authority::{ExternalCaError, cfssl},
-    codec::ProtobufCodec,
     driver::{self, DriverConfig, Ended, WriteError, wall_now},
-    machine::{CorePlanning, MachineConfig},
     storage::{ClusterKey, Owner, Storage, StorageError, WrappingKey},
     transport::Outbox,
 };
@@ -30,6 +28,7 @@ use shoal_core::{
     request::Request,
     store::ENTRY_VERSION,
 };
+use shoal_machine::{CorePlanning, MachineConfig, ProtobufCodec};
 use std::{
     fs, io,
     path::{Path, PathBuf},

@@ -1,28 +1,23 @@
 //! A manager: the replicated control plane's member that `shoald` runs.
 //!
-//! `machine` decides everything without touching the world; the shell around it owns sockets, disk and
-//! clocks; `sim` runs whole clusters of machines in a seeded world.
+//! The machine (`shoal_machine`) decides everything without touching the world. This is the shell around it, which owns
+//! sockets, disk and clocks.
 
 pub mod access;
 pub mod authority;
-pub mod codec;
 pub mod crash;
 pub mod driver;
 pub mod found;
 mod images;
 mod joining;
-pub mod machine;
 pub mod manager;
 mod membership;
 mod node_events;
 pub mod recover;
 pub mod resolver;
-pub mod restore;
 mod routing;
 pub mod server;
 pub mod services;
-#[cfg(any(test, feature = "sim"))]
-pub mod sim;
 pub mod storage;
 pub mod streams;
 #[cfg(test)]
@@ -35,3 +30,4 @@ pub use found::{FoundConfig, FoundError, Founded, PoolsAsked, PoolsError};
 pub use joining::prepare_joining;
 pub use manager::{Manager, ManagerConfig, StartError};
 pub use resolver::{ImageResolver, ResolveError, ResolvedImage};
+pub use shoal_machine::StopReason;

@@ -14,10 +14,8 @@ pub(crate) use open::{open, own_identity};
 use crate::{
     access::{Guard, guarded},
     authority::Authority,
-    codec::ProtobufCodec,
     driver::{self, DriverConfig, Ended, Handle},
     found::{self, FoundConfig, FoundError, Founded},
-    machine::{CorePlanning, MachineConfig, ReadError},
     membership::{Announcer, Membership},
     resolver::ImageResolver,
     routing::{Leader, Nodes, Router, Taker},
@@ -39,6 +37,7 @@ use shoal_core::{
     model::{ClusterId, IdGen, ManagerStatus, NodeId},
     store::ENTRY_VERSION,
 };
+use shoal_machine::{CorePlanning, MachineConfig, ProtobufCodec, ReadError};
 use std::{io, path::PathBuf, sync::Arc, time::Duration};
 use tokio::{
     net::TcpListener,

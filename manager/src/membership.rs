@@ -13,10 +13,10 @@ pub(crate) use steps::refuse_lost_majority;
 
 use crate::{
     driver::{Handle, WriteError},
-    machine::MemberChange,
     node_events::NodeEvents,
 };
 use shoal_core::request::Request;
+use shoal_machine::MemberChange;
 use std::{
     collections::BTreeSet,
     sync::{Arc, Mutex, MutexGuard, PoisonError},

@@ -5,19 +5,19 @@
 //! newer than anything they heard before. The old folder is kept beside the new one.
 
 use crate::{
-    codec::ProtobufCodec,
     driver::wall_now,
     found::{self, FoundError, MEMBER_VERSION, Member},
-    machine::{Codec, CodecError, PersistBatch},
     manager::{self, StartError},
-    restore::{SnapshotError, restore},
-    storage::{ClusterKey, LogStore, Owner, Restore, SavedSnapshot, Storage, StorageError, WrappingKey},
+    storage::{ClusterKey, LogStore, Owner, Storage, StorageError, WrappingKey},
 };
 use raft::eraftpb::{ConfState, Entry as RaftEntry, EntryType, HardState};
 use shoal_api::identity::Credentials;
 use shoal_core::{
     model::{Cluster, Node, NodeId, Role, WallTime},
     store::{Applied, Change, Entry, Store},
+};
+use shoal_machine::{
+    Codec, CodecError, PersistBatch, ProtobufCodec, Restore, SavedSnapshot, SnapshotError, restore,
 };
 use std::{
     fs, io,

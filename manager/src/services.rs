@@ -15,10 +15,7 @@ pub(crate) mod payloads;
 mod tests;
 pub mod watch;
 
-use crate::{
-    driver::WriteError,
-    machine::{ProposeError, ReadError},
-};
+use crate::driver::WriteError;
 use shoal_api::{
     convert::{Details, HINT_RETRY, refusal_details, status},
     v1::ErrorCode,
@@ -28,6 +25,7 @@ use shoal_core::{
     refusal::Refusal,
     store::Object,
 };
+use shoal_machine::{ProposeError, ReadError};
 use std::sync::Arc;
 use tonic::Status;
 

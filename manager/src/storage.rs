@@ -15,13 +15,13 @@ mod snapshot_files;
 mod tests;
 
 pub use error::StorageError;
-pub use log_store::{LogStore, Restore, SavedSnapshot};
+pub use log_store::LogStore;
 pub use room::Room;
 pub use sealing::{ClusterKey, Owner, WrappingKey};
 
-use crate::machine::PersistBatch;
 use redb_log::RedbLog;
 use sealing::DataKey;
+use shoal_machine::{PersistBatch, Restore, SavedSnapshot};
 use snapshot_files::SnapshotFiles;
 use std::{fs, path::Path};
 

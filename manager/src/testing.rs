@@ -18,11 +18,11 @@ use shoal_api::{
 };
 use shoal_core::model::{Availability, ClusterId, NodeId, WallTime};
 use std::{
-    net::SocketAddr,
+    net::{Ipv4Addr, SocketAddr},
     path::Path,
     sync::{
         Arc,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicU16, AtomicU64, Ordering},
     },
     time::Duration,
 };
@@ -103,7 +103,7 @@ impl TestManager {
     /// have no vote yet.
     pub(crate) async fn join(other: &Self, state: &Path) -> Self {
         let (_, token) = other.manager.tokens().unwrap();
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let listener = listen_alone().await;
         let managers = Managers::joining(vec![other.address.to_string()], &token).unwrap();
         let mut ca = CaClient::new(managers.connect().await.unwrap().channel);
         let key = NewKey::generate().unwrap();
@@ -127,7 +127,7 @@ impl TestManager {
     }
 
     pub(crate) async fn start(state: &Path, credentials: Credentials) -> Self {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let listener = listen_alone().await;
         Self::start_at(state, credentials, listener, Vec::new()).await
     }
 
@@ -248,4 +248,13 @@ pub(crate) async fn wait_for<T>(what: &str, mut look: impl AsyncFnMut() -> Optio
     };
     let found = tokio::time::timeout(PATIENCE, waiting).await;
     found.unwrap_or_else(|_elapsed| panic!("waited in vain: {what}"))
+}
+
+/// Listens on a loopback address that nobody else uses, so that the port is still free when a manager comes back to it.
+async fn listen_alone() -> TcpListener {
+    static COUNT: AtomicU16 = AtomicU16::new(1);
+    let [high, low] = COUNT.fetch_add(1, Ordering::Relaxed).to_be_bytes();
+    TcpListener::bind((Ipv4Addr::new(127, 1, high, low), 0))
+        .await
+        .unwrap()
 }

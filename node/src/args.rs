@@ -259,8 +259,8 @@ pub enum NodeCommand {
         #[arg(long)]
         purge: bool,
     },
-    /// Print the names of all points at which this test build can be made to end, one a line.
-    #[cfg(feature = "crash-points")]
+    /// Print the names of all points at which a test build can be made to end, one a line.
+    #[command(hide = true)]
     CrashPoints,
 }
 

@@ -58,7 +58,6 @@ pub async fn run(config: NodeConfig) -> Result<(), DaemonError> {
     let mut signals = Signals::new().map_err(DaemonError::Signal)?;
     let place = Place::take(&config)?;
     let metrics = listen_for_metrics(config.metrics_address).await?;
-    #[cfg(feature = "crash-points")]
     crate::crash::install(&config.run_dir);
     let runtime = place.open_runtime(&config).await?;
     let net = place.net(&config);

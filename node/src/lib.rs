@@ -8,7 +8,6 @@ pub mod args;
 mod bootstrap;
 pub mod config;
 pub mod core_dump;
-#[cfg(feature = "crash-points")]
 pub mod crash;
 pub mod daemon;
 mod docker_api;

@@ -27,7 +27,6 @@ fn main() -> ExitCode {
 
 fn run(args: NodeArgs) -> anyhow::Result<()> {
     let command = args.command.clone();
-    #[cfg(feature = "crash-points")]
     if matches!(command, Some(NodeCommand::CrashPoints)) {
         return Ok(shoal_node::crash::print()?);
     }
@@ -45,7 +44,6 @@ fn run(args: NodeArgs) -> anyhow::Result<()> {
             Some(NodeCommand::Down { purge }) => {
                 down::down(&config, purge).await.context("not everything is down")
             }
-            #[cfg(feature = "crash-points")]
             Some(NodeCommand::CrashPoints) => Ok(()),
             None => daemon::run(config).await.map_err(anyhow::Error::from),
         }

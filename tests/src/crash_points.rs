@@ -6,9 +6,6 @@ use crate::{Host, PATIENCE, until};
 use anyhow::{Context, Result, bail, ensure};
 use std::{fs, os::unix::process::ExitStatusExt, path::PathBuf};
 
-/// The folder under `SHOAL_DIST` of the build that has them.
-pub const CRASH_POINTS: &str = "crash-points";
-
 const SIGKILL: i32 = 9;
 
 impl Host {
@@ -20,7 +17,7 @@ impl Host {
             .output()?;
         ensure!(
             output.status.success(),
-            "shoald crash-points: {}; build with `cargo xtask build --crash-points`",
+            "shoald crash-points: {}; build with `cargo xtask build --dev`",
             output.status
         );
         let text = String::from_utf8(output.stdout)?;

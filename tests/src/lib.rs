@@ -1,6 +1,6 @@
 //! What the host tests share: a `Host`, images made at test time, waiting for a condition.
 //!
-//! A test drives the programs in `SHOAL_DIST` (`cargo xtask build --dev` and `--crash-points` make them) as a user would,
+//! A test drives the programs in `SHOAL_DIST` (`cargo xtask build --dev` makes them) as a user would,
 //! through the command line. Only the soak test links crates of the product: the client's side of the API, and the
 //! simulator's check of histories.
 
@@ -27,7 +27,6 @@ mod typist;
 mod wait;
 
 pub use cluster::{cluster, cluster_with, finish, join, leader, named, nodes, wait_nodes};
-pub use crash_points::CRASH_POINTS;
 pub use datagrams::{DatagramCount, Datagrams};
 pub use dice::Dice;
 pub use dns::question;
@@ -44,4 +43,4 @@ pub use registry::Registry;
 pub use service::{SLEEP, is_running, json_lines, text};
 pub use smooth::start_smooth;
 pub use typist::Typist;
-pub use wait::until;
+pub use wait::{as_soon_as, until};

@@ -6,7 +6,7 @@
 
 use anyhow::{Context, Result, bail, ensure};
 use serde_json::Value;
-use shoal_tests::{CRASH_POINTS, Host, HostOptions, Netns, PATIENCE, json_lines, text, until};
+use shoal_tests::{Host, HostOptions, Netns, PATIENCE, json_lines, text, until};
 use std::{
     collections::{BTreeMap, BTreeSet},
     fs,
@@ -84,11 +84,7 @@ struct Bystander {
 
 impl Life {
     fn new(name: &str) -> Result<Self> {
-        let options = HostOptions {
-            kind: CRASH_POINTS,
-            ..HostOptions::default()
-        };
-        let mut host = Host::new(name, options)?;
+        let mut host = Host::new(name, HostOptions::default())?;
         host.start_daemon()?;
         host.import_busybox("busybox:1")?;
         host.import_busybox("busybox:2")?;
@@ -531,11 +527,7 @@ fn group(name: &str) -> Result<()> {
 
 #[test]
 fn every_point_is_in_one_group_and_has_an_act() -> Result<()> {
-    let options = HostOptions {
-        kind: CRASH_POINTS,
-        ..HostOptions::default()
-    };
-    let host = Host::new("crash-table", options)?;
+    let host = Host::new("crash-table", HostOptions::default())?;
     let points = host.crash_points()?;
     ensure!(
         points.iter().collect::<BTreeSet<_>>().len() == points.len(),

@@ -24,8 +24,8 @@ seen() { # PATTERN COMMAND...: its output has the extended pattern
     pattern=$1; shift
     out=$("$@" 2>&1); printf '%s\n' "$out" | grep -qE "$pattern" || { printf '%s\n' "$out"; false; }
 }
-within() { # COMMAND...: succeeds in 60 s
-    for _ in $(seq 300); do "$@" >/dev/null 2>&1 && return 0; sleep 0.2; done
+within() { # COMMAND...: succeeds in 150 s; an emulated try takes about as long as a pause
+    for _ in $(seq 300); do "$@" >/dev/null 2>&1 && return 0; sleep 0.5; done
     "$@"
 }
 inside() { shoal exec "$1.1" sh -c "$2"; }
@@ -46,6 +46,7 @@ since_boot() { echo "time: $1 $(cut -d . -f 1 /proc/uptime) s after the kernel's
 asking() { # until /tmp/enough is there: a line for each request
     while [ ! -e /tmp/enough ]; do
         if wget -q -O /dev/null http://127.0.0.1:8080/ 2>/dev/null; then echo answered; else echo lost; fi
+        sleep 0.1
     done > /tmp/asked
 }
 same() { [ "$1" = "$2" ] || { echo "before: $1, after: $2"; false; }; }

@@ -16,14 +16,11 @@ mod portable;
 
 #[derive(Args, Default)]
 pub(crate) struct BuildArgs {
-    /// Unoptimised programs, as the tests use them.
-    #[arg(long)]
+    /// The programs of the tests: mostly unoptimised, and with crash points.
+    #[arg(long, alias = "crash-points")]
     pub(crate) dev: bool,
-    /// With the named crash points compiled in; implies --dev.
-    #[arg(long)]
-    pub(crate) crash_points: bool,
     /// For other machines: any distribution with glibc 2.28 or later.
-    #[arg(long, conflicts_with_all = ["dev", "crash_points"])]
+    #[arg(long, conflicts_with = "dev")]
     pub(crate) portable: bool,
 }
 
@@ -53,24 +50,21 @@ pub(crate) const PROGRAMS: [&str; 6] = [
 
 /// What tests need and no user may have. The simulator's bugs are among it, so that the crates it shares with the programs
 /// are compiled once; no bug is there until one is named.
-pub(crate) const TEST_FEATURES: &str = "shoal-node/crash-points,shoal-manager/planted-bugs";
+pub(crate) const TEST_FEATURES: &str = "shoal-node/crash-points,shoal-sim/planted-bugs";
 
 const TRIPLE: &str = "x86_64-unknown-linux-gnu";
 
 /// Builds and returns the folder.
 pub(crate) fn run(args: &BuildArgs) -> Result<PathBuf> {
     let dist = root().join("target/dist").join(match args {
-        BuildArgs {
-            crash_points: true, ..
-        } => "crash-points",
         BuildArgs { dev: true, .. } => "dev",
         BuildArgs { portable: true, .. } => "portable",
         _ => "release",
     });
     fs::create_dir_all(&dist).with_context(|| format!("cannot make {}", dist.display()))?;
     let target = root().join("target");
-    let [ordinary, helpers] = if args.dev || args.crash_points {
-        build_for_tests(args.crash_points)?;
+    let [ordinary, helpers] = if args.dev {
+        build_for_tests()?;
         [target.join("debug"), target.join("debug")]
     } else {
         let ordinary = if args.portable {
@@ -90,12 +84,10 @@ pub(crate) fn run(args: &BuildArgs) -> Result<PathBuf> {
     Ok(dist)
 }
 
-fn build_for_tests(crash_points: bool) -> Result<()> {
+fn build_for_tests() -> Result<()> {
     let mut command = cargo_for_tests("build");
     command.args(PROGRAMS.iter().flat_map(|name| ["--bin", name]));
-    if crash_points {
-        command.args(["--features", TEST_FEATURES]);
-    }
+    command.args(["--features", TEST_FEATURES]);
     run_command(command)
 }
 

@@ -10,6 +10,7 @@ use crate::{
     hosts, image, lints, sim, tidy, vm,
 };
 use anyhow::{Context, Result};
+use std::path::Path;
 
 /// Seeds run on every change; a longer run is `cargo xtask sim --seeds N`.
 const CI_SEEDS: u64 = 300;
@@ -21,23 +22,19 @@ pub(crate) fn run() -> Result<()> {
     tidy::run().context("tidy")?;
     run_command(cargo(["fmt", "--all", "--check"])).context("format")?;
     lints::run().context("lints")?;
-    unit_tests().context("unit tests")?;
-    build::run(&BuildArgs {
+    let programs = build::run(&BuildArgs {
         dev: true,
         ..BuildArgs::default()
     })
     .context("build")?;
+    unit_tests(&programs).context("unit tests")?;
     image::run().context("demo image")?;
     hosts::run_beside(simulate).context("host tests and simulation")?;
     vm::run(&vm::VmArgs { dev: true }).context("second kernel")
 }
 
 /// The runtime's own tests go through its crash points, with programs that have them.
-fn unit_tests() -> Result<()> {
-    let programs = build::run(&BuildArgs {
-        crash_points: true,
-        ..BuildArgs::default()
-    })?;
+fn unit_tests(programs: &Path) -> Result<()> {
     let mut tests = cargo_for_tests("test");
     tests
         .args(["--exclude", "shoal-tests", "--features", TEST_FEATURES])

@@ -1,18 +1,14 @@
 //! `cargo xtask sim`: builds the simulator and hands it the seeds.
 //!
-//! The simulator itself is part of the manager's crate, where the machine is; a failing seed is its
-//! own reproduction.
+//! The simulator itself is in `manager/sim`; a failing seed is its own reproduction.
 
 use crate::{
     build::TEST_FEATURES,
-    command::{cargo, root, run as run_command},
+    command::{cargo_for_tests, root, run as run_command},
 };
 use anyhow::Result;
 use clap::Args;
 use std::{path::PathBuf, process::Command};
-
-const OPTIMISED: [&str; 2] = ["shoal-core", "shoal-manager"];
-const OPT_LEVEL: u8 = 2;
 
 #[derive(Args)]
 pub(crate) struct SimArgs {
@@ -44,16 +40,10 @@ pub(crate) fn run(args: &SimArgs) -> Result<()> {
     run_command(command)
 }
 
-/// Optimises the crates in which a simulated cluster spends its time. Their dependencies are those of the unit tests, since
-/// the whole workspace is selected as there; `scripts/test-rustc` is not used, which reported their lints already and
-/// makes slower code.
+/// In the build of the tests: `scripts/test-rustc` optimises the crates in which a simulated cluster spends its time.
 fn build_for_tests() -> Result<PathBuf> {
-    let mut command = cargo(["build", "--workspace", "--bin", "shoal-sim"]);
-    command.args(["--features", TEST_FEATURES]);
-    for name in OPTIMISED {
-        command.arg("--config");
-        command.arg(format!("profile.dev.package.{name}.opt-level={OPT_LEVEL}"));
-    }
+    let mut command = cargo_for_tests("build");
+    command.args(["--bin", "shoal-sim", "--features", TEST_FEATURES]);
     run_command(command)?;
     Ok(root().join("target/debug/shoal-sim"))
 }

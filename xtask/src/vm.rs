@@ -185,11 +185,11 @@ fn add_apparmor(tree: &Path, apparmor: &Path) -> Result<()> {
     copy(&parser, &tree.join("bin/apparmor_parser"))
 }
 
-/// The initial root file system as a compressed archive.
+/// The initial root file system as an archive; not compressed, since the emulator would have to undo that.
 fn packed(folder: &Path, tree: &Path) -> Result<PathBuf> {
-    let archive = folder.join("initial.gz");
+    let archive = folder.join("initial.cpio");
     let mut pack = Command::new("sh");
-    pack.args(["-c", "find . | cpio -o -H newc --quiet | gzip -1 > \"$0\""])
+    pack.args(["-c", "find . | cpio -o -H newc --quiet > \"$0\""])
         .arg(&archive)
         .current_dir(tree);
     run_command(pack)?;
@@ -291,7 +291,11 @@ fn machine(kernel: &Path, initial: &Path, console: File) -> Result<Command> {
         "-nic",
         "none",
     ]);
-    machine.args(["-append", "console=ttyS0 quiet panic=-1 rdinit=/init"]);
+    // The emulator translates code once for each address that it is loaded at.
+    machine.args([
+        "-append",
+        "console=ttyS0 quiet panic=-1 rdinit=/init norandmaps mitigations=off",
+    ]);
     machine
         .arg("-kernel")
         .arg(only(&kernel.join("boot"), "vmlinuz-")?);

@@ -2,9 +2,12 @@
 //!
 //! A test writes the name of one point into `<run>/crash` and watches what the next daemon makes of the remains.
 //! The file is taken away by whoever dies of it, so that a point strikes once. [`POINTS`] is the table that the
-//! test goes through; without the feature `crash-points` everything here is nothing.
+//! test goes through; without the feature `crash-points` no point strikes.
 
 use std::path::Path;
+
+/// Is this a build with crash points?
+pub const ENABLED: bool = cfg!(feature = "crash-points");
 
 /// The file below the daemon's run directory that names the point.
 pub const FILE: &str = "crash";
@@ -57,15 +60,16 @@ pub const POINTS: &[&str] = &[
 ];
 
 /// Ends this process if `<run>/crash` names this point.
-#[cfg(feature = "crash-points")]
 pub fn reached(run: &Path, point: &str) {
     debug_assert!(POINTS.contains(&point), "{point} is not in the table");
     strike(run, point);
 }
 
 /// The same for a point of another table.
-#[cfg(feature = "crash-points")]
 pub fn strike(run: &Path, point: &str) {
+    if !ENABLED {
+        return;
+    }
     let file = run.join(FILE);
     if std::fs::read_to_string(&file).is_ok_and(|named| named.trim() == point)
         && std::fs::remove_file(&file).is_ok()
@@ -74,23 +78,19 @@ pub fn strike(run: &Path, point: &str) {
     }
 }
 
-/// Nothing, in a build without crash points.
-#[cfg(not(feature = "crash-points"))]
-#[inline]
-pub fn reached(_run: &Path, _point: &str) {}
-
 /// The point that this process is to die of, for one that will lose sight of the file: `shoal-spawn`, whose init
 /// changes its root.
 #[derive(Debug, Clone, Default)]
 pub struct Armed {
-    #[cfg(feature = "crash-points")]
     point: Option<String>,
 }
 
 impl Armed {
     /// Takes the file if it names a point with one of these prefixes.
-    #[cfg(feature = "crash-points")]
     pub fn take(run: &Path, prefixes: &[&str]) -> Self {
+        if !ENABLED {
+            return Self::default();
+        }
         let file = run.join(FILE);
         let named = std::fs::read_to_string(&file)
             .ok()
@@ -101,29 +101,15 @@ impl Armed {
         Self { point }
     }
 
-    /// Nothing, in a build without crash points.
-    #[cfg(not(feature = "crash-points"))]
-    #[inline]
-    pub fn take(_run: &Path, _prefixes: &[&str]) -> Self {
-        Self {}
-    }
-
     /// Ends this process if this is its point.
-    #[cfg(feature = "crash-points")]
     pub fn reached(&self, point: &str) {
         debug_assert!(POINTS.contains(&point), "{point} is not in the table");
         if self.point.as_deref() == Some(point) {
             die();
         }
     }
-
-    /// Nothing, in a build without crash points.
-    #[cfg(not(feature = "crash-points"))]
-    #[inline]
-    pub fn reached(&self, _point: &str) {}
 }
 
-#[cfg(feature = "crash-points")]
 fn die() {
     // A first process of a pid namespace does not die of its own SIGKILL; it does of an abort.
     let _unkillable = rustix::process::kill_process(rustix::process::getpid(), rustix::process::Signal::KILL);

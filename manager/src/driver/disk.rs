@@ -7,9 +7,9 @@
 use super::measures::Measures;
 use crate::{
     crash,
-    machine::{Codec, PersistBatch, SnapshotJob},
-    storage::{LogStore, SavedSnapshot, Storage, StorageError},
+    storage::{LogStore, Storage, StorageError},
 };
+use shoal_machine::{Codec, PersistBatch, SavedSnapshot, SnapshotJob};
 use std::{
     sync::{
         Arc,

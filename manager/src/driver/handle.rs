@@ -7,13 +7,13 @@ use super::{
     history::{Lost, Page},
     measures::Measures,
 };
-use crate::machine::{Input, MemberChange, MemberProgress, ProposeError, ReadError};
 use shoal_core::{
     dispatcher::{Assignments, Opening, Position, TaskReport},
     model::{NodeDescription, NodeId, RequestId, Timestamp, WallTime},
     request::{Request, Response},
     store::StoreView,
 };
+use shoal_machine::{Input, MemberChange, MemberProgress, ProposeError, ReadError};
 use std::sync::{
     Arc,
     atomic::{AtomicU64, Ordering},

@@ -2,11 +2,7 @@
 //! what they must.
 
 use super::*;
-use crate::{
-    machine::{CorePlanning, MemberChange, PersistBatch},
-    sim::PostcardCodec,
-    storage::{Owner, WrappingKey},
-};
+use crate::storage::{Owner, WrappingKey};
 use raft::eraftpb::HardState;
 use shoal_core::{
     dispatcher::TaskReport,
@@ -17,6 +13,7 @@ use shoal_core::{
     },
     request::Request,
 };
+use shoal_machine::{CorePlanning, MemberChange, PersistBatch, ProtobufCodec};
 use std::{path::Path, time::Duration};
 use tokio::time::timeout;
 
@@ -32,7 +29,7 @@ fn open(folder: &Path) -> (Handle, JoinHandle<Ended>) {
         outbox: Outbox::default(),
         machine: MachineConfig::new(1, 7, IdGen::from_number(7)),
         first_voters: vec![1],
-        codec: || Box::new(PostcardCodec),
+        codec: || Box::new(ProtobufCodec),
         planning: Box::new(CorePlanning::new()),
         storage,
     })
@@ -304,7 +301,7 @@ async fn what_needs_no_sync_is_written_with_the_next_batch_or_at_the_end() {
         sync,
         ..PersistBatch::default()
     };
-    let mut disk = Disk::start(storage(), || Box::new(PostcardCodec), Measures::default());
+    let mut disk = Disk::start(storage(), || Box::new(ProtobufCodec), Measures::default());
     disk.write(batch(1, 5, false));
     assert!(matches!(disk.next().await, Done::Taken { last: 1 }));
     disk.write(batch(2, 6, true));

@@ -2,12 +2,12 @@
 //!
 //! Pure. A step that cannot be taken now is refused by the machine; the next one may still be possible.
 
-use crate::machine::MemberProgress;
 use shoal_core::{
     model::{NodeId, Role},
     refusal::{Refusal, RefusalCode},
     store::StoreView,
 };
+use shoal_machine::MemberProgress;
 use std::collections::BTreeSet;
 
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -1,7 +1,6 @@
 //! From states and members to steps.
 
 use super::{steps::Step, *};
-use crate::machine::MemberProgress;
 use shoal_core::{
     model::{
         Availability, IdGen, Labels, ManagerStatus, Meta, Node, NodeId, NodeSpec, NodeState, NodeStatus,
@@ -9,6 +8,7 @@ use shoal_core::{
     },
     store::{Applied, Entry, Store, StoreView},
 };
+use shoal_machine::MemberProgress;
 
 /// Nodes by number: each has the Raft id of its number, if it announced itself.
 fn state(nodes: &[(u64, Role, bool)]) -> StoreView {

@@ -324,12 +324,11 @@ async fn say(output: &Output, response: Say) -> Result<(), Gone> {
 mod tests {
     use super::*;
     use crate::{
-        codec::ProtobufCodec,
         driver::{self, DriverConfig},
-        machine::{CorePlanning, MachineConfig},
         storage::{Owner, Storage, WrappingKey},
     };
     use shoal_core::model::IdGen;
+    use shoal_machine::{CorePlanning, MachineConfig, ProtobufCodec};
     use std::time::Duration;
     use tokio_stream::StreamExt;
 

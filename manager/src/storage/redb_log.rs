@@ -4,14 +4,12 @@
 //! everything until it is opened again, so the file is closed then and the next write opens it anew.
 
 use super::{
-    StorageError,
-    log_store::Restore,
-    records,
+    StorageError, records,
     sealing::{DataKey, Sealed},
 };
-use crate::machine::PersistBatch;
 use raft::eraftpb::ConfState;
 use redb::{Database, Durability, ReadableDatabase, ReadableTable, Table, TableDefinition, WriteTransaction};
+use shoal_machine::{PersistBatch, Restore};
 use std::{
     panic::{AssertUnwindSafe, catch_unwind},
     path::{Path, PathBuf},

@@ -5,11 +5,10 @@
 //! file that is damaged is an error, never passed over: the log behind it is gone.
 
 use super::{
-    StorageError,
-    log_store::SavedSnapshot,
-    records,
+    StorageError, records,
     sealing::{DataKey, Sealed, write_durably},
 };
+use shoal_machine::SavedSnapshot;
 use std::{
     fs,
     path::{Path, PathBuf},

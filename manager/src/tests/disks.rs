@@ -1,7 +1,7 @@
 //! Disks that hang, are full, or hold an old copy: the cluster goes on without them.
 
 use super::lab::{Lab, service};
-use crate::machine::{Input, ProposeError, StopReason, Token};
+use shoal_machine::{Input, ProposeError, StopReason, Token};
 
 /// 3 s.
 const SOON: u32 = 60;

@@ -1,8 +1,8 @@
 //! Members of different versions: the leader writes what the oldest one understands.
 
 use super::lab::Lab;
-use crate::machine::MemberChange;
 use shoal_core::store::{ENTRY_VERSION, OLDEST_VERSION};
+use shoal_machine::MemberChange;
 
 #[test]
 fn a_sole_member_writes_the_newest_format() {

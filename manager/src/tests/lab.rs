@@ -2,15 +2,7 @@
 //!
 //! A tick is 50 ms. Each member is named by its Raft id; the first one founds the cluster.
 
-use crate::{
-    codec::ProtobufCodec,
-    machine::{
-        Codec, CorePlanning, Input, Machine, MachineConfig, MemberChange, Now, Output, PersistBatch,
-        ProposeError, ReadError, StopReason, TICK, Token,
-    },
-    restore::restore,
-    storage::{LogStore, Owner, SavedSnapshot, Storage, WrappingKey},
-};
+use crate::storage::{LogStore, Owner, Storage, WrappingKey};
 use raft::eraftpb::{Message, MessageType};
 use shoal_core::{
     model::{
@@ -20,6 +12,10 @@ use shoal_core::{
     },
     request::{Request, Response},
     store::StoreView,
+};
+use shoal_machine::{
+    Codec, CorePlanning, Input, Machine, MachineConfig, MemberChange, Now, Output, PersistBatch,
+    ProposeError, ProtobufCodec, ReadError, SavedSnapshot, StopReason, TICK, Token, restore,
 };
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},

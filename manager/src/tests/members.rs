@@ -1,8 +1,8 @@
 //! Members that restart, join and leave: nothing that was acknowledged is lost, and somebody can always lead.
 
 use super::lab::Lab;
-use crate::machine::{Input, MemberChange, MemberRefusal, ProposeError, StopReason};
 use shoal_core::request::Response;
+use shoal_machine::{Input, MemberChange, MemberRefusal, ProposeError, StopReason};
 
 fn refusal(result: Result<Response, ProposeError>) -> MemberRefusal {
     match result {

@@ -1,11 +1,11 @@
 //! Nodes whose power is gone, and a leader that knows of them only what the other members say.
 
 use super::lab::Lab;
-use crate::machine::Input;
 use shoal_core::{
     model::{NodeId, NodeState},
     store::ENTRY_VERSION,
 };
+use shoal_machine::Input;
 
 /// Between two heartbeats of a node: 1 s.
 const PERIOD: u32 = 20;

@@ -1,8 +1,8 @@
 //! Linearizable reads on any member: a read sees whatever was acknowledged before it, or fails.
 
 use super::lab::Lab;
-use crate::machine::{Input, MemberChange, ReadError, Token};
 use raft::eraftpb::{Message, MessageType};
+use shoal_machine::{Input, MemberChange, ReadError, Token};
 
 fn read(token: Token) -> Input {
     Input::Read { token }

@@ -1,10 +1,7 @@
 //! Folders that older versions wrote open whole, and go on.
 
 use crate::{
-    codec::ProtobufCodec,
     found::Member,
-    machine::{CorePlanning, Input, Machine, MachineConfig, Now, Output},
-    restore::restore,
     storage::{ClusterKey, LogStore, Owner, Storage, WrappingKey},
 };
 use shoal_core::{
@@ -12,6 +9,7 @@ use shoal_core::{
     model::{ClusterSpec, IdGen, TaskState},
     store::{ENTRY_VERSION, StoreView},
 };
+use shoal_machine::{CorePlanning, Input, Machine, MachineConfig, Now, Output, ProtobufCodec, restore};
 use std::{fs, path::Path};
 use tempfile::TempDir;
 

@@ -1,7 +1,7 @@
 //! Snapshots for followers: one is enough, however long it takes.
 
 use super::lab::Lab;
-use crate::machine::MemberChange;
+use shoal_machine::MemberChange;
 
 #[test]
 fn the_log_after_a_snapshot_is_kept_until_the_follower_has_it() {

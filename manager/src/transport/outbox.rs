@@ -3,8 +3,8 @@
 //! Putting a message in never waits: a queue that is full loses its oldest message, and its reader hears of that. Raft sends
 //! again what matters.
 
-use crate::machine::PeerMessage;
 use raft::eraftpb::{Message, MessageType};
+use shoal_machine::PeerMessage;
 use std::{
     collections::{BTreeMap, VecDeque},
     sync::{Arc, Mutex, MutexGuard, PoisonError},

@@ -7,7 +7,6 @@ use super::{ADDRESS, Addresses, RAFT_ID, wire::from_wire};
 use crate::{
     access::{Caller, Guard, caller_node},
     driver::{Handle, WriteError},
-    machine::Input,
 };
 use raft::eraftpb::Message;
 use shoal_api::{
@@ -18,6 +17,7 @@ use shoal_core::{
     model::{ClusterId, NodeId},
     store::StoreView,
 };
+use shoal_machine::Input;
 use std::time::{Duration, Instant};
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status, Streaming};

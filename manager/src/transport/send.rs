@@ -8,10 +8,7 @@ use super::{
     outbox::{Mailbox, Queue},
     wire::to_wire,
 };
-use crate::{
-    access::{EPOCH, epoch_of},
-    machine::Input,
-};
+use crate::access::{EPOCH, epoch_of};
 use bytes::Bytes;
 use futures::stream::{self, Stream, StreamExt as _};
 use raft::eraftpb::Message;
@@ -20,6 +17,7 @@ use shoal_api::{
     limits::MAX_MESSAGE_BYTES,
     v1::{RaftSnapshotChunk, raft_client::RaftClient},
 };
+use shoal_machine::Input;
 use std::{convert::Infallible, sync::Arc, time::Duration};
 use tokio::time::{sleep, timeout};
 use tonic::{Request, metadata::MetadataValue, transport::Channel};

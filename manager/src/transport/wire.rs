@@ -2,12 +2,12 @@
 //!
 //! Both directions; what a newer manager says and this one does not know is left out.
 
-use crate::machine::PeerMessage;
 use shoal_api::{
     convert::{Malformed, reports_from_wire},
     v1::{self, peer_envelope::Message as Wire},
 };
 use shoal_core::model::NodeId;
+use shoal_machine::PeerMessage;
 
 pub(super) fn to_wire(from: u64, message: PeerMessage) -> v1::PeerEnvelope {
     let message = match message {

@@ -10,24 +10,12 @@ use crate::{
 use anyhow::{Context, Result, ensure};
 use std::{ffi::OsStr, path::PathBuf, process::Command};
 
-const PACKAGES: [&str; 4] = [
-    "shoal-agent-runtime",
-    "shoal-api",
-    "shoal-manager",
-    "shoal-worker",
-];
+const PACKAGES: [&str; 4] = ["shoal-agent-runtime", "shoal-api", "shoal-sim", "shoal-worker"];
 const EXAMPLES: [&str; 4] = ["change", "run_and_remove", "tables", "writes"];
 
 /// Builds them, and gives the one with this path below `target/release`.
 pub(super) fn built(name: &str) -> Result<PathBuf> {
-    let mut command = cargo([
-        "build",
-        "--release",
-        "--bin",
-        "shoal-sim",
-        "--features",
-        "shoal-manager/sim",
-    ]);
+    let mut command = cargo(["build", "--release", "--bin", "shoal-sim"]);
     command.args(PRODUCT);
     command.args(PACKAGES.iter().flat_map(|name| ["--package", name]));
     command.args(EXAMPLES.iter().flat_map(|name| ["--example", name]));

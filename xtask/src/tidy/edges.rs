@@ -10,12 +10,14 @@ use cargo_metadata::{DependencyKind, Metadata, MetadataCommand};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Which of the house's crates each one may name.
-const ALLOWED: [(&str, &[&str]); 19] = [
+const ALLOWED: [(&str, &[&str]); 21] = [
     ("shoal-core", &[]),
     ("shoal-compose", &["shoal-core"]),
     ("shoal-dockerfile", &["shoal-core"]),
     ("shoal-api", &["shoal-core"]),
-    ("shoal-manager", &["shoal-api", "shoal-core"]),
+    ("shoal-machine", &["shoal-api", "shoal-core"]),
+    ("shoal-sim", &["shoal-api", "shoal-core", "shoal-machine"]),
+    ("shoal-manager", &["shoal-api", "shoal-core", "shoal-machine"]),
     (
         "shoal-worker",
         &[

@@ -11,6 +11,14 @@ const MOST_LINES: usize = 600;
 /// A header is read at a glance.
 const HEADER_LINES: std::ops::RangeInclusive<usize> = 2..=8;
 
+/// The ends of attributes that leave code out where a feature for tests is on, or off.
+const TEST_ONLY_CODE: [&str; 4] = [
+    r#"feature = "crash-points")]"#,
+    r#"feature = "crash-points"))]"#,
+    r#"feature = "planted-bugs")]"#,
+    r#"feature = "planted-bugs"))]"#,
+];
+
 /// Words that would make the machine depend on a runtime, a clock, a socket or a file.
 const NOT_IN_THE_MACHINE: [&str; 8] = [
     "tokio",
@@ -75,7 +83,7 @@ fn check_one(source: &Source) -> Vec<Finding> {
     if source.path.ends_with("/mod.rs") {
         report("mod.rs is written foo.rs beside foo/".to_owned(), true);
     }
-    if source.path.starts_with("manager/src/machine") {
+    if source.path.starts_with("manager/machine/") {
         for word in NOT_IN_THE_MACHINE
             .iter()
             .filter(|word| source.text.contains(**word))
@@ -86,15 +94,38 @@ fn check_one(source: &Source) -> Vec<Finding> {
             );
         }
     }
+    check_code(source, is_test, &mut report);
+    findings
+}
+
+/// What the code may not say.
+fn check_code(source: &Source, is_test: bool, report: &mut impl FnMut(String, bool)) {
     let code = without_comments(&source.text);
     let uses_unsafe =
         code.contains("unsafe {") || code.contains("unsafe fn") || code.contains("unsafe extern");
     // This file spells the words that it looks for.
     let here = source.path.starts_with("xtask/src/tidy/");
+    if !is_test && !here && TEST_ONLY_CODE.iter().any(|words| code.contains(words)) {
+        report(
+            "code that depends on a feature for tests: CI compiles only one side of it; ask `cfg!` instead"
+                .to_owned(),
+            true,
+        );
+    }
+    // CI lints a library when it compiles its tests, and there Clippy does not look for these.
+    let is_wildcard = |line: &str| line.starts_with("use ") && line.contains('*') && line != "use super::*;";
+    if !is_test
+        && source
+            .text
+            .lines()
+            .take(code_lines(&source.text))
+            .any(is_wildcard)
+    {
+        report("an import with `*`: name what is used".to_owned(), true);
+    }
     if uses_unsafe && !here && !UNSAFE_HOMES.iter().any(|home| source.path.starts_with(home)) {
         report(format!("unsafe code outside {}", UNSAFE_HOMES.join(", ")), true);
     }
-    findings
 }
 
 /// Lines before the file's own test module.
@@ -132,9 +163,24 @@ mod tests {
             ("core/src/a.rs", HEADER.to_owned(), None),
             ("core/src/a.rs", String::new(), Some("header of 0")),
             ("core/src/a.rs", long, Some("702 lines")),
+            (
+                "node/src/a.rs",
+                format!("{HEADER}#[cfg(not(feature = \"crash-points\"))]"),
+                Some("only one side"),
+            ),
+            (
+                "node/src/a.rs",
+                format!("{HEADER}const A: bool = cfg!(feature = \"crash-points\");"),
+                None,
+            ),
+            (
+                "core/src/a.rs",
+                format!("{HEADER}use crate::model::*;"),
+                Some("name what is used"),
+            ),
             ("core/src/a/mod.rs", HEADER.to_owned(), Some("mod.rs")),
             (
-                "manager/src/machine/a.rs",
+                "manager/machine/src/a.rs",
                 format!("{HEADER}use tokio::sync;"),
                 Some("names tokio"),
             ),

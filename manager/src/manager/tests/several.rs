@@ -8,10 +8,8 @@ mod relay;
 mod sessions;
 
 use super::*;
-use crate::{
-    machine::MemberProgress,
-    testing::{until, wait_for},
-};
+use crate::testing::{until, wait_for};
+use shoal_machine::MemberProgress;
 
 /// Managers of one cluster, the founder first.
 struct Cluster {

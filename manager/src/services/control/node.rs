@@ -6,18 +6,14 @@ use super::{
     ControlService, node_reference, refused,
     write::{spec, unexpected},
 };
-use crate::{
-    driver::WriteError,
-    machine::{MemberChange, ProposeError},
-    membership::refuse_lost_majority,
-    services::write_failed,
-};
+use crate::{driver::WriteError, membership::refuse_lost_majority, services::write_failed};
 use shoal_api::{convert::Malformed, identity::JoinToken, v1};
 use shoal_core::{
     model::{NodeId, NodeSpec, Role, Version},
     request::{Request, Response},
     resolve,
 };
+use shoal_machine::{MemberChange, ProposeError};
 use tonic::Status;
 
 impl ControlService {

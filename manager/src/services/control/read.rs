@@ -4,7 +4,7 @@
 
 use super::network::{has_address, networks_of};
 use super::{ControlService, refused};
-use crate::{machine::MemberProgress, services::public_cluster};
+use crate::services::public_cluster;
 use shoal_api::{
     batch::{BatchItem, Batches},
     identity::JoinToken,
@@ -17,6 +17,7 @@ use shoal_core::{
     resolve,
     store::StoreView,
 };
+use shoal_machine::MemberProgress;
 use std::sync::Arc;
 use tokio_stream::Stream;
 use tonic::Status;

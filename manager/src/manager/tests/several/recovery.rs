@@ -1,7 +1,8 @@
 //! Managers that were lost when their cluster was recovered without them.
 
 use super::*;
-use crate::{driver::Ended, machine::StopReason, recover::recover, testing::PATIENCE};
+use crate::{driver::Ended, recover::recover, testing::PATIENCE};
+use shoal_machine::StopReason;
 
 #[tokio::test]
 async fn lost_managers_stop_when_they_hear_that_the_cluster_went_on() {

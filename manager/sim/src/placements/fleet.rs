@@ -1,0 +1,195 @@
+//! Many nodes that run a published service, so that each of them must know every endpoint.
+//!
+//! Used to measure what one change and what mass reconnection cost the managers. Messages for nodes are converted to
+//! their wire types and back. There is no network and no disk, and the caller measures time.
+
+use super::Placements;
+use shoal_api::convert::{AssignmentsJoiner, assignments_parts};
+use shoal_core::{
+    dispatcher::{Assignments, Position, TaskReport},
+    model::{NodeDescription, NodeId, PortMode, Protocol, PublishedPort, Task, TaskId, TaskState},
+    store::{Event, StoreView},
+};
+use shoal_machine::{Input, Output};
+use std::{collections::BTreeSet, error::Error, net::Ipv4Addr, ops::Range};
+
+type Outcome<T> = Result<T, Box<dyn Error + Send + Sync>>;
+
+#[derive(Debug)]
+pub struct Fleet {
+    cluster: Placements,
+    leader: usize,
+    nodes: Vec<(NodeId, NodeDescription)>,
+    /// Where the nodes were when they lost their sessions, and the events since.
+    held: Position,
+    missed: Vec<Event>,
+}
+
+impl Fleet {
+    /// All tasks run, and all nodes have just lost their sessions.
+    pub fn prepare(nodes: usize, tasks: u32) -> Outcome<Self> {
+        let cluster = Placements::prepare(nodes)?;
+        let leader = cluster.leader().ok_or("no leader")?;
+        let view = cluster.machines[leader].view();
+        let described = view.nodes().zip(1..).filter_map(|(node, number)| {
+            let address = Ipv4Addr::from_bits(Ipv4Addr::new(198, 18, 0, 0).to_bits() + number).to_string();
+            Some((
+                node.id.clone(),
+                NodeDescription {
+                    address,
+                    ..node.description.clone()?
+                },
+            ))
+        });
+        let mut fleet = Self {
+            cluster,
+            leader,
+            nodes: described.collect(),
+            held: Position::default(),
+            missed: Vec::new(),
+        };
+        fleet.disconnect(0..nodes);
+        let port = PublishedPort {
+            target: 80,
+            published: 8080,
+            published_last: 0,
+            protocol: Protocol::Tcp,
+            mode: PortMode::Ingress,
+            host_ip: None,
+        };
+        if fleet.cluster.place_with_ports("web", tasks, vec![port]) != usize::try_from(tasks)? {
+            return Err(format!("not all tasks were placed; refused: {:?}", fleet.cluster.refused).into());
+        }
+        let view = fleet.view();
+        for number in 0..nodes {
+            fleet.connect(number..number + 1);
+            let tasks = view.tasks_on_node(&fleet.nodes[number].0);
+            let reports = tasks.map(|task| report(task, TaskState::Running)).collect();
+            fleet.send_reports(number, reports);
+            fleet.disconnect(number..number + 1);
+        }
+        fleet.cluster.settle();
+        fleet.cluster.collected = Some(Vec::new());
+        fleet.held = Position::of(&fleet.view());
+        Ok(fleet)
+    }
+
+    /// The nodes with these numbers open sessions on the leader. All of this is work of the managers' loops.
+    pub fn connect(&mut self, numbers: Range<usize>) {
+        for (node, description) in &self.nodes[numbers] {
+            let (node, description) = (node.clone(), Box::new(description.clone()));
+            self.cluster
+                .inputs
+                .push_back((self.leader, Input::SessionOpened { node, description }));
+        }
+        self.cluster.drain();
+    }
+
+    pub fn disconnect(&mut self, numbers: Range<usize>) {
+        for (node, _) in &self.nodes[numbers] {
+            let closed = Input::SessionClosed {
+                node: node.clone(),
+                goodbye: false,
+            };
+            self.cluster.inputs.push_back((self.leader, closed));
+        }
+        self.cluster.drain();
+    }
+
+    /// A connected node reports that one of its tasks has failed.
+    pub fn fail_task(&mut self, number: usize) -> Outcome<TaskId> {
+        let view = self.view();
+        let task = view
+            .tasks_on_node(&self.nodes[number].0)
+            .find(|task| task.status.state == TaskState::Running)
+            .ok_or("the node runs no task")?;
+        self.send_reports(number, vec![report(task, TaskState::Failed)]);
+        Ok(task.id.clone())
+    }
+
+    /// Delivers all that waits, such as the first messages of new sessions, and counts the messages.
+    pub fn catch_up(&mut self) -> Outcome<usize> {
+        let mut messages = 0;
+        self.send_waiting(|_, _| messages += 1)?;
+        Ok(messages)
+    }
+
+    /// Delivers all that waits, and counts the nodes that learn of this endpoint's end.
+    pub fn deliver(&mut self, ended: &TaskId) -> Outcome<usize> {
+        let mut informed = BTreeSet::new();
+        self.send_waiting(|node, received| {
+            if received.tables.endpoints.get(ended) == Some(&None) {
+                informed.insert(node);
+            }
+        })?;
+        Ok(informed.len())
+    }
+
+    /// Does what sessions do outside the manager's loop.
+    fn send_waiting(&mut self, mut receive: impl FnMut(NodeId, Assignments)) -> Outcome<()> {
+        for output in self.cluster.collected.replace(Vec::new()).unwrap_or_default() {
+            let (node, sent) = match output {
+                Output::Opening { node, opening } => (node, opening.since(self.held, &self.missed)),
+                Output::Assignments { node, assignments } => (node, *assignments),
+                Output::Events(events) => {
+                    self.missed.extend(events);
+                    continue;
+                }
+                _ => continue,
+            };
+            receive(node, over_the_wire(sent)?);
+        }
+        Ok(())
+    }
+
+    fn send_reports(&mut self, number: usize, reports: Vec<TaskReport>) {
+        let node = self.nodes[number].0.clone();
+        self.cluster.inputs.push_back((
+            self.leader,
+            Input::Reports {
+                node,
+                sequence: 1,
+                reports,
+            },
+        ));
+        self.cluster.drain();
+    }
+
+    fn view(&self) -> StoreView {
+        self.cluster.machines[self.leader].view()
+    }
+}
+
+fn report(task: &Task, state: TaskState) -> TaskReport {
+    let mut status = task.status.clone();
+    status.state = state;
+    TaskReport {
+        task: task.id.clone(),
+        status,
+        wait: None,
+    }
+}
+
+fn over_the_wire(sent: Assignments) -> Outcome<Assignments> {
+    let (mut joiner, mut received) = (AssignmentsJoiner::default(), None);
+    for part in assignments_parts(sent) {
+        received = joiner.take(part)?;
+    }
+    Ok(received.ok_or("the last part is missing")?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn nodes_learn_of_a_change_when_it_happens_or_when_they_reconnect() {
+        let mut fleet = Fleet::prepare(10, 30).unwrap();
+        fleet.connect(0..4);
+        assert_eq!(fleet.catch_up().unwrap(), 4, "one message for each session");
+        let ended = fleet.fail_task(0).unwrap();
+        assert_eq!(fleet.deliver(&ended).unwrap(), 4);
+        fleet.connect(4..10);
+        assert_eq!(fleet.deliver(&ended).unwrap(), 6);
+    }
+}

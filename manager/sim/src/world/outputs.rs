@@ -1,0 +1,283 @@
+//! Carrying out what machines ask for: their disks, their messages, their answers.
+//!
+//! Called by the world after each step, in the order in which the machine gave them.
+
+use super::{Event, Undo, World, membership::MEMBERSHIP};
+use crate::{
+    counters::Fault,
+    network::{Endpoint, MS},
+    worker::Down,
+};
+use raft::eraftpb::{Message, MessageType};
+use shoal_machine::{Input, Output, PeerMessage, PersistBatch, SnapshotJob, StopReason};
+
+/// Bytes of a snapshot that travel together: few, so that a small state takes several pieces.
+const PIECE_BYTES: usize = 4096;
+
+/// The connection breaks at so many of a thousand pieces.
+const BREAKS: u32 = 15;
+
+/// A snapshot on its way.
+#[derive(Debug)]
+pub(super) struct SnapshotTransfer {
+    from: usize,
+    incarnation: u64,
+    /// Still to be sent.
+    pieces: usize,
+    message: Message,
+}
+
+fn member_of(raft_id: u64) -> usize {
+    usize::try_from(raft_id).unwrap_or(1) - 1
+}
+
+impl World {
+    pub(super) fn perform(&mut self, index: usize, output: Output) {
+        match output {
+            Output::Persist(batch) => self.persist(index, *batch),
+            Output::SaveSnapshot(job) => self.save_snapshot(index, job),
+            Output::Send(messages) => {
+                for message in messages {
+                    self.send_raft(index, message);
+                }
+            }
+            Output::Peer { to, message } => self.send_peer(index, to, message),
+            Output::Reply { token, result } if token >= MEMBERSHIP => {
+                self.membership_answered(index, token, &result);
+            }
+            Output::Reply { token, result } => {
+                if let Some((user, operation)) = self.members[index].questions.remove(&token) {
+                    self.send_answer(index, user, operation, result);
+                }
+            }
+            Output::Read { token, result } => self.read_answered(index, token, &result),
+            Output::Resync => self.counters.fault(Fault::SnapshotInstalled),
+            Output::Opening { node, opening } => {
+                self.send_down(index, &node, Down::Assignments(Box::new(opening.full())));
+            }
+            Output::Assignments { node, assignments } => {
+                self.send_down(index, &node, Down::Assignments(assignments));
+            }
+            Output::ReportsTaken { node, sequence } => {
+                self.send_down(index, &node, Down::ReportsTaken(sequence));
+            }
+            Output::Dropped { index: at, reason: _ } => {
+                let result = self.history.dropped(at);
+                self.check(result);
+            }
+            Output::Stopped(reason) => self.stopped(index, &reason),
+            Output::Events(_) | Output::Leader { .. } => {}
+        }
+    }
+
+    fn persist(&mut self, index: usize, batch: PersistBatch) {
+        let delay = if batch.sync {
+            self.rng.between(MS / 20, 3 * MS)
+        } else {
+            MS / 50
+        };
+        let member = &mut self.members[index];
+        let number = batch.number;
+        let votes = batch
+            .hard_state
+            .as_ref()
+            .is_some_and(|hard_state| hard_state.vote != 0);
+        if (votes || !batch.entries.is_empty()) && std::mem::take(&mut member.doomed) {
+            let incarnation = member.incarnation;
+            let delay = self.rng.between(0, 2 * delay + 2 * MS);
+            self.after(delay, Event::PowerLoss(index, incarnation));
+        }
+        let member = &mut self.members[index];
+        let at = member.disk_free_at.max(self.now + delay + member.disk.stall);
+        member.disk_free_at = at;
+        member.disk.write(batch);
+        if member.disk.takes_writes() {
+            let incarnation = member.incarnation;
+            self.at(
+                at,
+                Event::Synced {
+                    member: index,
+                    incarnation,
+                    number,
+                },
+            );
+        }
+    }
+
+    pub(super) fn synced(&mut self, index: usize, incarnation: u64, number: u64) {
+        let member = &mut self.members[index];
+        if member.incarnation != incarnation || !member.disk.takes_writes() {
+            return;
+        }
+        if self.is_paused(index) {
+            let until = self.members[index].paused_until;
+            self.at(
+                until,
+                Event::Synced {
+                    member: index,
+                    incarnation,
+                    number,
+                },
+            );
+            return;
+        }
+        self.members[index].disk.written(number);
+        self.step(index, Input::Persisted { number });
+    }
+
+    fn save_snapshot(&mut self, index: usize, job: Box<SnapshotJob>) {
+        let delay = self.rng.between(MS, 80 * MS);
+        let incarnation = self.members[index].incarnation;
+        self.after(
+            delay,
+            Event::SnapshotWritten {
+                member: index,
+                incarnation,
+                job,
+            },
+        );
+    }
+
+    pub(super) fn snapshot_written(&mut self, index: usize, incarnation: u64, job: &SnapshotJob) {
+        let member = &mut self.members[index];
+        if member.incarnation != incarnation {
+            return;
+        }
+        if member.disk.full {
+            self.step(index, Input::SnapshotNotSaved { index: job.index });
+            return;
+        }
+        if member.disk.hung {
+            return self.save_snapshot(index, Box::new(job.clone()));
+        }
+        let saved = Input::SnapshotSaved {
+            index: job.index,
+            bytes: member.disk.save_snapshot(job),
+        };
+        self.step(index, saved);
+    }
+
+    fn send_raft(&mut self, index: usize, message: Message) {
+        if message.get_msg_type() == MessageType::MsgSnapshot {
+            let transfer = SnapshotTransfer {
+                from: index,
+                incarnation: self.members[index].incarnation,
+                pieces: message.get_snapshot().data.len() / PIECE_BYTES + 1,
+                message,
+            };
+            self.send_piece(Box::new(transfer));
+            return;
+        }
+        let to = member_of(message.to);
+        let link = (Endpoint::Member(index), Endpoint::Member(to));
+        let times = self
+            .network
+            .datagram(&mut self.rng, self.now, link, &mut self.counters);
+        let slow = self.members[to].slow_by;
+        let member = message.to;
+        for at in times {
+            let message = Box::new(message.clone());
+            self.at(at + slow, Event::Raft { to, message });
+        }
+        if !self.is_up(to) && self.rng.chance(200) {
+            self.feed(index, Input::Unreachable { member });
+        }
+    }
+
+    /// A snapshot's next piece; the sender learns whether all of them went through.
+    pub(super) fn send_piece(&mut self, mut transfer: Box<SnapshotTransfer>) {
+        let (from, to) = (transfer.from, member_of(transfer.message.to));
+        if self.members[from].incarnation != transfer.incarnation {
+            return;
+        }
+        let link = (Endpoint::Member(from), Endpoint::Member(to));
+        let next = self.network.stream(&mut self.rng, self.now, link);
+        let member = transfer.message.to;
+        let breaks = !self.calm && self.rng.chance(BREAKS);
+        match next.filter(|_| self.is_up(to) && !breaks) {
+            Some(at) if transfer.pieces > 0 => {
+                transfer.pieces -= 1;
+                self.at(at + self.members[to].slow_by, Event::SnapshotPiece(transfer));
+            }
+            Some(_) => {
+                self.feed(
+                    from,
+                    Input::SnapshotSent {
+                        member,
+                        arrived: true,
+                    },
+                );
+                let message = Box::new(transfer.message);
+                self.deliver_raft(to, message);
+            }
+            None => {
+                self.counters.fault(Fault::SnapshotLost);
+                self.feed(
+                    from,
+                    Input::SnapshotSent {
+                        member,
+                        arrived: false,
+                    },
+                );
+            }
+        }
+    }
+
+    /// An input that follows from an output: after everything else that came with that.
+    fn feed(&mut self, member: usize, input: Input) {
+        let incarnation = self.members[member].incarnation;
+        self.after(
+            0,
+            Event::Feed {
+                member,
+                incarnation,
+                input: Box::new(input),
+            },
+        );
+    }
+
+    fn send_peer(&mut self, index: usize, to: u64, message: Box<PeerMessage>) {
+        let to = member_of(to);
+        let link = (Endpoint::Member(index), Endpoint::Member(to));
+        let from = index as u64 + 1;
+        let slow = self.members[to].slow_by;
+        for at in self
+            .network
+            .datagram(&mut self.rng, self.now, link, &mut self.counters)
+        {
+            self.at(
+                at + slow,
+                Event::Peer {
+                    to,
+                    from,
+                    message: message.clone(),
+                },
+            );
+        }
+    }
+
+    /// A stop in order closes the log, if the disk lets it.
+    fn end_process(&mut self, index: usize) {
+        if self.members[index].disk.takes_writes() {
+            self.members[index].disk.close();
+        } else {
+            self.members[index].disk.crash(&mut self.rng, &mut self.counters);
+        }
+        self.stop_member(index);
+    }
+
+    fn stopped(&mut self, index: usize, reason: &StopReason) {
+        if *reason == StopReason::Removed {
+            self.retire(index);
+        } else if self.members[index].has_old_copy && matches!(reason, StopReason::OldCopy { .. }) {
+            // It has said why; an operator removes it.
+            self.lose_for_good(index);
+        } else if *reason == StopReason::Requested {
+            self.end_process(index);
+            let down = self.rng.between(MS, 3000 * MS);
+            self.after(down, Event::Undo(Undo::Restart(index)));
+        } else {
+            self.check(Err(format!("member {} stopped: {reason}", index + 1)));
+        }
+    }
+}
