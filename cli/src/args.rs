@@ -152,9 +152,8 @@ mod tests {
         let mut open = vec![Arguments::command()];
         while let Some(mut command) = open.pop() {
             let before = described(&command);
-            if !command.has_subcommands() {
-                command.build();
-            }
+            // Builds this command, and unlike `build` none below it.
+            command.render_usage();
             assert_eq!(described(&command), before, "{}", command.get_name());
             open.extend(command.get_subcommands().cloned());
         }

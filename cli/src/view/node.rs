@@ -73,9 +73,10 @@ const COLUMNS: &[Column] = &[
     Column::hidden("Labels", "LABELS"),
 ];
 
-pub(crate) fn listing(nodes: &[Summary]) -> Listing {
+/// Takes all nodes, since a row names others, also those that are not shown.
+pub(crate) fn listing(nodes: &[Summary], is_shown: impl Fn(&Summary) -> bool) -> Listing {
     let mut listing = Listing::new(COLUMNS);
-    for summary in nodes {
+    for summary in nodes.iter().filter(|summary| is_shown(summary)) {
         let node = &summary.node;
         let description = node.description.as_ref();
         let mark = if summary.own { " *" } else { "" };

@@ -194,6 +194,8 @@ fn verify_names_a_way_that_is_blocked() -> Result<()> {
         Ok(listed)
     })?;
     ensure!(!listed.contains("blocked"), "{listed}");
+    let listed = hosts[0].shoal(&["node", "ls", "--filter", "role=manager"])?;
+    ensure!(!listed.contains("blocked") && !listed.contains("two"), "{listed}");
     hosts[1].start_daemon()?;
     hosts[1].run("nft", "delete table inet wall")?;
     until("all is well again", PATIENCE, || hosts[0].shoal(&verify))?;

@@ -27,13 +27,13 @@ pub(crate) async fn run(client: &Client, args: LsArgs) -> Result<()> {
         .check(&["id", "label", "membership", "name", "node.label", "role"])?;
     let connection = client.connect().await?;
     let mut nodes = list_nodes(&connection).await?;
-    nodes.retain(|summary| args.filter.pass(|key, value| matches(summary, key, value)));
     nodes.sort_by(|a: &Summary, b: &Summary| {
         hostname(a)
             .cmp(hostname(b))
             .then_with(|| a.node.id.cmp(&b.node.id))
     });
-    print(&listing(&nodes).render(&args.list)?)
+    let is_shown = |summary: &Summary| args.filter.pass(|key, value| matches(summary, key, value));
+    print(&listing(&nodes, is_shown).render(&args.list)?)
 }
 
 pub(crate) async fn list_nodes(connection: &Connection) -> Result<Vec<Summary>> {
