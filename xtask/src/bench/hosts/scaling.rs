@@ -5,7 +5,7 @@
 use super::{Cluster, loss::beside, swarm::Swarm};
 use crate::bench::report::{Better, Figure, Report};
 use anyhow::{Result, ensure};
-use shoal_tests::{PATIENCE, until};
+use shoal_tests::{PATIENCE, as_soon_as, is_running, until};
 use std::time::Instant;
 
 const FROM: usize = 30;
@@ -21,7 +21,11 @@ pub(super) fn measure(cluster: &Cluster, swarm: Option<&Swarm>, report: &mut Rep
     for _ in 0..ROUNDS {
         let begun = Instant::now();
         asked.shoal(&["service", "scale", "-d", &format!("many={TO}")])?;
-        asked.wait_running("many", TO)?;
+        as_soon_as("all replicas to run", PATIENCE, || {
+            let running = asked.tasks("many")?.into_iter().filter(is_running).count();
+            ensure!(running == TO, "{running} run");
+            Ok(())
+        })?;
         samples.push(begun.elapsed().as_secs_f64());
         asked.shoal(&["service", "scale", "-d", &format!("many={FROM}")])?;
         settle(cluster, FROM)?;
