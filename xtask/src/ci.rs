@@ -1,7 +1,7 @@
 //! `cargo xtask ci`: everything that must hold before a change lands, cheapest first.
 //!
 //! `make test` is this verb. Most of its time is the compiler's, so the parts use what the first build makes: the programs of
-//! the host tests and of the emulated machine are those of the unit tests, unoptimised but for their hot dependencies.
+//! the host tests and of the emulated machine are those of the unit tests, unoptimised but for the crates that compute.
 //! Its parts are separate functions so that a failure's heading says which part it was.
 
 use crate::{

@@ -26,7 +26,7 @@ fn nobody_is_elected_for_a_link_that_loses_one_direction() {
     assert_eq!(outcome.failure, None);
 }
 
-/// `cargo xtask sim` finds all of them, in optimised code.
+/// `cargo xtask sim` finds all of them.
 #[cfg(feature = "planted-bugs")]
 #[test]
 fn a_planted_bug_is_found() {
