@@ -217,8 +217,16 @@ impl Planner {
                     self.dirty.updates.insert(id.clone());
                 }
                 lack = outcome.lack;
-                if outcome.standing == Standing::Ended && reaper::goes_with_its_task(draft.view(), &service) {
-                    self.remove_ended(draft, &service, slot);
+                if outcome.standing != Standing::Live && reaper::goes_with_its_task(draft.view(), &service) {
+                    if outcome.standing == Standing::Ended {
+                        self.remove_ended(draft, &service, slot);
+                    } else if draft.view().tasks_of_slot(id, slot).next().is_none() {
+                        // A surplus task was the last to end: the slot that ended before it decides.
+                        let others = draft.view().tasks_of_service(id);
+                        self.dirty
+                            .slots
+                            .extend(others.map(|task| (id.clone(), task.slot.clone())));
+                    }
                 }
                 outcome.again_at
             }

@@ -691,6 +691,45 @@ impl History {
     }
 }
 
+#[test]
+fn a_service_goes_with_its_task_though_a_surplus_one_ends_later() {
+    let shape = Shape {
+        replicas: 2,
+        global: false,
+        job: false,
+        cpu: 0,
+        port: 0,
+        zone: 0,
+        spread: false,
+        most: 1,
+        // Never restarted, and removed at its end.
+        restart: 5,
+        dnsrr: true,
+        networks: 0,
+        publish: 0,
+        update: 0,
+        depends: 0,
+    };
+    // One of the two nodes has the surplus task, and says nothing of its end until all is well again.
+    for silent in 0..2 {
+        let mut history = History::new();
+        for step in [
+            Step::Node { zone: 0, cpu: 1 },
+            Step::Node { zone: 0, cpu: 1 },
+            Step::Create(shape.clone()),
+            Step::Work(7),
+            Step::Silence(silent),
+            Step::Scale(0, 1),
+            Step::End { task: 0, how: 0 },
+            Step::End { task: 1, how: 0 },
+        ] {
+            history.take(&step);
+        }
+        history.heal();
+        history.check_fixpoint();
+    }
+}
+
 proptest! {
     #![proptest_config(ProptestConfig { cases: 150, max_shrink_iters: 4000, failure_persistence: None, ..ProptestConfig::default() })]
 
