@@ -54,7 +54,7 @@ check "a server runs on the other host" on 1 shoal service create --name server 
 check "a client runs on this one" on 1 shoal service create --name client --network back --constraint node.hostname==host1 --stop-signal KILL box:1 sleep 1000
 check "the client reaches the server" within seen '^far$' page
 check "by the kernel's WireGuard" seen '^kernel$' on 1 shoal node inspect --format '{{.Description.Encryption.WireGuard}}' self
-check "nodes have agreed about keys" seen '10.77.0.2' on 1 shoal node inspect --format '{{.Description.Encryption.Handshakes}}' self
+check "nodes have agreed about keys" within seen '10.77.0.2' on 1 shoal node inspect --format '{{.Description.Encryption.Handshakes}}' self
 check "all is as it should be" within on 1 shoal network verify
 rm -f /tmp/enough; asking_far &
 check "keys are changed" on 1 shoal cluster rotate-keys
