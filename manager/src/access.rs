@@ -119,23 +119,33 @@ impl Guard {
     /// first. While that fails, as when the manager has just started, the caller is told to try again: a node that is
     /// refused ends its tasks.
     pub async fn admit(&self, path: &str, peer: &Peer) -> Result<(), Box<Details>> {
-        let checked = self.check(path, peer);
-        if checked.is_ok() || path.starts_with(RAFT_CALLS) || !self.may_be_newer(peer) {
+        // One state for both questions: a newer one knows the caller that this one has refused.
+        let view = self.handle.view();
+        let checked = self.check_in(&view, path, peer);
+        if checked.is_ok() || path.starts_with(RAFT_CALLS) || !self.may_be_newer(&view, peer) {
             return checked;
         }
-        let updated = timeout(NEWER_STATE, self.handle.read_index()).await;
-        let checked = self.check(path, peer);
-        if checked.is_err() && !matches!(updated, Ok(Ok(_))) {
-            let message =
-                "this manager's state is too old to know the caller, and no leader has brought it up to date";
-            let details = Details::of(ErrorCode::Unavailable, message);
-            return Err(Box::new(details.with_hint(HINT_RETRY)));
+        let updated = self.catch_up().await;
+        self.check(path, peer)
+            .or_else(|refusal| updated.and(Err(refusal)))
+    }
+
+    async fn catch_up(&self) -> Result<(), Box<Details>> {
+        if let Ok(Ok(_)) = timeout(NEWER_STATE, self.handle.read_index()).await {
+            return Ok(());
         }
-        checked
+        let message =
+            "this manager's state is too old to know the caller, and no leader has brought it up to date";
+        let details = Details::of(ErrorCode::Unavailable, message);
+        Err(Box::new(details.with_hint(HINT_RETRY)))
     }
 
     /// Lets a call through or says why not.
     pub fn check(&self, path: &str, peer: &Peer) -> Result<(), Box<Details>> {
+        self.check_in(&self.handle.view(), path, peer)
+    }
+
+    fn check_in(&self, view: &StoreView, path: &str, peer: &Peer) -> Result<(), Box<Details>> {
         let Some(allow) = allowed(path) else {
             let message = format!("this manager knows no call {path}");
             let details = Details::of(ErrorCode::Unsupported, message);
@@ -146,10 +156,10 @@ impl Guard {
         if allow.contains(&Access::Anyone) {
             return Ok(());
         }
-        let rights = if path.starts_with(RAFT_CALLS) && self.may_be_member(peer) {
+        let rights = if path.starts_with(RAFT_CALLS) && self.may_be_member(view, peer) {
             MANAGER
         } else {
-            self.rights(peer)?
+            self.rights(view, peer)?
         };
         if rights.iter().any(|right| allow.contains(right)) {
             return Ok(());
@@ -171,14 +181,22 @@ impl Guard {
     }
 
     /// On whose behalf a peer calls, and the manager that passes the call on, if one does. Nobody else speaks for others.
-    fn speaker(&self, peer: Peer, on_behalf_of: Option<&HeaderValue>) -> (Peer, Option<NodeId>) {
+    /// A manager that is not known as one here yet would be taken to call for itself, so the state is brought up to date first.
+    async fn speaker(
+        &self,
+        peer: Peer,
+        on_behalf_of: Option<&HeaderValue>,
+    ) -> Result<(Peer, Option<NodeId>), Box<Details>> {
         let Some(text) = on_behalf_of else {
-            return (peer, None);
+            return Ok((peer, None));
         };
+        if self.may_be_newer(&self.handle.view(), &peer) {
+            self.catch_up().await?;
+        }
         let is_manager = self
-            .rights(&peer)
+            .rights(&self.handle.view(), &peer)
             .is_ok_and(|rights| rights.contains(&Access::Manager));
-        match self.node_of(&peer) {
+        Ok(match self.node_of(&peer) {
             Some((manager, ..)) if is_manager => {
                 let caller = text
                     .to_str()
@@ -188,35 +206,33 @@ impl Guard {
                 (caller.unwrap_or(Peer::Nobody), Some(manager.clone()))
             }
             Some(_) | None => (peer, None),
-        }
+        })
     }
 
     /// Does the certificate say more than the store does here?
-    fn may_be_newer(&self, peer: &Peer) -> bool {
+    fn may_be_newer(&self, view: &StoreView, peer: &Peer) -> bool {
         let Some((id, role, _)) = self.node_of(peer) else {
             return false;
         };
-        let view = self.handle.view();
         match view.node(id) {
             Some(node) => role == Role::Manager && node.spec.role == Role::Worker,
-            None => !is_removed(&view, id),
+            None => !is_removed(view, id),
         }
     }
 
     /// A member that is new or far behind must take Raft messages from managers that it does not know as such: it learns of
     /// them by these. A demoted manager takes part until it is removed from Raft, which it must agree to; after that, a
     /// certificate from before the node's last known change gives nothing.
-    fn may_be_member(&self, peer: &Peer) -> bool {
+    fn may_be_member(&self, view: &StoreView, peer: &Peer) -> bool {
         let Some((id, Role::Manager, issued)) = self.node_of(peer) else {
             return false;
         };
-        let view = self.handle.view();
         match view.node(id) {
             Some(node) => {
                 let is_member = node.spec.role == Role::Manager || node.manager.is_some();
                 is_member || issued.0 + CERTIFICATE_SECOND > node.meta.updated_at.0
             }
-            None => !is_removed(&view, id),
+            None => !is_removed(view, id),
         }
     }
 
@@ -233,7 +249,7 @@ impl Guard {
 
     /// What this peer may do now. A certificate never gives more than the store does, nor the store more
     /// than the certificate: a demoted manager's old one is a worker's, a removed node's is nothing.
-    fn rights(&self, peer: &Peer) -> Result<&'static [Access], Box<Details>> {
+    fn rights(&self, view: &StoreView, peer: &Peer) -> Result<&'static [Access], Box<Details>> {
         let identity = match peer {
             Peer::Nobody => return Ok(&[]),
             // The socket of a manager; a worker's own is guarded by the node.
@@ -250,7 +266,6 @@ impl Guard {
         let Party::Node { id, role } = &identity.party else {
             return Ok(&[Access::Admin]);
         };
-        let view = self.handle.view();
         let Some(node) = view.node(id) else {
             let message = format!("node {id} does not belong to this cluster (any more)");
             let details = Details::of(ErrorCode::Forbidden, message).with_hint("join it again");

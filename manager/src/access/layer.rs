@@ -6,7 +6,7 @@ use super::{Caller, Guard, ON_BEHALF_OF, Peer};
 use crate::routing::{Router, RoutingLayer};
 use http::{HeaderValue, Request, Response};
 use rand::Rng;
-use shoal_api::convert::{details_of, status};
+use shoal_api::convert::{Details, details_of, status};
 use std::{
     convert::Infallible,
     future::Future,
@@ -88,9 +88,18 @@ where
 {
     let request_id = request_id(&request);
     let on_behalf_of = request.headers_mut().remove(ON_BEHALF_OF);
-    let (peer, via) = guard.speaker(peer(&request), on_behalf_of.as_ref());
     let path = request.uri().path().to_owned();
     let _under_way = guard.begin(&path);
+    let (peer, via) = match guard.speaker(peer(&request), on_behalf_of.as_ref()).await {
+        Ok(speaker) => speaker,
+        Err(details) => {
+            return Ok(status(Details {
+                request_id,
+                ..*details
+            })
+            .into_http());
+        }
+    };
     if let Some(refusal) = guard.refuse_older_epoch(&path, &peer, request.headers()) {
         return Ok(refusal.into_http());
     }

@@ -1,13 +1,15 @@
 //! Every RPC of the protos, called by everyone: by each role, by nobody, and with certificates that are
 //! foreign, expired, of another cluster, of a demoted and of a removed node.
 
+use super::{Guard, Peer};
+use crate::driver::{Handle, LeaderState};
 use crate::testing::{PATIENCE, TestManager, issue, now};
 use http::uri::PathAndQuery;
 use hyper_util::rt::TokioIo;
 use shoal_api::{
     access::{Access, TABLE},
     convert::details_of,
-    identity::{Credentials, Identity, LEAF_LIFE, Root, joining_config},
+    identity::{Credentials, Identity, LEAF_LIFE, Party, Root, joining_config},
     v1::ErrorCode,
 };
 use shoal_core::{
@@ -18,6 +20,7 @@ use shoal_core::{
     request::Request as Write,
 };
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::{net::UnixStream, time::timeout};
 use tonic::{
     Request, Status,
@@ -275,4 +278,61 @@ async fn an_unknown_call_is_named() {
         "{details:?}"
     );
     manager.stop().await;
+}
+
+fn node_peer(cluster: &ClusterId, id: NodeId, role: Role) -> Peer {
+    let identity = Identity {
+        cluster: cluster.clone(),
+        party: Party::Node { id, role },
+    };
+    Peer::Certified {
+        identity,
+        issued: now(),
+    }
+}
+
+/// As while a manager that has just started applies its log. A worker that is forbidden ends its tasks.
+#[tokio::test]
+async fn a_node_that_becomes_known_during_its_call_is_never_forbidden() {
+    let folder = tempfile::tempdir().unwrap();
+    let manager = TestManager::found(folder.path()).await;
+    let unknown = manager.manager.handle().view();
+    add_worker(&manager, &node_id(1)).await;
+    let known = manager.manager.handle().view();
+    let (handle, publish) = Handle::left_over(unknown.clone(), LeaderState::default());
+    let guard = Guard::new(manager.cluster.clone(), handle);
+    let worker = node_peer(&manager.cluster, node_id(1), Role::Worker);
+    manager.stop().await;
+
+    let is_over = &AtomicBool::new(false);
+    let refusals: Vec<_> = std::thread::scope(|scope| {
+        scope.spawn(move || {
+            let states = [unknown, known].into_iter().cycle();
+            states
+                .take_while(|_| !is_over.load(Ordering::Relaxed))
+                .for_each(publish);
+        });
+        let call = |_| {
+            let admitted = tokio::task::unconstrained(guard.admit("/shoal.v1.Dispatcher/Session", &worker));
+            Some(futures::FutureExt::now_or_never(admitted)?.err()?.code())
+        };
+        let refusals = (0..5000).filter_map(call).collect();
+        is_over.store(true, Ordering::Relaxed);
+        refusals
+    });
+    assert!(!refusals.contains(&ErrorCode::Forbidden));
+}
+
+#[tokio::test]
+async fn a_manager_that_is_not_known_yet_is_not_taken_to_call_for_itself() {
+    let cluster = ClusterId::mint(&mut IdGen::from_number(1));
+    let empty = shoal_core::store::Store::new().snapshot();
+    let guard = Guard::new(
+        cluster.clone(),
+        Handle::left_over(empty, LeaderState::default()).0,
+    );
+    let manager = node_peer(&cluster, node_id(2), Role::Manager);
+    let on_behalf_of = http::HeaderValue::from_static("nobody");
+    let refusal = guard.speaker(manager, Some(&on_behalf_of)).await.unwrap_err();
+    assert_eq!(refusal.code(), ErrorCode::Unavailable);
 }

@@ -336,3 +336,21 @@ impl SessionFeed {
         );
     }
 }
+
+#[cfg(test)]
+impl Handle {
+    /// What is left of a driver that has ended with these last words, and a way to publish other states in it.
+    pub(crate) fn left_over(view: StoreView, leader: LeaderState) -> (Self, impl Fn(StoreView) + Send) {
+        let events = Arc::new(EventLog::new(view, [0; 32]));
+        let (commands, members) = (mpsc::channel(1).0, mpsc::channel(1).0);
+        let leader = watch::channel(leader).1;
+        let handle = Self::new(
+            commands,
+            members,
+            Arc::clone(&events),
+            leader,
+            Measures::default(),
+        );
+        (handle, move |view| events.advance(view, [0; 32]))
+    }
+}
