@@ -49,14 +49,18 @@ impl Membership {
         self.forced().insert(raft_id);
     }
 
-    /// Acts for as long as it is polled.
+    /// Acts until the driver has ended.
     pub(crate) async fn run(self) {
         let mut leader = self.handle.leader();
-        // It fails when the driver has ended.
+        // Waiting fails once the driver has ended, unless its last word is the one waited for.
         while leader.wait_for(|leader| leader.established).await.is_ok() {
             tokio::select! {
                 () = self.lead() => {}
-                _ = leader.wait_for(|leader| !leader.established) => {}
+                deposed = leader.wait_for(|leader| !leader.established) => {
+                    if deposed.is_err() {
+                        return;
+                    }
+                }
             }
         }
     }

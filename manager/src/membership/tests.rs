@@ -1,6 +1,7 @@
 //! From states and members to steps.
 
 use super::{steps::Step, *};
+use crate::{driver::LeaderState, testing::PATIENCE};
 use shoal_core::{
     model::{
         Availability, IdGen, Labels, ManagerStatus, Meta, Node, NodeId, NodeSpec, NodeState, NodeStatus,
@@ -136,4 +137,15 @@ fn a_majority_of_those_left_must_answer() {
         let refusal = refuse_lost_majority(&members(now), removed);
         assert_eq!(refusal.is_ok(), allowed, "{now} without {removed}: {refusal:?}");
     }
+}
+
+#[tokio::test]
+async fn the_loop_ends_with_a_driver_that_led_to_its_end() {
+    let leads = LeaderState {
+        established: true,
+        ..LeaderState::default()
+    };
+    let (handle, _) = Handle::left_over(state(&[]), leads);
+    let ended = tokio::time::timeout(PATIENCE, Membership::new(handle).run());
+    ended.await.expect("it goes round for ever");
 }
