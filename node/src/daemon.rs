@@ -67,7 +67,7 @@ pub async fn run(config: NodeConfig) -> Result<(), DaemonError> {
     let listener = socket::bind(&config.socket_path())?;
     write_file(&config.pid_path(), format!("{}\n", std::process::id()).as_bytes())?;
     let stop = CancellationToken::new();
-    // Whoever is answered finds no `shoal-docker` that is not wanted any more.
+    // Whoever is answered finds the sockets for Docker's clients that are wanted, and no others.
     answer_docker_clients(&config, &place, &stop);
     let serving = roles.serve_socket(listener, BootstrapService::new(Arc::clone(&roles)), stop.clone());
     let mut serving = tokio::spawn(serving);
@@ -138,7 +138,7 @@ fn answer_docker_clients(config: &NodeConfig, place: &Place, stop: &Cancellation
             daemon: config.socket_path(),
             log: config.run_dir.join("docker.log"),
         };
-        tokio::spawn(docker_api::keep(place, stop.clone()));
+        docker_api::keep(place, stop.clone());
     }
 }
 

@@ -128,11 +128,22 @@ enum StartError {
     Look(#[source] io::Error),
 }
 
-/// Keeps it running until told to stop. It goes on without the daemon then.
-pub(crate) async fn keep(place: Place, stop: CancellationToken) {
+/// Starts it, and keeps it running until told to stop. It goes on without the daemon then. Its socket takes connections when
+/// this returns, unless that has failed.
+pub(crate) fn keep(place: Place, stop: CancellationToken) {
     let mut listener = None;
+    let first = serving(&place, &mut listener);
+    tokio::spawn(watch(place, listener, first, stop));
+}
+
+async fn watch(
+    place: Place,
+    mut listener: Option<OwnedFd>,
+    mut started: Result<OwnedFd, StartError>,
+    stop: CancellationToken,
+) {
     loop {
-        match serving(&place, &mut listener) {
+        match started {
             Ok(process) => {
                 tokio::select! {
                     () = stop.cancelled() => return,
@@ -148,6 +159,7 @@ pub(crate) async fn keep(place: Place, stop: CancellationToken) {
             () = stop.cancelled() => return,
             () = tokio::time::sleep(RETRY) => {}
         }
+        started = serving(&place, &mut listener);
     }
 }
 
