@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::io::{self, Write};
+use std::io;
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
@@ -193,7 +193,7 @@ fn make_directories(config: &mut RuntimeConfig) -> Result<(), OpenError> {
 fn seal(program: &Path) -> io::Result<OwnedFd> {
     let memory = memfd_create("shoal-spawn", MemfdFlags::CLOEXEC | MemfdFlags::ALLOW_SEALING)?;
     let mut file = fs::File::from(memory);
-    file.write_all(&fs::read(program)?)?;
+    io::copy(&mut fs::File::open(program)?, &mut file)?;
     // FUTURE_WRITE rather than WRITE, which fails while any page is still on its way through the kernel's lists: with
     // nobody holding a writable mapping they say the same.
     fcntl_add_seals(
