@@ -49,6 +49,7 @@ fn the_first_page_is_what_a_newcomer_types() -> Result<()> {
         ("PATH", format!("{path}:{}", std::env::var("PATH")?)),
         ("CARGO", made.join("cargo").display().to_string()),
         ("DESTDIR", root.display().to_string()),
+        ("PREFIX", "/usr/local".to_owned()),
         ("PROGRAMS", dist().join("dev").display().to_string()),
         ("SHOAL_STATE_DIR", host.state_dir().display().to_string()),
         ("SHOAL_RUN_DIR", host.run_dir().display().to_string()),
