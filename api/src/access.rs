@@ -1,4 +1,4 @@
-//! Who may call which RPC: the table that `build.rs` makes from each RPC's `allow` option.
+//! Who may call which RPC: the table that `build/main.rs` makes from each RPC's `allow` option.
 //!
 //! Servers check every call against it before the handler runs. The certificate or the socket says who
 //! the caller is; what a node may do *now* is the store's word, which the server asks besides.

@@ -13,4 +13,5 @@ pub mod identity;
 pub mod limits;
 mod quiet;
 pub mod storage;
+pub mod stub;
 pub mod v1;

@@ -1,6 +1,6 @@
 //! How messages with the contents of secrets, configs and logins are printed: with their sizes instead.
 //!
-//! `build.rs` leaves out the generated `Debug` of these messages, so that no log and no error can show a secret.
+//! `build/main.rs` leaves out the generated `Debug` of these messages, so that no log and no error can show a secret.
 
 use crate::v1;
 use std::fmt;

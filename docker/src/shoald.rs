@@ -53,7 +53,7 @@ pub(crate) enum Route {
 macro_rules! clients {
     ($($name:ident: $client:ident),+ $(,)?) => {
         $(pub(crate) fn $name(&self) -> $client<Through> {
-            $client::with_interceptor(self.channel.clone(), first_try as Marking).max_decoding_message_size(MAX_MESSAGE_BYTES)
+            $client::new(Through::new(self.channel.clone(), first_try)).max_decoding_message_size(MAX_MESSAGE_BYTES)
         })+
     };
 }

@@ -27,8 +27,8 @@ pub fn install(strike: Strike) {
 
 /// Ends this process if a test has named this point.
 pub(crate) fn reached(point: &str) {
-    debug_assert!(POINTS.contains(&point), "{point} is not in the table");
     if let Some(strike) = STRIKE.get() {
+        assert!(POINTS.contains(&point), "{point} is not in the table");
         strike(point);
     }
 }

@@ -61,7 +61,7 @@ pub const POINTS: &[&str] = &[
 
 /// Ends this process if `<run>/crash` names this point.
 pub fn reached(run: &Path, point: &str) {
-    debug_assert!(POINTS.contains(&point), "{point} is not in the table");
+    assert!(!ENABLED || POINTS.contains(&point), "{point} is not in the table");
     strike(run, point);
 }
 
@@ -103,7 +103,7 @@ impl Armed {
 
     /// Ends this process if this is its point.
     pub fn reached(&self, point: &str) {
-        debug_assert!(POINTS.contains(&point), "{point} is not in the table");
+        assert!(!ENABLED || POINTS.contains(&point), "{point} is not in the table");
         if self.point.as_deref() == Some(point) {
             die();
         }

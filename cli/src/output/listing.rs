@@ -60,7 +60,7 @@ impl Listing {
     }
 
     pub(crate) fn push(&mut self, row: Vec<Value>) {
-        debug_assert_eq!(row.len(), self.columns.len());
+        assert_eq!(row.len(), self.columns.len(), "a value for each column");
         self.rows.push(row);
     }
 

@@ -72,7 +72,7 @@ const IMPURE: [&str; 10] = [
 ];
 
 /// Only `api` knows protobuf; the Raft library's own messages are named through it.
-const PROTOBUF: [&str; 3] = ["prost", "prost-types", "tonic-prost"];
+const PROTOBUF: [&str; 4] = ["prost", "prost-build", "prost-types", "tonic-prost"];
 const PROTOBUF_HOME: &str = "shoal-api";
 
 pub(super) fn check() -> Result<Vec<Finding>> {

@@ -2,8 +2,17 @@
 //!
 //! The build fails for an RPC that names nobody, so that a new one cannot be forgotten.
 
+mod stubs;
+
 use prost_reflect::{DescriptorPool, DynamicMessage, ExtensionDescriptor, MethodDescriptor, Value};
-use std::{env, error::Error, fmt::Write as _, fs, io, path::PathBuf};
+use std::{
+    env,
+    error::Error,
+    fmt::Write as _,
+    fs,
+    io::{self, Write as _},
+    path::PathBuf,
+};
 
 /// Messages with the contents of secrets: `src/quiet.rs` prints them without.
 const QUIET: [&str; 11] = [
@@ -41,28 +50,29 @@ const FILES: [&str; 16] = [
 
 fn main() -> Result<(), Box<dyn Error>> {
     let out = PathBuf::from(env::var("OUT_DIR")?);
+    writeln!(io::stdout(), "cargo::rerun-if-changed=proto")?;
     let descriptors = out.join("shoal.bin");
     let protos: Vec<String> = FILES
         .iter()
         .map(|name| format!("proto/shoal/v1/{name}.proto"))
         .collect();
-    tonic_prost_build::configure()
-        .btree_map(".")
-        .bytes(".shoal.v1.ContainerPathReadResponse")
-        .bytes(".shoal.v1.ImageBytes")
-        .bytes(".shoal.v1.PassedAnswer")
-        .bytes(".shoal.v1.PassedCall")
-        .bytes(".shoal.v1.RaftEnvelope")
-        .bytes(".shoal.v1.RaftSnapshotChunk")
+    config()
+        .bytes([
+            ".shoal.v1.ContainerPathReadResponse",
+            ".shoal.v1.ImageBytes",
+            ".shoal.v1.PassedAnswer",
+            ".shoal.v1.PassedCall",
+            ".shoal.v1.RaftEnvelope",
+            ".shoal.v1.RaftSnapshotChunk",
+        ])
         .skip_debug(QUIET)
         .file_descriptor_set_path(&descriptors)
         .compile_protos(&protos, &["proto".to_owned()])
         .map_err(name_package)?;
     let buildkit =
         ["control", "filesync", "gateway", "secrets"].map(|name| format!("proto/buildkit/{name}.proto"));
-    tonic_prost_build::configure()
-        .btree_map(".")
-        .bytes(".moby.filesync.v1.Packet")
+    config()
+        .bytes([".moby.filesync.v1.Packet"])
         .skip_debug([
             ".moby.buildkit.secrets.v1.GetSecretResponse",
             ".moby.filesync.v1.CredentialsResponse",
@@ -73,6 +83,14 @@ fn main() -> Result<(), Box<dyn Error>> {
     fs::write(out.join("access_table.rs"), access_table(&pool)?)?;
     fs::write(out.join("request_ids.rs"), request_ids(&pool)?)?;
     Ok(())
+}
+
+fn config() -> prost_build::Config {
+    let mut config = prost_build::Config::new();
+    config
+        .btree_map(["."])
+        .service_generator(Box::<stubs::Stubs>::default());
+    config
 }
 
 /// Debian has the protos that come with protoc in a package of their own. The error for a missing protoc names its package.
