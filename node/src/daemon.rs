@@ -14,6 +14,7 @@ use crate::roles::{Roles, RolesError};
 use crate::socket::{self, SocketError};
 use shoal_agent_runtime::OpenError;
 use std::net::SocketAddr;
+use std::os::fd::OwnedFd;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -63,12 +64,15 @@ pub async fn run(config: NodeConfig) -> Result<(), DaemonError> {
     let net = place.net(&config);
     let config = Arc::new(config);
     let roles = Arc::new(Roles::new(Arc::clone(&config), runtime, net));
+    // Before a task that mounts one is started, and before anybody is answered.
+    let for_docker = listen_for_docker_clients(&config, &place);
     roles.take_up().await?;
     let listener = socket::bind(&config.socket_path())?;
     write_file(&config.pid_path(), format!("{}\n", std::process::id()).as_bytes())?;
     let stop = CancellationToken::new();
-    // Whoever is answered finds the sockets for Docker's clients that are wanted, and no others.
-    answer_docker_clients(&config, &place, &stop);
+    for (place, listener) in for_docker {
+        tokio::spawn(docker_api::keep(place, listener, stop.clone()));
+    }
     let serving = roles.serve_socket(listener, BootstrapService::new(Arc::clone(&roles)), stop.clone());
     let mut serving = tokio::spawn(serving);
     if let Some(listener) = metrics {
@@ -99,8 +103,12 @@ pub async fn run(config: NodeConfig) -> Result<(), DaemonError> {
     }
 }
 
-/// The process that does it outlives the daemon, so that one of an earlier start is ended when it is not wanted any more.
-fn answer_docker_clients(config: &NodeConfig, place: &Place, stop: &CancellationToken) {
+/// Makes the sockets that are wanted. The process that serves one outlives the daemon, so one of an earlier start is ended
+/// when it is not wanted any more.
+fn listen_for_docker_clients(
+    config: &NodeConfig,
+    place: &Place,
+) -> Vec<(docker_api::Place, Option<OwnedFd>)> {
     let tag = place.tag.to_string();
     let [socket, reading] = [config.docker_socket_path(), config.docker_reading_path()];
     let mut served = Vec::new();
@@ -128,9 +136,9 @@ fn answer_docker_clients(config: &NodeConfig, place: &Place, stop: &Cancellation
         if !served.is_empty() {
             tracing::warn!("shoal-docker is not installed: Docker's clients are not answered");
         }
-        return;
+        return Vec::new();
     };
-    for listen in served {
+    let listening = |listen| {
         let place = docker_api::Place {
             tag: tag.clone(),
             program: program.clone(),
@@ -138,8 +146,10 @@ fn answer_docker_clients(config: &NodeConfig, place: &Place, stop: &Cancellation
             daemon: config.socket_path(),
             log: config.run_dir.join("docker.log"),
         };
-        docker_api::keep(place, stop.clone());
-    }
+        let listener = docker_api::listen(&place);
+        (place, listener)
+    };
+    served.into_iter().map(listening).collect()
 }
 
 async fn listen_for_metrics(address: Option<SocketAddr>) -> Result<Option<TcpListener>, DaemonError> {

@@ -128,22 +128,19 @@ enum StartError {
     Look(#[source] io::Error),
 }
 
-/// Starts it, and keeps it running until told to stop. It goes on without the daemon then. Its socket takes connections when
-/// this returns, unless that has failed.
-pub(crate) fn keep(place: Place, stop: CancellationToken) {
-    let mut listener = None;
-    let first = serving(&place, &mut listener);
-    tokio::spawn(watch(place, listener, first, stop));
+/// The socket that a process listens on already, or a new one, at which clients wait until `keep` has started one. Where that
+/// fails, `keep` tries again and says why.
+pub(crate) fn listen(place: &Place) -> Option<OwnedFd> {
+    let processes = processes(&place.own_tag()).ok()?;
+    let mut listeners = processes.iter().filter_map(|(_, process)| listener_of(process));
+    let found = listeners.find(|listener| place.listen.leads_to(listener));
+    found.or_else(|| place.listen.bind().ok())
 }
 
-async fn watch(
-    place: Place,
-    mut listener: Option<OwnedFd>,
-    mut started: Result<OwnedFd, StartError>,
-    stop: CancellationToken,
-) {
+/// Keeps it running until told to stop. It goes on without the daemon then.
+pub(crate) async fn keep(place: Place, mut listener: Option<OwnedFd>, stop: CancellationToken) {
     loop {
-        match started {
+        match serving(&place, &mut listener) {
             Ok(process) => {
                 tokio::select! {
                     () = stop.cancelled() => return,
@@ -159,7 +156,6 @@ async fn watch(
             () = stop.cancelled() => return,
             () = tokio::time::sleep(RETRY) => {}
         }
-        started = serving(&place, &mut listener);
     }
 }
 
