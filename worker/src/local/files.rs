@@ -184,15 +184,10 @@ impl LocalService {
         if target.is_running {
             return in_container();
         }
-        let posted = self.board().map(|board| board.all()).unwrap_or_default();
-        let of_target = |posted: &Posted| {
-            posted.container == target.container || posted.task.layer().as_ref() == Some(&target.container)
-        };
-        let posted = posted.iter().filter(|posted| of_target(posted));
-        let Some(posted) = posted.max_by_key(|posted| posted.wall) else {
+        let Some(posted) = self.last_posted(target) else {
             return in_container();
         };
-        let mounts = self.mounts(posted).await;
+        let mounts = self.mounts(&posted).await;
         let held = mounts
             .iter()
             .filter(|mount| !mount.source.is_empty() && mount.kind != "image");
@@ -203,11 +198,18 @@ impl LocalService {
         }
     }
 
-    /// The settings of a container that is stopped, as far as an image has them.
+    /// The task that has or last had the container, whether it was found by itself or by the files that it has left.
+    fn last_posted(&self, target: &Target) -> Option<Posted> {
+        let of_target = |posted: &Posted| {
+            posted.container == target.container || posted.task.layer().as_ref() == Some(&target.container)
+        };
+        let posted = self.board()?.all().into_iter().filter(of_target);
+        posted.max_by_key(|posted| posted.wall)
+    }
+
+    /// The settings of a container, as far as an image has them: for one that is stopped, or ends before it is committed.
     fn made_with(&self, target: &Target) -> Option<ContainerSpec> {
-        let posted = self.board()?.all().into_iter();
-        let of_target = posted.filter(|posted| posted.task.layer().as_ref() == Some(&target.container));
-        let posted = of_target.max_by_key(|posted| posted.wall)?;
+        let posted = self.last_posted(target)?;
         let wanted = &posted.task.spec.container;
         let image = PinnedImage {
             reference: wanted.image.clone(),
