@@ -159,11 +159,11 @@ pub(crate) async fn keep<R: TaskRuntime>(
     id
 }
 
-/// Waits for a change without taking it.
+/// Waits for a change without taking it. Once the sender is gone nobody would take it, so it is an error then.
 async fn changed<T>(value: &mut watch::Receiver<T>) -> Result<(), watch::error::RecvError> {
-    let result = value.changed().await;
+    value.changed().await?;
     value.mark_changed();
-    result
+    value.has_changed().map(drop)
 }
 
 /// A step that was broken off says nothing; one that panicked says so.
@@ -482,4 +482,21 @@ pub(crate) fn chain(error: &dyn std::error::Error) -> String {
         source = cause.source();
     }
     text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn nobody_is_woken_for_ever_by_a_sender_that_is_gone() {
+        let (sender, mut value) = watch::channel(0);
+        sender.send_replace(1);
+        assert!(changed(&mut value).await.is_ok());
+        assert!(value.has_changed().unwrap(), "the change is left to be taken");
+        drop(sender);
+        for _ in 0..2 {
+            assert!(changed(&mut value).await.is_err());
+        }
+    }
 }
