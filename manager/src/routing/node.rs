@@ -5,6 +5,7 @@
 
 use crate::{
     driver::Handle,
+    services::read_failed,
     streams::{Broker, Pipe},
 };
 use http::{HeaderName, Request, Response, header::HOST};
@@ -101,6 +102,17 @@ impl Nodes {
         }
     }
 
+    /// Known nodes are reached without a leader; that there is none of a name, only the newest state can say.
+    async fn find(&self, reference: &str) -> Result<NodeId, Status> {
+        if let Ok(node) = resolve::node(&self.handle.view(), reference) {
+            return Ok(node.id.clone());
+        }
+        let view = self.handle.read_index().await;
+        let view = view.map_err(|error| read_failed(&error))?;
+        let found = resolve::node(&view, reference).map_err(|refusal| status(refusal_details(refusal)));
+        Ok(found?.id.clone())
+    }
+
     async fn pass_on(
         &self,
         reference: Option<&str>,
@@ -108,14 +120,7 @@ impl Nodes {
     ) -> Result<Response<Body>, Status> {
         let node = match reference {
             None | Some("self") => self.own.clone(),
-            Some(reference) => {
-                let view = self.handle.view();
-                let found = resolve::node(&view, reference);
-                found
-                    .map_err(|refusal| status(refusal_details(refusal)))?
-                    .id
-                    .clone()
-            }
+            Some(reference) => self.find(reference).await?,
         };
         let mut connection = self.connection(&node).await?;
         let answer = match connection.channel.ready().await {

@@ -319,8 +319,11 @@ impl Ca for CaService {
             .map_err(|e| Malformed::new("node_id", e))?;
         // Managers whose certificates have all expired find no leader before each has given itself a new one. That is safe with
         // an old state too: a manager can have any certificate signed, and the others look a caller's node up in their own state.
-        let view = if id == self.own {
-            self.handle.view()
+        // But an old state may be from before this node's promotion, and a node that is told that it is a worker ends its manager.
+        let own = self.handle.view();
+        let is_manager = own.node(&id).is_some_and(|node| node.spec.role == Role::Manager);
+        let view = if id == self.own && is_manager {
+            own
         } else {
             self.handle.read_index().await.map_err(|e| read_failed(&e))?
         };
