@@ -227,7 +227,9 @@ fn signals(sender: mpsc::Sender<v1::ExecRequest>, tty: bool) -> impl Future<Outp
         });
         streams.push(Box::pin(stream));
     }
-    let mut arrived = futures::stream::select_all(streams);
+    // The terminal may have changed since its size was sent with the request. An unchanged size does nothing.
+    let meanwhile = futures::stream::iter([SignalKind::window_change()]);
+    let mut arrived = meanwhile.chain(futures::stream::select_all(streams));
     async move {
         while let Some(kind) = arrived.next().await {
             let request = if kind == SignalKind::window_change() {
