@@ -260,7 +260,8 @@ impl Host {
     /// `shoal` with these words, ready to run.
     pub fn shoal_command(&self, words: &[&str]) -> Command {
         let mut command = self.command(self.program("shoal"));
-        command.args(words).stdin(Stdio::null());
+        // nsenter would read the files of a locale each time; `shoal` has no use for one.
+        command.args(words).env("LC_ALL", "C").stdin(Stdio::null());
         command
     }
 

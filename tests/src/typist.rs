@@ -37,10 +37,10 @@ impl Typist {
         let settings = host.folder().join("typist.rc");
         fs::write(&settings, format!("PS1='{PROMPT}$?:'\n"))?;
         let shell = format!("bash --noprofile --noediting --rcfile {} -i", settings.display());
-        // Who runs the tests in the background may have them ignore what Ctrl-C sends, and the shell would leave it so.
+        // Who runs the tests may have them ignore what Ctrl-C sends, or block what a new size sends, and the shell would leave it so.
         let mut command: Command = host.command("env");
         command
-            .args(["--default-signal=INT,QUIT", "script"])
+            .args(["--default-signal=INT,QUIT,WINCH", "script"])
             .args(["--quiet", "--flush", "--command", &shell, "/dev/null"])
             .envs(environment.iter().map(|(name, value)| (*name, value.as_str())))
             .env("TERM", "xterm")

@@ -15,6 +15,9 @@ const LONGEST_PAUSE: Duration = Duration::from_millis(200);
 /// A look often starts a program. Pauses so many times as long leave the processor to what is waited for.
 const PAUSE_TO_LOOK: u32 = 4;
 
+/// What has not come for long seldom comes in the next moment: a pause is at least so small a part of the wait so far.
+const WAIT_TO_PAUSE: u32 = 4;
+
 /// Looks until `seen` gives a value; the error carries what it last said instead.
 pub fn until<T>(what: &str, patience: Duration, seen: impl FnMut() -> Result<T>) -> Result<T> {
     wait(what, patience, LONGEST_PAUSE, seen)
@@ -31,7 +34,8 @@ fn wait<T>(
     longest_pause: Duration,
     mut seen: impl FnMut() -> Result<T>,
 ) -> Result<T> {
-    let deadline = Instant::now() + patience;
+    let first = Instant::now();
+    let deadline = first + patience;
     loop {
         let begun = Instant::now();
         let error = match seen() {
@@ -41,7 +45,8 @@ fn wait<T>(
         let Some(left) = deadline.checked_duration_since(Instant::now()) else {
             bail!("waited {patience:?} for {what}: {error:#}");
         };
-        let pause = (begun.elapsed() * PAUSE_TO_LOOK).clamp(SHORTEST_PAUSE, longest_pause);
+        let pause = (begun.elapsed() * PAUSE_TO_LOOK).max(first.elapsed() / WAIT_TO_PAUSE);
+        let pause = pause.clamp(SHORTEST_PAUSE, longest_pause);
         // The last look begins at the deadline, not after it. An interrupted pause is a shorter one.
         let pause = Timespec::try_from(pause.min(left))?;
         drop(clock_nanosleep_relative(ClockId::Monotonic, &pause));
