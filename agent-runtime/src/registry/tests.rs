@@ -9,6 +9,7 @@ mod tls;
 use std::io::BufRead;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
+use std::sync::LazyLock;
 
 use crate::fixtures::{OciImage, TarBuilder, gzip, oci_archive, oci_image, zstd};
 use crate::image::tests::stored;
@@ -154,15 +155,14 @@ async fn open_with(dir: &Path, registries: RegistrySettings) -> Images {
 }
 
 fn layers() -> Vec<Vec<u8>> {
-    let big: Vec<u8> = (0..3_000_000_u32)
-        .flat_map(|number| number.to_le_bytes())
-        .collect();
+    // Unoptimised, making it takes a second.
+    static BIG: LazyLock<Vec<u8>> = LazyLock::new(|| (0..3_000_000).flat_map(u32::to_le_bytes).collect());
     vec![
         TarBuilder::new()
             .dir("bin/", 0o755)
             .file("bin/tool", b"tool")
             .end(),
-        TarBuilder::new().file("big", &big).end(),
+        TarBuilder::new().file("big", &BIG).end(),
         TarBuilder::new().file("bin/extra", b"extra").end(),
     ]
 }
