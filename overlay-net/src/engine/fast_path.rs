@@ -14,6 +14,8 @@ use aya::maps::lpm_trie::{Key, LpmTrie};
 use aya::maps::{Array, MapData, MapError};
 use aya::programs::{ProgramError, SchedClassifier};
 use aya::{Ebpf, EbpfError, EbpfLoader};
+use nix::sched::{CloneFlags, unshare};
+use nix::unistd::chroot;
 
 use super::KernelError;
 use super::background::{Background, Mailbox, Next};
@@ -180,9 +182,7 @@ impl Programs {
             }
             RouteSocket::open().map_err(FastPathError::from)
         })??;
-        // Nothing in the programs depends on the kernel's own types. The loader reads them all the same: 14 MB.
-        let mut programs = EbpfLoader::new().btf(None).load(PROGRAMS)?;
-        crate::sys::memory::give_back();
+        let mut programs = loader().btf(None).load(PROGRAMS)?;
         for name in [ENTER, LEAVE] {
             classifier(&mut programs, name)?.load()?;
         }
@@ -243,6 +243,19 @@ impl Programs {
     }
 }
 
+/// A loader that has not read the kernel's own types: they take 14 MB, and nothing in the programs depends on them. A new one
+/// reads them if it finds their file, so it is made on a thread whose root folder has no `/sys`.
+fn loader() -> EbpfLoader<'static> {
+    let make = || {
+        if let Err(error) = unshare(CloneFlags::CLONE_FS).and_then(|()| chroot("/proc/self")) {
+            tracing::debug!(%error, "the kernel's types are read for nothing");
+        }
+        EbpfLoader::new()
+    };
+    let made = std::thread::spawn(make).join();
+    made.unwrap_or_else(|_panic| EbpfLoader::new())
+}
+
 const ENTER: &str = "enter";
 const LEAVE: &str = "leave";
 
@@ -256,8 +269,14 @@ fn classifier<'a>(
 
 #[cfg(test)]
 mod tests {
-    use super::PROGRAMS;
+    use super::{PROGRAMS, loader};
     use sha2::{Digest as _, Sha256};
+
+    #[test]
+    fn a_loader_has_not_read_the_kernels_types_and_others_keep_their_root() {
+        assert!(format!("{:?}", loader()).contains("btf: None"));
+        assert!(std::path::Path::new("/sys/kernel").is_dir());
+    }
 
     #[test]
     fn the_programs_are_built_from_the_source_beside_them() {

@@ -3,7 +3,7 @@
 //! A daemon starts many containers at once and then does nothing for hours. Only glibc's allocator needs to be told; others
 //! are left as they are.
 
-#![expect(unsafe_code, reason = "no safe wrapper has glibc's two functions")]
+#![expect(unsafe_code, reason = "no safe wrapper has glibc's function")]
 
 /// Lets all threads take memory from two heaps. By default there are eight for each processor, and each keeps what its
 /// busiest moment took. To be called before there are threads.
@@ -12,14 +12,5 @@ pub fn share_heaps() {
     // SAFETY: it sets a number, under the allocator's own lock. A refusal leaves everything as it was.
     unsafe {
         libc::mallopt(libc::M_ARENA_MAX, 2)
-    };
-}
-
-/// Gives the kernel what is held free: after work that took much memory once.
-pub(crate) fn give_back() {
-    #[cfg(target_env = "gnu")]
-    // SAFETY: it touches nothing but what is free, under the allocator's own locks.
-    unsafe {
-        libc::malloc_trim(0)
     };
 }
