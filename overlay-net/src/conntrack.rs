@@ -10,13 +10,17 @@ use std::net::{IpAddr, SocketAddr};
 use rustix::io::Errno;
 
 use crate::desired::Protocol as Transport;
-use crate::netlink::{Attributes, Batch, NetlinkError, Protocol, Socket, attributes, u16_be};
+use crate::netlink::{
+    Attributes, Batch, Message, NetlinkError, Protocol, Socket, attributes, u16_be, u32_be,
+};
 use crate::nft::{Family, Word};
 use crate::sockets::Connection;
 
 const NFNL_SUBSYS_CTNETLINK: u16 = 1;
 const IPCTNL_MSG_CT_GET: u16 = 1;
 const IPCTNL_MSG_CT_DELETE: u16 = 2;
+const IPCTNL_MSG_CT_GET_STATS: u16 = 5;
+const CTA_STATS_GLOBAL_ENTRIES: u16 = 1;
 const CTA_TUPLE_ORIG: u16 = 1;
 const CTA_TUPLE_REPLY: u16 = 2;
 const CTA_PROTOINFO: u16 = 4;
@@ -73,6 +77,10 @@ impl Conntrack {
     /// The connections that one of these addresses answers. Costs what the kernel remembers in all, once: its own filter
     /// takes one address at a time, and compares those of IPv6 the wrong way round.
     pub(crate) fn answered_by(&mut self, backends: &BTreeSet<IpAddr>) -> Result<Found, NetlinkError> {
+        // A list walks the table of the whole machine, for milliseconds, also where this namespace has nothing in it.
+        if self.count()? == Some(0) {
+            return Ok(Found::default());
+        }
         self.socket.dump(
             message(IPCTNL_MSG_CT_GET),
             &ANY_FAMILY,
@@ -91,6 +99,18 @@ impl Conntrack {
                 }
             },
         )
+    }
+
+    /// How many connections the kernel remembers in this namespace, if it tells.
+    fn count(&mut self) -> Result<Option<u32>, NetlinkError> {
+        let answer = self.socket.get(
+            message(IPCTNL_MSG_CT_GET_STATS),
+            &ANY_FAMILY,
+            |_: &mut Message<'_>| {},
+        )?;
+        Ok(answer.and_then(|(_, body)| {
+            u32_be(attributes(body.get(ANY_FAMILY.len()..)?).get(CTA_STATS_GLOBAL_ENTRIES)?)
+        }))
     }
 
     /// Forgets connections; those that have ended meanwhile are forgotten already.
@@ -176,7 +196,6 @@ fn connection(list: &Attributes<'_>, family: Family) -> Option<Connection> {
 mod tests {
     use super::*;
     use crate::namespace::Namespace;
-    use crate::netlink::Message;
     use std::net::Ipv4Addr;
 
     const IPCTNL_MSG_CT_NEW: u16 = 0;
@@ -219,6 +238,23 @@ mod tests {
 
     fn found(conntrack: &mut Conntrack, backend: Ipv4Addr) -> Found {
         conntrack.answered_by(&BTreeSet::from([backend.into()])).unwrap()
+    }
+
+    #[test]
+    fn only_the_connections_of_the_own_namespace_are_counted() {
+        let open = || {
+            Namespace::unnamed()
+                .unwrap()
+                .enter(Conntrack::open)
+                .unwrap()
+                .unwrap()
+        };
+        let (mut busy, mut quiet) = (open(), open());
+        track(&mut busy, RUNNING, ESTABLISHED);
+        assert_eq!(
+            (busy.count().unwrap(), quiet.count().unwrap()),
+            (Some(1), Some(0))
+        );
     }
 
     #[test]
