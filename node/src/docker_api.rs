@@ -131,7 +131,7 @@ enum StartError {
 /// The socket that a process listens on already, or a new one, at which clients wait until `keep` has started one. Where that
 /// fails, `keep` tries again and says why.
 pub(crate) fn listen(place: &Place) -> Option<OwnedFd> {
-    let processes = processes(&place.own_tag()).ok()?;
+    let processes = processes(&[place.own_tag()]).ok()?;
     let mut listeners = processes.iter().filter_map(|(_, process)| listener_of(process));
     let found = listeners.find(|listener| place.listen.leads_to(listener));
     found.or_else(|| place.listen.bind().ok())
@@ -176,7 +176,7 @@ fn serving(place: &Place, listener: &mut Option<OwnedFd>) -> Result<OwnedFd, Sta
     let leads_to = |listener: &OwnedFd| place.listen.leads_to(listener);
     *listener = listener.take().filter(leads_to);
     let mut others = Vec::new();
-    for (pid, process) in processes(&place.own_tag()).map_err(StartError::Look)? {
+    for (pid, process) in processes(&[place.own_tag()]).map_err(StartError::Look)? {
         let found = listener_of(&process).filter(leads_to);
         if found.is_some() && runs(pid, place) {
             *listener = found;
@@ -247,15 +247,8 @@ impl Place {
 pub(crate) fn end_others(tag: &str, served: &[Listen]) -> io::Result<()> {
     let is_served = |mark: &&str| served.iter().any(|listen| listen.mark() == *mark);
     let unwanted = MARKS.into_iter().filter(|mark| !is_served(mark));
-    for mark in unwanted {
-        end(&format!("{tag}{mark}"))?;
-    }
-    Ok(())
-}
-
-/// Ends all of them that were started with this tag.
-fn end(tag: &str) -> io::Result<()> {
-    for (_, process) in processes(tag)? {
+    let tags: Vec<String> = unwanted.map(|mark| format!("{tag}{mark}")).collect();
+    for (_, process) in processes(&tags)? {
         let _may_have_ended = pidfd_send_signal(&process, Signal::KILL);
         let mut descriptors = [PollFd::from_borrowed_fd(process.as_fd(), PollFlags::IN)];
         poll(&mut descriptors, Some(&PATIENCE))?;
@@ -263,8 +256,9 @@ fn end(tag: &str) -> io::Result<()> {
     Ok(())
 }
 
-/// Each is held by a descriptor, so that its number cannot come to mean another's.
-fn processes(tag: &str) -> io::Result<Vec<(Pid, OwnedFd)>> {
+/// Those that were started with one of these tags. Each is held by a descriptor, so that its number cannot come to mean
+/// another's.
+fn processes(tags: &[String]) -> io::Result<Vec<(Pid, OwnedFd)>> {
     let numbers = fs::read_dir("/proc")?
         .flatten()
         .filter_map(|process| process.file_name().to_str()?.parse().ok())
@@ -273,9 +267,13 @@ fn processes(tag: &str) -> io::Result<Vec<(Pid, OwnedFd)>> {
         let is_ours = || {
             let folder = PathBuf::from(format!("/proc/{}", pid.as_raw_nonzero()));
             let name = fs::read(folder.join("comm")).unwrap_or_default();
+            if name.trim_ascii_end() != NAME {
+                return false;
+            }
             // One that has ended has no command line.
             let command = fs::read(folder.join("cmdline")).unwrap_or_default();
-            name.trim_ascii_end() == NAME && command.split(|byte| *byte == 0).nth(1) == Some(tag.as_bytes())
+            let found = command.split(|byte| *byte == 0).nth(1);
+            tags.iter().any(|tag| found == Some(tag.as_bytes()))
         };
         if !is_ours() {
             return None;

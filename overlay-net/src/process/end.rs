@@ -99,12 +99,14 @@ fn kill(process: &OwnedFd) -> io::Result<()> {
 fn held(place: &Place, pid: Pid, names: &[&CStr]) -> Option<OwnedFd> {
     let fits = || {
         let folder = format!("/proc/{}", pid.as_raw_nonzero());
-        // One that has ended has no command line.
-        let command = fs::read(format!("{folder}/cmdline")).unwrap_or_default();
-        let tag = command.split(|byte| *byte == 0).nth(1);
         let name = fs::read(format!("{folder}/comm")).unwrap_or_default();
         let name = name.trim_ascii_end();
-        tag == Some(place.tag.as_str().as_bytes()) && names.iter().any(|known| known.to_bytes() == name)
+        if !names.iter().any(|known| known.to_bytes() == name) {
+            return false;
+        }
+        // One that has ended has no command line. Reading one waits for whoever holds that process's memory.
+        let command = fs::read(format!("{folder}/cmdline")).unwrap_or_default();
+        command.split(|byte| *byte == 0).nth(1) == Some(place.tag.as_str().as_bytes())
     };
     if !fits() {
         return None;
