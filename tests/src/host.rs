@@ -1,6 +1,6 @@
 //! A host of its own on this machine: network, mount and UTS namespace, own /run and state.
 //!
-//! Several stand side by side. Entered with nsenter, which leaves /sys and its cgroups as they are.
+//! Several stand side by side. Entered with setns, which leaves /sys and its cgroups as they are.
 //! `finish` ends the daemon and demands that nothing is left; a host that is dropped without it (a
 //! failed test) clears up by force.
 
@@ -10,7 +10,10 @@ use crate::{
     until,
 };
 use anyhow::{Context, Result, bail, ensure};
+use nix::sched::{CloneFlags, setns, unshare};
+use rustix::process::{Pid, PidfdFlags, pidfd_open};
 use std::{
+    ffi::OsStr,
     fs::{self, File},
     io::{BufRead, BufReader},
     path::{Path, PathBuf},
@@ -232,7 +235,7 @@ impl Host {
     }
 
     /// A command that will run in the host.
-    pub fn command(&self, program: impl AsRef<std::ffi::OsStr>) -> Command {
+    pub fn command(&self, program: impl AsRef<OsStr>) -> Command {
         let mut command = Command::new("nsenter");
         command.args([
             "--target",
@@ -243,6 +246,26 @@ impl Host {
             "--",
         ]);
         command.arg(program);
+        self.with_environment(command)
+    }
+
+    /// Runs a program in the host to its end. A thread enters the host and starts it there, which costs far less than nsenter.
+    pub(crate) fn output(&self, program: impl AsRef<OsStr>, words: &[&str]) -> Result<Output> {
+        let mut command = self.with_environment(Command::new(program));
+        command.args(words);
+        let keeper = pidfd_open(Pid::from_child(&self.keeper), PidfdFlags::empty())?;
+        let spaces = CloneFlags::CLONE_NEWNET | CloneFlags::CLONE_NEWNS | CloneFlags::CLONE_NEWUTS;
+        let run = move || {
+            // Threads share their root and working folder; one that changes its mounts needs its own.
+            unshare(CloneFlags::CLONE_FS)?;
+            setns(keeper, spaces)?;
+            Ok(command.output()?)
+        };
+        let ended = std::thread::spawn(run).join();
+        ended.unwrap_or_else(|_| bail!("the thread panicked"))
+    }
+
+    fn with_environment(&self, mut command: Command) -> Command {
         command.env(
             "SHOAL_HOST",
             format!("unix://{}/shoal.sock", self.run_dir().display()),
@@ -267,8 +290,7 @@ impl Host {
 
     /// Runs `shoal` and gives what it did.
     pub fn shoal_output(&self, words: &[&str]) -> Result<Output> {
-        self.shoal_command(words)
-            .output()
+        self.output(self.program("shoal"), words)
             .with_context(|| format!("cannot run shoal {words:?}"))
     }
 

@@ -20,7 +20,7 @@ pub const ECHO: [&str; 6] = ["nc", "-ll", "-p", "7", "-e", "cat"];
 impl Host {
     /// Runs a program in the host, which must succeed.
     pub fn run(&self, program: &str, words: &str) -> Result<String> {
-        let output = self.command(program).args(words.split_whitespace()).output()?;
+        let output = self.output(program, &words.split_whitespace().collect::<Vec<_>>())?;
         ensure!(
             output.status.success(),
             "{program} {words}: {}",
