@@ -1,4 +1,4 @@
-//! Services come, go and scale, containers die, for as long as `SHOAL_CHURN_SECONDS` says, and nobody else notices.
+//! Services come, go and scale, containers die, and nobody else notices. `SHOAL_CHURN_SECONDS` says for how long.
 //!
 //! Clients ask a healthy service all the while and every request is answered. Afterwards addresses, names, VIPs, rules and
 //! routes are what the store says, and links, namespaces, memory and files are what they were.
@@ -17,8 +17,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// In `make test`; ten minutes by hand.
-const SECONDS: u64 = 40;
+/// Where no time is given, as in `make test`: steps, so that a slow machine tests as much as a fast one.
+const STEPS: usize = 800;
 
 /// How many services come and go.
 const SERVICES: usize = 6;
@@ -33,7 +33,10 @@ const MEMORY_OF_A_SERVICE_KB: [u64; 2] = [150, 20];
 
 #[test]
 fn churn_costs_others_nothing_and_leaves_nothing() -> Result<()> {
-    let seconds = env::var("SHOAL_CHURN_SECONDS").map_or(Ok(SECONDS), |text| text.parse())?;
+    let half = match env::var("SHOAL_CHURN_SECONDS") {
+        Ok(seconds) => Length::Time(Duration::from_secs(seconds.parse()?) / 2),
+        Err(_) => Length::Steps(STEPS / 2),
+    };
     let host = Host::with_busybox("churn")?;
     let outside = Outside::new(&host)?;
     for network in NETWORKS {
@@ -69,7 +72,6 @@ fn churn_costs_others_nothing_and_leaves_nothing() -> Result<()> {
         Hammer::start(&outside.net, &format!("{HOST_V4}:8080"))?,
         Hammer::start(&host.net()?, "127.0.0.1:8080")?,
     ];
-    let half = Duration::from_secs(seconds) / 2;
     churn.go_on(&mut dice, half, &store)?;
     settled("the first half to leave nothing")?;
     let (load, made) = (Load::of(&host)?, churn.made);
@@ -84,6 +86,12 @@ fn churn_costs_others_nothing_and_leaves_nothing() -> Result<()> {
         hammer.finish()?;
     }
     host.finish()
+}
+
+#[derive(Clone, Copy)]
+enum Length {
+    Steps(usize),
+    Time(Duration),
 }
 
 /// Services that come, go and change.
@@ -104,9 +112,13 @@ impl<'a> Churn<'a> {
     }
 
     /// For so long; what it made is as it should be, and so is what is left when it is gone.
-    fn go_on(&mut self, dice: &mut Dice, time: Duration, store: &Store<'_>) -> Result<()> {
-        let end = Instant::now() + time;
-        while Instant::now() < end {
+    fn go_on(&mut self, dice: &mut Dice, length: Length, store: &Store<'_>) -> Result<()> {
+        let begun = Instant::now();
+        let goes_on = |done: &usize| match length {
+            Length::Steps(steps) => *done < steps,
+            Length::Time(time) => begun.elapsed() < time,
+        };
+        for _ in (0..).take_while(goes_on) {
             self.step(dice)?;
         }
         store.equals()?;

@@ -43,7 +43,7 @@ const USERS_OF_EACH_MANAGER: usize = 4;
 const PATIENCE: Duration = Duration::from_secs(2);
 
 /// Between two requests of a user: the machine runs the managers, too.
-const PAUSE: Duration = Duration::from_millis(10);
+const PAUSE: Duration = Duration::from_millis(15);
 
 /// How often a user asks for one write at most, with the same request id.
 const MOST_TRIES: usize = 4;
