@@ -280,17 +280,11 @@ fn machine(kernel: &Path, initial: &Path, console: File) -> Result<Command> {
     machine
         .arg(LONGEST.as_secs().to_string())
         .arg("qemu-system-x86_64");
-    machine.args(["-M", "q35", "-cpu", "max", "-accel", "tcg"]);
-    machine.args([
-        "-smp",
-        "2",
-        "-m",
-        "2500",
-        "-nographic",
-        "-no-reboot",
-        "-nic",
-        "none",
-    ]);
+    machine.args(["-M", "q35", "-accel", "tcg", "-smp", "2", "-m", "2500"]);
+    // Told that copying byte by byte is fast, the kernel does so, and the emulator takes a step for each. A fifth level of page
+    // tables is one more step for each page.
+    machine.args(["-cpu", "max,-erms,-fsrm,-la57"]);
+    machine.args(["-nographic", "-no-reboot", "-nic", "none"]);
     // The emulator translates code once for each address that it is loaded at.
     machine.args([
         "-append",
