@@ -99,7 +99,10 @@ fn build_for_this_machine() -> Result<()> {
 
 /// The demo's server: static as well, so that its image holds one file.
 pub(crate) fn build_hello() -> Result<PathBuf> {
-    run_command(cargo_static(&["hello"]))?;
+    let mut command = cargo_static(&["hello"]);
+    // Optimising the standard library anew would be most of the work.
+    command.env("CARGO_PROFILE_TINY_LTO", "off");
+    run_command(command)?;
     Ok(root().join("target/static").join(TRIPLE).join("tiny/hello"))
 }
 

@@ -36,8 +36,9 @@ pub(crate) fn run() -> Result<()> {
 /// The runtime's own tests go through its crash points, with programs that have them.
 fn unit_tests(programs: &Path) -> Result<()> {
     let mut tests = cargo_for_tests("test");
+    // Not the examples in comments: there are none, and looking for them reads every library once more.
     tests
-        .args(["--exclude", "shoal-tests", "--features", TEST_FEATURES])
+        .args(["--tests", "--exclude", "shoal-tests", "--features", TEST_FEATURES])
         .env("SHOAL_TEST_BINARIES", programs);
     run_command(tests)
 }

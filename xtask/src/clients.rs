@@ -105,7 +105,7 @@ fn pip(verb: &str) -> Command {
 fn pip_install(folder: &Path, packages: &[&str]) -> Result<()> {
     let mut install = pip("install");
     install
-        .args(["--root-user-action", "ignore", "--target"])
+        .args(["--no-compile", "--root-user-action", "ignore", "--target"])
         .arg(folder.join("packages"))
         .args(packages);
     run_command(install)
