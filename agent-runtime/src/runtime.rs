@@ -25,6 +25,7 @@ pub(crate) mod own;
 pub(crate) mod pause;
 mod process;
 pub(crate) mod remove;
+mod sealed;
 mod settle;
 mod sharing;
 pub(crate) mod start;
@@ -35,7 +36,6 @@ mod volumes;
 pub(crate) mod wait;
 
 use std::collections::{BTreeSet, HashMap};
-use std::os::fd::OwnedFd;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -67,7 +67,7 @@ struct Inner {
     facts: HostFacts,
     kernel: KernelFacts,
     /// `shoal-spawn`, sealed in memory.
-    spawn: OwnedFd,
+    spawn: sealed::SealedProgram,
     images: Images,
     snapshots: Snapshots,
     volumes: Volumes,
@@ -140,7 +140,7 @@ impl Inner {
         config: RuntimeConfig,
         facts: HostFacts,
         kernel: KernelFacts,
-        spawn: OwnedFd,
+        spawn: sealed::SealedProgram,
         (images, volumes, seccomp): (Images, Volumes, SeccompFilters),
     ) -> Self {
         Self {

@@ -24,7 +24,7 @@ pub struct RuntimeConfig {
     pub tag: String,
     /// The `shoal-shim` binary.
     pub shim: PathBuf,
-    /// The `shoal-spawn` binary; read once, into a sealed memfd.
+    /// The `shoal-spawn` binary; opened once, and copied into a sealed memfd for the first container.
     pub spawn: PathBuf,
     /// How registries are reached.
     pub registries: RegistrySettings,

@@ -2,7 +2,6 @@
 //!
 //! Called by the worker; may be repeated with the same spec, and undoes what it made if it fails.
 
-use std::os::fd::AsFd;
 use std::process::Stdio;
 use std::sync::Arc;
 
@@ -148,12 +147,14 @@ impl Runtime {
         let spec = Arc::new(spec);
         let rootfs = self.write_bundle(&spec, directory, rootfs).await?;
         self.inner.crash_point("shoald.create.4-bundle-written");
+        let spawn = self.inner.spawn.descriptor();
+        let spawn = spawn.map_err(failed(&spec, "copying shoal-spawn into memory"))?;
         launch_shim(&self.inner, &spec, directory, rootfs).map_err(failed(&spec, "starting its shim"))?;
         self.inner.crash_point("shoald.create.5-shim-running");
         let shim = ShimClient::connect(directory.path())
             .await
             .map_err(failed(&spec, "reaching its shim"))?;
-        let mut descriptors = vec![self.inner.spawn.as_fd()];
+        let mut descriptors = vec![spawn];
         descriptors.extend(
             payloads
                 .filter(|_| !spec.payloads.is_empty())

@@ -86,7 +86,8 @@ impl Runtime {
         let shim = ShimClient::connect(directory.path())
             .await
             .map_err(|_gone| ExecError::NotRunning(id.clone()))?;
-        let mut descriptors = vec![self.inner.spawn.as_fd(), request.as_fd()];
+        let spawn = self.inner.spawn.descriptor().map_err(io_error)?;
+        let mut descriptors = vec![spawn, request.as_fd()];
         match &streams {
             Streams::Pipes { theirs, .. } => descriptors.extend(theirs.iter().map(AsFd::as_fd)),
             Streams::Terminal { theirs, .. } => descriptors.push(theirs.as_fd()),

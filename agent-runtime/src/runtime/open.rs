@@ -1,16 +1,14 @@
-//! Opening the runtime: probing the host, loading `shoal-spawn`, taking up what an earlier daemon left.
+//! Opening the runtime: probing the host, opening `shoal-spawn`, taking up what an earlier daemon left.
 //!
 //! Called once by the node; removes only what carries its own tag and belongs to no container.
 
 use std::collections::BTreeSet;
 use std::fs;
 use std::io;
-use std::os::fd::OwnedFd;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use rustix::fs::{MemfdFlags, SealFlags, fcntl_add_seals, memfd_create};
 use rustix::mount::{MountFlags, mount_remount};
 use shoal_run_dir::layout::{self, CONTAINERS};
 
@@ -23,6 +21,7 @@ use crate::volumes::{VolumeError, Volumes};
 use super::config::RuntimeConfig;
 use super::create::chain;
 use super::facts::HostFacts;
+use super::sealed::SealedProgram;
 use super::{Inner, Runtime, cgroup, volumes};
 
 /// The runtime could not be opened.
@@ -63,7 +62,7 @@ pub enum OpenError {
 }
 
 impl Runtime {
-    /// Probes the host, loads `shoal-spawn`, and takes up the containers that an earlier daemon left.
+    /// Probes the host, opens `shoal-spawn`, and takes up the containers that an earlier daemon left.
     pub async fn open(mut config: RuntimeConfig) -> Result<Runtime, OpenError> {
         if !rustix::process::geteuid().is_root() {
             return Err(OpenError::NotRoot);
@@ -77,7 +76,7 @@ impl Runtime {
             path: "/proc/self/status".into(),
             source,
         })?;
-        let spawn = seal(&config.spawn).map_err(|source| OpenError::Path {
+        let spawn = SealedProgram::open(&config.spawn).map_err(|source| OpenError::Path {
             path: config.spawn.clone(),
             source,
         })?;
@@ -186,26 +185,6 @@ fn make_directories(config: &mut RuntimeConfig) -> Result<(), OpenError> {
         *path = fs::canonicalize(&*path).map_err(failed(path))?;
     }
     Ok(())
-}
-
-/// A copy of the program in memory that nobody can change: what enters a container must not be a file of the host
-/// that the container could write to (CVE-2019-5736).
-fn seal(program: &Path) -> io::Result<OwnedFd> {
-    let memory = memfd_create("shoal-spawn", MemfdFlags::CLOEXEC | MemfdFlags::ALLOW_SEALING)?;
-    let mut file = fs::File::from(memory);
-    io::copy(&mut fs::File::open(program)?, &mut file)?;
-    // FUTURE_WRITE rather than WRITE, which fails while any page is still on its way through the kernel's lists: with
-    // nobody holding a writable mapping they say the same.
-    fcntl_add_seals(
-        &file,
-        SealFlags::SEAL | SealFlags::SHRINK | SealFlags::GROW | SealFlags::FUTURE_WRITE,
-    )?;
-    // Executed through a read-only descriptor: a writable one would make the kernel say "text file busy".
-    let read_only = fs::File::open(format!(
-        "/proc/self/fd/{}",
-        std::os::fd::AsRawFd::as_raw_fd(&file)
-    ))?;
-    Ok(read_only.into())
 }
 
 /// Makes moving into cgroups cheap on the whole machine (13 ms to 0.3 ms), at a cost for fork and exit that could not
