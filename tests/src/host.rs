@@ -327,7 +327,9 @@ impl Host {
     pub fn start_daemon(&mut self) -> Result<()> {
         self.spawn_daemon()?;
         let question = if self.options.dev { "node" } else { "image" };
+        let socket = self.outside(&self.run_dir().join("shoal.sock"));
         until("the daemon to serve", PATIENCE, || {
+            ensure!(socket.exists(), "it has no socket");
             self.shoal(&[question, "ls"]).map(|_| ())
         })
         .with_context(|| self.daemon_log())

@@ -14,9 +14,10 @@ use std::{
 };
 
 /// Counts, so that a lost line shows, or one said twice.
-const COUNT: &str = "i=0; while true; do echo line $i; i=$((i+1)); sleep 0.05; done";
+/// `read` pauses without starting a program, at a pipe that stays empty.
+const COUNT: &str = "i=0; sleep 100000 | while true; do echo line $i; i=$((i+1)); read -t 0.05; done";
 /// Ends with a code of its own when asked to.
-const SUBJECT: &str = "trap 'echo bye; exit 7' TERM; echo ready; while true; do sleep 0.05; done";
+const SUBJECT: &str = "trap 'echo bye; exit 7' TERM; echo ready; sleep 100000 & wait";
 /// Nobody else on the machine sleeps this long.
 const EXEC: [&str; 2] = ["sleep", "43218"];
 

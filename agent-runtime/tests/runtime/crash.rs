@@ -18,7 +18,8 @@ use shoal_run_dir::crash;
 use crate::world::{DEADLINE, World, daemon, fresh_id, log_of, remains, sweep};
 
 /// Counts, so that a lost line shows.
-const BYSTANDER: &str = "i=0; while true; do echo line $i; i=$((i+1)); sleep 0.05; done";
+/// `read` pauses without starting a program, at a pipe that stays empty.
+const BYSTANDER: &str = "i=0; sleep 100000 | while true; do echo line $i; i=$((i+1)); read -t 0.05; done";
 /// Ends with code 5 when asked to.
 const SUBJECT: &str = "trap 'echo bye; exit 5' TERM; echo ready; while true; do sleep 0.02; done";
 /// Nobody else sleeps this long.
