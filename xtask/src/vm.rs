@@ -280,7 +280,8 @@ fn machine(kernel: &Path, initial: &Path, console: File) -> Result<Command> {
     machine
         .arg(LONGEST.as_secs().to_string())
         .arg("qemu-system-x86_64");
-    machine.args(["-M", "q35", "-accel", "tcg", "-smp", "2", "-m", "2500"]);
+    // One processor: emulated ones spend long waiting for each other, and no other test has a machine with just one.
+    machine.args(["-M", "q35", "-accel", "tcg", "-smp", "1", "-m", "2500"]);
     // Told that copying byte by byte is fast, the kernel does so, and the emulator takes a step for each. A fifth level of page
     // tables is one more step for each page.
     machine.args(["-cpu", "max,-erms,-fsrm,-la57"]);
