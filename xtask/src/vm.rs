@@ -1,7 +1,7 @@
 //! `cargo xtask vm`: the demo and a smoke test on a second kernel, Debian's, with cgroup v2 alone, in an emulated machine.
 //!
 //! The packages of the kernel and of AppArmor are downloaded and unpacked below `target/vm`, never installed. The machine's
-//! disk is one archive of the five programs, what the demo needs, busybox and the scripts of `tests/vm`; what
+//! disk is one archive of the six programs, what the demo needs, busybox and the scripts of `tests/vm`; what
 //! they print is what is judged.
 
 use crate::{
@@ -280,8 +280,7 @@ fn machine(kernel: &Path, initial: &Path, console: File) -> Result<Command> {
     machine
         .arg(LONGEST.as_secs().to_string())
         .arg("qemu-system-x86_64");
-    // One processor: emulated ones spend long waiting for each other, and no other test has a machine with just one.
-    machine.args(["-M", "q35", "-accel", "tcg", "-smp", "1", "-m", "2500"]);
+    machine.args(["-M", "q35", "-accel", "tcg", "-smp", "2", "-m", "2500"]);
     // Told that copying byte by byte is fast, the kernel does so, and the emulator takes a step for each. A fifth level of page
     // tables is one more step for each page.
     machine.args(["-cpu", "max,-erms,-fsrm,-la57"]);
