@@ -2,7 +2,7 @@
 //!
 //! Over IPv4 and IPv6 inside and, where it matters, between the nodes.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::sync::Arc;
@@ -124,6 +124,56 @@ async fn both_serve(from: &shoal_overlay_net::namespace::Namespace, to: IpAddr, 
         }
     }
     assert_eq!(names.len(), 2, "{to}: {names:?}");
+}
+
+#[test]
+fn a_published_port_is_spread_evenly_over_tasks_and_not_over_nodes() {
+    in_a_cluster(3, 0, |mut cluster| async move {
+        let mut tasks = Vec::new();
+        for (node, host) in [(0, 11), (1, 12), (1, 13), (1, 14)] {
+            let task = cluster.container(node, host, &["blue"]).await;
+            task.serve(80, &format!("task{host}"));
+            tasks.push(task);
+        }
+        cluster
+            .publish(PORT, 100, &tasks.iter().collect::<Vec<_>>(), 80)
+            .await;
+        for node in &cluster.nodes {
+            let mut seen: BTreeMap<String, usize> = BTreeMap::new();
+            for _ in 0..400 {
+                let answer = ask(&cluster.outside, node.addresses[0], 8080).await.unwrap();
+                *seen.entry(answer).or_default() += 1;
+            }
+            // 100 each; the bounds are six standard deviations away. A draw of the node would give the first 200.
+            let is_even = seen.len() == 4 && seen.values().all(|count| (48..=152).contains(count));
+            assert!(is_even, "by {}: {seen:?}", node.underlay);
+        }
+    });
+}
+
+/// Other nodes take the tunnel's datagrams from known addresses only.
+#[test]
+fn the_tunnel_sends_from_the_nodes_address_whichever_the_route_prefers() {
+    in_a_cluster(2, 0, |mut cluster| async move {
+        let (host, other) = (&cluster.nodes[0].host, cluster.nodes[1].underlay);
+        for words in [
+            "address add 192.0.2.77/32 dev lo".to_owned(),
+            format!("route add {other} via 192.0.2.9 src 192.0.2.77"),
+        ] {
+            let run = || {
+                std::process::Command::new("ip")
+                    .args(words.split(' '))
+                    .status()
+                    .unwrap()
+            };
+            assert!(host.enter(run).unwrap().success(), "{words}");
+        }
+        let here = cluster.container(0, 11, &["blue"]).await;
+        let there = cluster.container(1, 12, &["blue"]).await;
+        there.serve(80, "there");
+        let answer = ask(&here.namespace, there.v4(), 80).await.unwrap();
+        assert_eq!(answer, format!("there {}", here.v4()));
+    });
 }
 
 #[test]
