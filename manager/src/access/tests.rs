@@ -336,3 +336,26 @@ async fn a_manager_that_is_not_known_yet_is_not_taken_to_call_for_itself() {
     let refusal = guard.speaker(manager, Some(&on_behalf_of)).await.unwrap_err();
     assert_eq!(refusal.code(), ErrorCode::Unavailable);
 }
+
+/// A new member learns who the managers are by these very calls.
+#[test]
+fn a_manager_that_is_not_known_yet_may_send_raft_messages_but_no_writes() {
+    let cluster = ClusterId::mint(&mut IdGen::from_number(1));
+    let foreign = ClusterId::mint(&mut IdGen::from_number(2));
+    let empty = shoal_core::store::Store::new().snapshot();
+    let guard = Guard::new(
+        cluster.clone(),
+        Handle::left_over(empty, LeaderState::default()).0,
+    );
+    let (send, write) = ("/shoal.v1.Raft/Send", "/shoal.v1.Control/CreateService");
+    for (cluster, role, path, expect) in [
+        (&cluster, Role::Manager, send, true),
+        (&cluster, Role::Manager, write, false),
+        (&cluster, Role::Worker, send, false),
+        (&foreign, Role::Manager, send, false),
+    ] {
+        assert!(TABLE.iter().any(|(known, ..)| *known == path), "{path}");
+        let checked = guard.check(path, &node_peer(cluster, node_id(3), role));
+        assert_eq!(checked.is_ok(), expect, "{role:?} calls {path}: {checked:?}");
+    }
+}
