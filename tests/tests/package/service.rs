@@ -76,7 +76,36 @@ fn containers_survive_the_service_and_stop_with_the_machine() -> Result<()> {
     machine.run("dpkg --purge shoal")?;
     let left = machine.run("ls /var/lib")?;
     ensure!(!left.contains("shoal"), "{left}");
+    the_tarball_works_as_its_file_says(&machine, folder.path())?;
     machine.power_off()
+}
+
+/// Types the two blocks of commands in its file `INSTALL`.
+fn the_tarball_works_as_its_file_says(machine: &Machine, folder: &Path) -> Result<()> {
+    let name = format!("shoal-{}-linux-x86_64", env!("CARGO_PKG_VERSION"));
+    machine.run(&format!("tar -C /mnt -xf /mnt/{name}.tar.gz"))?;
+    let text = fs::read_to_string(folder.join(&name).join("INSTALL"))?;
+    let blocks: Vec<_> = text
+        .split("\n\n")
+        .filter(|block| block.starts_with("    "))
+        .collect();
+    ensure!(blocks.len() == 2, "{blocks:?}");
+    let type_in = |block: &str| {
+        fs::write(folder.join("typed"), format!("cd /mnt/{name}\n{block}"))?;
+        machine.run("sh -e /mnt/typed")
+    };
+    type_in(blocks[0])?;
+    machine.expect_state("active")?;
+    machine.run("shoal cluster init")?;
+    machine.run("shoal image import /mnt/image.tar busybox:1")?;
+    machine.run(SERVICE)?;
+    machine.container_pid()?;
+    type_in(blocks[1])?;
+    for look in ["ps -eo args=", "ls /var/lib /usr/bin /usr/libexec"] {
+        let left = machine.run(look)?;
+        ensure!(!left.contains("shoal"), "{look}: {left}");
+    }
+    Ok(())
 }
 
 struct Machine {
