@@ -8,6 +8,7 @@ use std::{
     fs,
     io::{self, Read, Write},
     net::{Shutdown, TcpStream},
+    path::PathBuf,
     process::Child,
     thread,
     time::Duration,
@@ -29,6 +30,8 @@ const USERS: &str = "ada:$2y$05$abcdefghijklmnopqrstuutXu9KzOt.1yBoZUeFWoT/914/J
 #[derive(Debug)]
 pub struct Registry {
     process: Child,
+    /// A line for each request.
+    log: PathBuf,
 }
 
 impl Registry {
@@ -77,8 +80,10 @@ impl Registry {
             ),
         )?;
         let mut command = host.command("docker-registry");
-        let process = command.arg("serve").arg(&config).spawn()?;
-        let registry = Self { process };
+        let log = host.folder().join("registry.log");
+        command.arg("serve").arg(&config).stdout(fs::File::create(&log)?);
+        let process = command.spawn()?;
+        let registry = Self { process, log };
         until("the registry", PATIENCE, || {
             host.run("curl", &format!("-s http://{PLACE}/v2/"))
         })?;
@@ -94,14 +99,30 @@ impl Registry {
 
     /// A way to it on 127.0.0.1:5001 by which everything takes its time.
     pub fn slowly(&self, host: &Host) -> Result<()> {
-        let net = host.net()?;
-        let there = net.again()?;
-        net.listen(SLOW_PLACE, move |client| {
+        self.slowly_from(host, host)
+    }
+
+    /// The same from any host to the one that it runs on.
+    pub fn slowly_from(&self, client: &Host, home: &Host) -> Result<()> {
+        let there = home.net()?;
+        client.net()?.listen(SLOW_PLACE, move |client| {
             // Whoever asks sees a connection that ends.
             if let Ok(server) = there.connect(PLACE) {
                 drop(relay(client, server));
             }
         })
+    }
+
+    /// The path of every blob that it has sent, once for each time.
+    pub fn blobs_sent(&self) -> Result<Vec<String>> {
+        let log = fs::read_to_string(&self.log)?;
+        let paths = log
+            .lines()
+            .filter_map(|line| line.split_once("\"GET ")?.1.split(' ').next());
+        Ok(paths
+            .filter(|path| path.contains("/blobs/"))
+            .map(str::to_owned)
+            .collect())
     }
 }
 

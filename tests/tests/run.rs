@@ -222,6 +222,12 @@ fn files_of_the_host_and_volumes_of_the_image_are_mounted() -> Result<()> {
         ensure!(left.is_empty(), "{left}");
         Ok(())
     })?;
+    let stack = "services:\n  web:\n    image: busybox:1\n    command: [sleep, '100000']\n    stop_signal: KILL\n    \
+                 volumes: ['./app.conf:/etc/app.conf']\n";
+    fs::write(file("compose.yaml"), stack)?;
+    host.shoal(&["stack", "deploy", "-c", &file("compose.yaml"), "app"])?;
+    let said = host.shoal(&["exec", "app_web.1", "cat", "/etc/app.conf"])?;
+    ensure!(said == "conf\n", "{said}");
     host.finish()
 }
 

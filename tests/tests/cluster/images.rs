@@ -152,6 +152,23 @@ fn a_registry_that_one_host_reaches_serves_all() -> Result<()> {
 }
 
 #[test]
+fn a_registry_that_all_hosts_reach_is_asked_once_for_each_blob() -> Result<()> {
+    let lan = Lan::new()?;
+    let (hosts, registry) = with_registry(&lan)?;
+    for host in &hosts {
+        registry.slowly_from(host, &hosts[0])?;
+    }
+    let create = "service create -q --name hello --network none --mode global 127.0.0.1:5001/hello:1 stamp";
+    hosts[0].shoal(&create.split(' ').collect::<Vec<_>>())?;
+    hosts[0].wait_running("hello", 3)?;
+    let sent = registry.blobs_sent()?;
+    // The image's configuration and its one layer.
+    ensure!(sent.len() == 2 && sent[0] != sent[1], "{sent:#?}");
+    drop(registry);
+    finish(hosts)
+}
+
+#[test]
 fn an_image_that_nobody_has_is_refused_in_the_registrys_words() -> Result<()> {
     let lan = Lan::new()?;
     let (hosts, registry) = with_registry(&lan)?;

@@ -71,6 +71,8 @@ fn nodes_use_the_data_path_port_and_managers_the_snapshot_settings() -> Result<(
         Ok(())
     })?;
 
+    a_firewall_before_the_port_is_named(one, two)?;
+
     // The worker makes its tunnel again from what it has on disk.
     hosts[0].kill_daemon()?;
     hosts[1].kill_daemon()?;
@@ -88,6 +90,20 @@ fn nodes_use_the_data_path_port_and_managers_the_snapshot_settings() -> Result<(
     wait_nodes(&hosts[0], 2)?;
     drop(nets);
     finish(hosts)
+}
+
+fn a_firewall_before_the_port_is_named(manager: &Host, worker: &Host) -> Result<()> {
+    let rules = "add table inet wall; add chain inet wall input { type filter hook input priority -300; }; \
+                 add rule inet wall input udp dport 4790 drop";
+    worker.run("nft", rules)?;
+    let said = String::from_utf8(manager.shoal_output(&["network", "verify"])?.stdout)?;
+    ensure!(said.contains("UDP port 4790"), "{said}");
+    until("the nodes' list to show it", PATIENCE, || {
+        let listed = shoal(manager, "node ls")?;
+        ensure!(listed.contains("blocked: two"), "{listed}");
+        Ok(())
+    })?;
+    worker.run("nft", "delete table inet wall").map(drop)
 }
 
 /// `cfssl serve` on the first host, with the files of `make_certificates`.

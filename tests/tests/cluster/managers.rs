@@ -3,7 +3,11 @@
 use super::{cluster, finish, join, leader, named, nodes, wait_nodes};
 use anyhow::{Context, Result, ensure};
 use shoal_tests::{Host, Lan, PATIENCE, SLEEP, text, until};
-use std::net::TcpListener;
+use std::{
+    fs::{self, File},
+    io::{self, Read as _},
+    net::TcpListener,
+};
 
 /// Waits until `node ls` says this of a node's manager.
 pub(crate) fn wait_manager(asked: &Host, name: &str, status: &[&str]) -> Result<()> {
@@ -54,6 +58,53 @@ fn another_manager_leads_when_the_leader_is_killed() -> Result<()> {
     // The one that was away has what was written meanwhile.
     let said = named(&mut hosts, &first)?.shoal(&["network", "ls"])?;
     ensure!(said.contains("blue"), "{said}");
+    the_worker_starts_without_the_manager_that_it_joined(&mut hosts)?;
+    finish(hosts)
+}
+
+/// It has kept the addresses of the other managers.
+fn the_worker_starts_without_the_manager_that_it_joined(hosts: &mut [Host]) -> Result<()> {
+    hosts[3].kill_daemon()?;
+    hosts[0].kill_daemon()?;
+    hosts[3].start_daemon()?;
+    hosts[1].create("late", &["--constraint", "node.hostname==four"], &SLEEP)?;
+    hosts[1].running("late", 1)?;
+    hosts[0].start_daemon()?;
+    wait_nodes(&hosts[1], 4).map(drop)
+}
+
+#[test]
+fn a_manager_that_joins_gets_a_snapshot_of_many_chunks() -> Result<()> {
+    const CONFIG_BYTES: u64 = 400_000;
+    let lan = Lan::new()?;
+    let hosts = vec![lan.host("one")?, lan.host("two")?];
+    let (one, two) = (&hosts[0], &hosts[1]);
+    one.shoal(&["cluster", "init", "--snapshot-interval=1"])?;
+    let file = one.folder().join("config");
+    io::copy(
+        &mut File::open("/dev/urandom")?.take(CONFIG_BYTES),
+        &mut File::create(&file)?,
+    )?;
+    for name in ["a", "b", "c"] {
+        one.shoal(&["config", "create", name, &file.display().to_string()])?;
+    }
+    let has_large_snapshot = |host: &Host| {
+        let files = fs::read_dir(host.state_dir().join("raft/snapshots"))?.flatten();
+        let sizes: Vec<_> = files
+            .filter_map(|file| Some(file.metadata().ok()?.len()))
+            .collect();
+        ensure!(sizes.iter().any(|size| *size > 3 * CONFIG_BYTES), "{sizes:?}");
+        Ok(())
+    };
+    until("a snapshot with all configs", PATIENCE, || {
+        has_large_snapshot(one)
+    })?;
+    // So that the new manager makes none by itself.
+    one.shoal(&["cluster", "update", "--snapshot-interval=10000"])?;
+    join(two, one, "manager")?;
+    has_large_snapshot(two)?;
+    let inspect = ["config", "inspect", "a", "b", "c"];
+    ensure!(two.shoal(&inspect)? == one.shoal(&inspect)?, "the configs differ");
     finish(hosts)
 }
 
