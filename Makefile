@@ -30,7 +30,7 @@ VM_PACKAGES = qemu-system-x86 cpio
 
 # Everything that must hold before a change lands. One test boots systemd in namespaces of its own.
 test:
-	@scripts/setup $(VM_PACKAGES) systemd python3-pip vde-wirefilter vdeplug golang-cfssl
+	@scripts/setup $(VM_PACKAGES) systemd python3-pip vde-wirefilter vdeplug golang-cfssl strace
 	$(CARGO) xtask ci
 
 # The last part of it: the demo and a smoke test on Debian's kernel with cgroup v2 alone, in an emulated machine.

@@ -21,6 +21,7 @@ pub mod logs;
 pub mod oci_spec;
 mod payloads;
 pub(crate) mod registry;
+pub mod reopening;
 mod runtime;
 pub mod seccomp;
 pub mod snapshot;

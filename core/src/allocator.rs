@@ -8,12 +8,14 @@ mod numbers;
 mod ports;
 mod ranges;
 pub(crate) mod reserved;
+mod rest;
 mod subnets;
 #[cfg(test)]
 mod tests;
 
-pub use numbers::REST;
 pub(crate) use numbers::{Lack, Numbers, seconds};
 pub(crate) use ports::{Asked, Going, meet as addresses_meet, ports};
 pub(crate) use ranges::{addresses, for_anybody, gateways};
+pub use rest::{Dropped, REST};
+pub(crate) use rest::{hint_of_late, late};
 pub(crate) use subnets::{Taken, network_met, route_in, route_met};

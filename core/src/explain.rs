@@ -155,11 +155,9 @@ struct Fresh {
 
 impl Fresh {
     /// Which of the task's networks have no address free.
-    fn lack(&mut self, view: &StoreView, task: &Task, now: Timestamp) -> String {
-        let revision = view.revision(&task.revision_key());
-        revision.map_or_else(String::new, |revision| {
-            self.numbers.tell(view, &revision.networks, now)
-        })
+    fn lack(&mut self, view: &StoreView, task: &Task, now: Timestamp) -> Option<String> {
+        let revision = view.revision(&task.revision_key())?;
+        self.numbers.tell(view, &revision.networks, now)
     }
 
     fn verdict(&mut self, view: &StoreView, task: &Task, now: Timestamp) -> String {
@@ -201,7 +199,14 @@ fn slot_reason(view: &StoreView, tasks: &[Arc<Task>], now: Timestamp, fresh: &mu
     let mut detail = if is_schedulers(wait.code) {
         fresh.verdict(view, task, now)
     } else if wait.code == WaitCode::NoAddress && !has_chosen_address(view, task) {
-        fresh.lack(view, task, now)
+        // Only the leader knows what the nodes have dropped: it writes who is late into the wait.
+        let rested = || {
+            format!(
+                "{}: one that has rested is given when every node has dropped it",
+                wait.detail
+            )
+        };
+        fresh.lack(view, task, now).unwrap_or_else(rested)
     } else {
         wait.detail.clone()
     };

@@ -5,17 +5,19 @@
 //! - `handle` with what sessions say; then `turn` while `has_work`, and again at `next_deadline`.
 //!
 //! It remembers nothing that it could not make anew from a view, but the liveness of nodes, what they
-//! last said of themselves, and reports not yet planned.
+//! last said of themselves and of their tables, and reports not yet planned.
 
 mod awaiting;
 mod dirty;
 mod draft;
+mod in_force;
 mod sessions;
 
 pub(crate) use draft::Draft;
 pub use sessions::{PlannerInput, Refuse};
 
 use crate::{
+    allocator::{Dropped, Numbers},
     dependencies,
     liveness::{self, Liveness},
     model::{IdGen, Mode, NetworkId, NodeId, Service, ServiceId, Slot, Timestamp, WallTime},
@@ -26,6 +28,7 @@ use crate::{
     updater,
 };
 use dirty::{Dirty, Timer};
+use in_force::InForce;
 use sessions::Sessions;
 use std::time::Duration;
 
@@ -59,6 +62,7 @@ pub struct Planner {
     dirty: Dirty,
     scheduler: Scheduler,
     liveness: Liveness,
+    in_force: InForce,
     sessions: Sessions,
     /// Of the view last seen.
     period: Duration,
@@ -82,6 +86,7 @@ impl Planner {
         self.period = heartbeat_period(view);
         self.sessions.say_again(view);
         self.liveness.judge_again(watched(view), now);
+        self.in_force.begin_round(view, now);
         self.scheduler.restart(view);
         self.dirty.restart(view);
         for task in view.tasks() {
@@ -104,7 +109,15 @@ impl Planner {
 
     /// Takes in what a session says.
     pub fn handle(&mut self, view: &StoreView, input: PlannerInput, now: Timestamp) -> Result<(), Refuse> {
+        if let PlannerInput::Heartbeat { node, in_force } = &input {
+            self.in_force.heard(view, node, *in_force, now);
+        }
         self.sessions.handle(view, input, &mut self.liveness, now)
+    }
+
+    /// Which of the addresses that were given back the live nodes have dropped from their tables.
+    pub fn dropped(&mut self, view: &StoreView, now: Timestamp) -> Dropped {
+        self.in_force.dropped(view, now)
     }
 
     pub fn has_work(&self) -> bool {
@@ -127,7 +140,8 @@ impl Planner {
     /// Plans for what is dirty, within the budget. `view` is the overlay: the applied state and what is in
     /// flight; the plan must be put in flight, or `replan` be called. The same view, memory and context give the same plan.
     pub fn turn(&mut self, view: &StoreView, ctx: TurnContext<'_>) -> Plan {
-        let mut draft = Draft::new(view, ctx.ids, ctx.now, ctx.wall);
+        let numbers = Numbers::new(self.dropped(view, ctx.now));
+        let mut draft = Draft::new(view, numbers, ctx.ids, ctx.now, ctx.wall);
         let verdicts = self.liveness.judge(ctx.now, self.period);
         let nodes = self.sessions.write_verdicts(&mut draft, &verdicts);
         let (changed, reports_taken, used) = self.sessions.write(&mut draft, ctx.budget);

@@ -21,6 +21,7 @@ mod tests;
 mod transaction;
 
 use crate::{
+    allocator::Dropped,
     model::{
         Cluster, ClusterSpec, Content, IdGen, Labels, ManagerStatus, NetworkId, NetworkSpec, Node, NodeId,
         NodeSpec, PayloadId, PayloadKind, PayloadSpec, Role, ServiceId, ServiceSpec, StackId, StackSpec,
@@ -248,6 +249,7 @@ pub enum StackAction {
 pub struct RequestContext<'a> {
     pub ids: &'a mut IdGen,
     pub now: Timestamp,
+    pub dropped: Dropped,
     pub wall: WallTime,
     /// The newest entry format that every manager reads.
     pub version: u32,

@@ -475,6 +475,9 @@ impl Engine {
         self.kernel.look(look, &mut self.observed)?;
         let changes = plan(&self.kernel.tag, &self.desired, &self.observed, scope);
         let made = self.carry_out(&changes, scope)?;
+        if scope.whole {
+            self.status.revision = self.desired.tables.revision;
+        }
         self.update_status();
         Ok(made)
     }

@@ -3,8 +3,10 @@
 //! sled, with one writer thread: writes that arrive together share one flush, and nothing is answered before
 //! the flush that covers it (sled loses what was not flushed when the process is killed). Values are JSON.
 
+mod writer;
+
+use self::writer::Writer;
 use crate::assignment::{AssignedTask, AssignmentSet, Position, Touched};
-use crate::crash;
 use crate::task::{Report, failing};
 use ipnet::IpNet;
 use serde::{Serialize, de::DeserializeOwned};
@@ -17,8 +19,6 @@ use tokio::sync::{mpsc, oneshot};
 
 /// The layout of the trees; a later one is refused rather than misread.
 const VERSION: u32 = 1;
-/// Pages kept in memory; sled's default is a gigabyte.
-const CACHE_BYTES: u64 = 4 * 1024 * 1024;
 /// Writes that may wait for the writer before their senders wait too.
 const QUEUE: usize = 1024;
 
@@ -71,7 +71,7 @@ impl Kept {
     }
 }
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Tree {
     Meta,
     Tasks,
@@ -123,22 +123,13 @@ impl Disk {
             path: path.to_owned(),
             source,
         };
-        let db = sled::Config::default()
-            .path(path)
-            .cache_capacity(CACHE_BYTES)
-            // Every acknowledged write is flushed by the writer.
-            .flush_every_ms(None)
-            .open()
-            .map_err(fail)?;
-        let mut trees = Vec::with_capacity(TREES.len());
-        for name in TREES {
-            trees.push(db.open_tree(name).map_err(fail)?);
-        }
-        let kept = read(path, &trees)?;
+        let open = writer::open(path).map_err(fail)?;
+        let kept = read(path, &open.trees)?;
+        let writer = Writer::new(path, open);
         let (writes, queue) = mpsc::channel(QUEUE);
         std::thread::Builder::new()
             .name("worker-disk".to_owned())
-            .spawn(move || write_all(&db, &trees, queue))
+            .spawn(move || writer.run(queue))
             .map_err(|source| fail(sled::Error::Io(source)))?;
         Ok((Self { writes }, kept))
     }
@@ -256,42 +247,6 @@ fn remove(tree: Tree, key: &str) -> Op {
         tree,
         key: key.to_owned(),
         value: None,
-    }
-}
-
-fn write_all(db: &sled::Db, trees: &[sled::Tree], mut queue: mpsc::Receiver<Write>) {
-    while let Some(first) = queue.blocking_recv() {
-        let mut batch = vec![first];
-        while batch.len() < QUEUE {
-            let Ok(next) = queue.try_recv() else { break };
-            batch.push(next);
-        }
-        let written = batch
-            .iter()
-            .flat_map(|write| &write.ops)
-            .try_for_each(|op| apply(trees, op));
-        crash::reached("worker.disk.1-written");
-        let wanted = batch.iter().any(|write| write.done.is_some());
-        let result = match written {
-            Ok(()) if wanted => db.flush().map(drop),
-            other => other,
-        };
-        crash::reached("worker.disk.2-flushed");
-        for done in batch.into_iter().filter_map(|write| write.done) {
-            let answer = result.clone().map_err(DiskError::Write);
-            // Whoever asked may have gone.
-            drop(done.send(answer));
-        }
-    }
-}
-
-fn apply(trees: &[sled::Tree], op: &Op) -> Result<(), sled::Error> {
-    let Some(tree) = trees.get(op.tree as usize) else {
-        return Ok(());
-    };
-    match &op.value {
-        Some(value) => tree.insert(&op.key, value.as_slice()).map(drop),
-        None => tree.remove(&op.key).map(drop),
     }
 }
 

@@ -7,6 +7,7 @@
 mod conversation;
 
 use crate::assignment::AssignmentUpdate;
+use crate::assignment::Position;
 use crate::board::Board;
 use crate::dial::{Dial, Pauses};
 use crate::keeper::chain;
@@ -36,6 +37,8 @@ pub(crate) struct SessionParts {
     pub(crate) supervisor: mpsc::Sender<Message>,
     pub(crate) streams: Arc<dyn ServeStreams>,
     pub(crate) description: watch::Receiver<NodeDescription>,
+    /// Gives the position of the network tables that the kernel has.
+    pub(crate) in_force: Arc<dyn Fn() -> Position + Send + Sync>,
     pub(crate) contact: watch::Sender<Contact>,
     pub(crate) membership: watch::Sender<Membership>,
     pub(crate) leaving: watch::Receiver<Leaving>,

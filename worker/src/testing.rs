@@ -265,14 +265,15 @@ pub(crate) mod overlay {
     impl Overlay for FakeOverlay {
         fn apply(&self, tables: Arc<Tables>) -> BoxFuture<'_, Result<(), ApplyError>> {
             let mut seen = self.seen();
+            let (revision, stuck) = (tables.revision, seen.stuck);
             seen.tables.push(tables);
-            if seen.stuck {
-                return Box::pin(async {
+            Box::pin(async move {
+                if stuck {
                     self.freed.notified().await;
-                    Ok(())
-                });
-            }
-            Box::pin(std::future::ready(Ok(())))
+                }
+                self.status.send_modify(|status| status.revision = revision);
+                Ok(())
+            })
         }
 
         fn attach(&self, endpoint: Endpoint) -> BoxFuture<'_, Result<(), AttachError>> {

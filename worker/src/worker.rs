@@ -119,8 +119,7 @@ impl Worker {
         let found = found.map_err(|failure| WorkerError::Containers(failure.message))?;
         crash::reached("worker.open.2-containers-listed");
         let network = Arc::new(open_network(&config, &kept, &found, &node_runtime).await?);
-        let end = encryption(&network.status().borrow());
-        description.send_modify(|description| description.encryption = end);
+        description.send_modify(|described| described.encryption = encryption(&network.status().borrow()));
         crash::reached("worker.open.3-network-open");
         let (board, clients) = (Arc::new(Board::default()), Arc::new(Clients::default()));
         let pauses = paused(&runtime, &found);
@@ -163,6 +162,7 @@ impl Worker {
             board,
             supervisor: messages,
             description: described,
+            in_force: Arc::new(move || network.position_in_force()),
             contact,
             membership,
             leaving: leaving.subscribe(),

@@ -1,23 +1,21 @@
 //! The numbers of networks: the next free one behind the last, and a rest for those that are given back.
 //!
-//! A number whose holder is gone is not given for a while, so that nobody who still has the old holder's address in a
-//! table, a cache or a connection meets the new one. Called through a plan's draft or a request's transaction, which
-//! write each network that changed once.
+//! A number whose holder is gone is not given for a while, and until every live node has dropped it, so that nobody who
+//! still has the old holder's address in a table, a cache or a connection meets the new one. Called through a plan's draft
+//! or a request's transaction, which write each network that changed once.
 
-use super::ranges::{addresses, for_anybody};
+use super::{
+    ranges::{addresses, for_anybody},
+    rest::{Dropped, REST},
+};
 use crate::{
-    model::{Attachment, Network, NetworkId, ResolvedUse, Rest, Timestamp},
+    model::{Attachment, Network, NetworkId, NodeId, ResolvedUse, Rest, Timestamp},
     store::StoreView,
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
-    time::Duration,
 };
-
-/// How long a number rests: long enough for the tables of every node that is in touch with a manager to have changed,
-/// and for a client to have given up a request.
-pub const REST: Duration = Duration::from_secs(10);
 
 /// Ranges of resting numbers that a network keeps; beyond, the nearest ones become one and what is between them rests
 /// too. It is what the default subnet can need, and some 20 KiB of an entry.
@@ -29,12 +27,15 @@ pub(crate) struct Lack {
     pub(crate) network: NetworkId,
     /// When the next of those that rest is free, if any rests.
     pub(crate) again_at: Option<Timestamp>,
+    /// A node that has not dropped one that has rested.
+    pub(crate) late: Option<NodeId>,
 }
 
 /// The networks that a transaction has taken numbers from or given numbers back to.
 #[derive(Debug, Default)]
 pub(crate) struct Numbers {
     pools: BTreeMap<NetworkId, Pool>,
+    dropped: Dropped,
 }
 
 #[derive(Debug)]
@@ -44,6 +45,7 @@ struct Pool {
     given: Vec<(u32, u32)>,
     last: u32,
     resting: Vec<Rest>,
+    dropped: Dropped,
     /// Numbers that users chose for services of this transaction: nobody else is given them.
     chosen: BTreeSet<u32>,
     changed: bool,
@@ -52,6 +54,13 @@ struct Pool {
 }
 
 impl Numbers {
+    pub(crate) fn new(dropped: Dropped) -> Self {
+        Self {
+            pools: BTreeMap::new(),
+            dropped,
+        }
+    }
+
     /// One number in each network, or none at all. The caller puts their holder into the view.
     pub(crate) fn give<'a>(
         &mut self,
@@ -64,6 +73,7 @@ impl Numbers {
             let lack = || Lack {
                 network: network.clone(),
                 again_at: None,
+                late: None,
             };
             let pool = self.pool(view, network).ok_or_else(lack)?;
             let number = pool.next(view, now)?;
@@ -113,8 +123,13 @@ impl Numbers {
         }
     }
 
-    /// Which of the networks have no number free and when that changes by itself, in words.
-    pub(crate) fn tell(&mut self, view: &StoreView, networks: &[ResolvedUse], now: Timestamp) -> String {
+    /// Which of the networks have no number free and when that changes by itself, in words; nothing if each has one.
+    pub(crate) fn tell(
+        &mut self,
+        view: &StoreView,
+        networks: &[ResolvedUse],
+        now: Timestamp,
+    ) -> Option<String> {
         let mut parts = Vec::new();
         for used in networks {
             let Some(pool) = self.pool(view, &used.network) else {
@@ -138,10 +153,7 @@ impl Numbers {
                 pool.size()
             ));
         }
-        if parts.is_empty() {
-            return "an address is free now".to_owned();
-        }
-        parts.join("; ")
+        (!parts.is_empty()).then(|| parts.join("; "))
     }
 
     /// The networks that changed, to be written.
@@ -152,7 +164,10 @@ impl Numbers {
                 let mut network = Network::clone(view.network(id)?);
                 network.status.last = pool.last;
                 network.status.resting.clone_from(&pool.resting);
-                network.status.resting.retain(|rest| rest.until > now);
+                network
+                    .status
+                    .resting
+                    .retain(|rest| self.dropped.rests(rest, now));
                 Some(network)
             })
             .collect()
@@ -162,7 +177,14 @@ impl Numbers {
     pub(crate) fn resting_until(&self, network: &Network, now: Timestamp) -> Option<Timestamp> {
         let pool = self.pools.get(&network.id);
         let resting = pool.map_or(&network.status.resting, |pool| &pool.resting);
-        resting_until(resting, now)
+        let ends = resting.iter().filter_map(|rest| self.dropped.end_of(rest, now));
+        ends.max()
+    }
+
+    /// A node that has not dropped a number of the network that has rested.
+    pub(crate) fn late(&self, network: &Network, now: Timestamp) -> Option<&NodeId> {
+        let mut resting = network.status.resting.iter();
+        resting.find_map(|rest| self.dropped.awaited(rest, now))
     }
 
     fn pool(&mut self, view: &StoreView, id: &NetworkId) -> Option<&mut Pool> {
@@ -172,6 +194,7 @@ impl Numbers {
                 given: for_anybody(&network),
                 last: network.status.last,
                 resting: network.status.resting.clone(),
+                dropped: self.dropped.clone(),
                 chosen: BTreeSet::new(),
                 network,
                 changed: false,
@@ -181,15 +204,6 @@ impl Numbers {
         }
         self.pools.get_mut(id)
     }
-}
-
-/// When the last of them has rested.
-pub(crate) fn resting_until(resting: &[Rest], now: Timestamp) -> Option<Timestamp> {
-    resting
-        .iter()
-        .map(|rest| rest.until)
-        .filter(|until| *until > now)
-        .max()
 }
 
 /// The whole seconds after which a time has come.
@@ -223,10 +237,18 @@ impl Pool {
             .search(view, behind, self.highest(), now)
             .or_else(|| self.search(view, 1, self.last.min(self.highest()), now));
         found.ok_or_else(|| {
-            let ends = self.resting.iter().map(|rest| rest.until);
+            let ends = self
+                .resting
+                .iter()
+                .filter_map(|rest| self.dropped.end_of(rest, now));
             let lack = Lack {
                 network: self.network.id.clone(),
-                again_at: ends.filter(|until| *until > now).min(),
+                again_at: ends.min(),
+                late: self
+                    .resting
+                    .iter()
+                    .find_map(|rest| self.dropped.awaited(rest, now))
+                    .cloned(),
             };
             self.spent = Some(lack.clone());
             lack
@@ -246,7 +268,10 @@ impl Pool {
                 number = given;
                 continue;
             }
-            match self.rest_with(number).filter(|rest| rest.until > now) {
+            match self
+                .rest_with(number)
+                .filter(|rest| self.dropped.rests(rest, now))
+            {
                 None if self.chosen.contains(&number) => number = number.checked_add(1)?,
                 None => return Some(number),
                 Some(rest) => number = rest.last.checked_add(1)?,
@@ -297,7 +322,7 @@ impl Pool {
         self.resting.splice(place..place, parts);
         self.join(place.saturating_sub(1)..place + 3);
         if self.resting.len() > MAX_RESTS {
-            self.resting.retain(|rest| rest.until > now);
+            self.resting.retain(|rest| self.dropped.rests(rest, now));
             self.coarsen();
         }
     }

@@ -143,6 +143,15 @@ impl Sessions {
         self.nodes.contains_key(node)
     }
 
+    /// Up to where a node has the tables in force that says it has those of `said`. It is sent only what concerns it: with the
+    /// last of that it has everything up to `view`, the one that `handle` has come to.
+    pub fn in_force(&self, view: &StoreView, node: &NodeId, said: Position) -> Position {
+        match self.nodes.get(node) {
+            Some(session) if said >= session.position => Position::of(view),
+            Some(_) | None => said,
+        }
+    }
+
     pub fn nodes(&self) -> impl Iterator<Item = &NodeId> {
         self.nodes.keys()
     }

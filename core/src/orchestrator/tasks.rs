@@ -5,10 +5,10 @@
 
 use super::sharing;
 use crate::{
-    allocator::{Lack, reserved},
+    allocator::{Lack, late, reserved},
     model::{
-        DesiredState, GenericResources, Meta, NetworkId, Node, NodeState, Restarts, Service, Slot,
-        StopOptions, Task, TaskId, TaskState, TaskStatus, Timestamp, WaitCode,
+        DesiredState, GenericResources, Meta, Node, NodeState, Restarts, Service, Slot, StopOptions, Task,
+        TaskId, TaskState, TaskStatus, Timestamp, WaitCode,
     },
     planner::Draft,
     store::StoreView,
@@ -166,8 +166,8 @@ pub(crate) fn attach(draft: &mut Draft<'_>, task: &mut Task) -> Option<Lack> {
         }
         Err(lack) => {
             // Which network it is may change with every look, and `explain` says it freshly.
-            if !lacks_address(task) {
-                let detail = no_address(draft.view(), &lack.network);
+            if !lacks_address(task) || lack.late.is_some() {
+                let detail = no_address(draft.view(), &lack);
                 task.wait = Some(waiting::wait(task, WaitCode::NoAddress, detail, draft.now));
             }
             Some(lack)
@@ -175,11 +175,16 @@ pub(crate) fn attach(draft: &mut Draft<'_>, task: &mut Task) -> Option<Lack> {
     }
 }
 
-fn no_address(view: &StoreView, network: &NetworkId) -> String {
+fn no_address(view: &StoreView, lack: &Lack) -> String {
+    let network = &lack.network;
     let name = view
         .network(network)
         .map_or(network.as_str(), |network| network.spec.name.as_str());
-    format!("network {name:?} has no address free")
+    let late = lack
+        .late
+        .as_ref()
+        .map(|node| format!(", and {}", late(view, node)));
+    format!("network {name:?} has no address free{}", late.unwrap_or_default())
 }
 
 /// Asks for a task's end. One that no node was told of is simply forgotten.

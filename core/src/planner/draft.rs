@@ -34,13 +34,19 @@ pub(crate) struct Draft<'a> {
 }
 
 impl<'a> Draft<'a> {
-    pub(crate) fn new(base: &'a StoreView, ids: &'a mut IdGen, now: Timestamp, wall: WallTime) -> Self {
+    pub(crate) fn new(
+        base: &'a StoreView,
+        numbers: Numbers,
+        ids: &'a mut IdGen,
+        now: Timestamp,
+        wall: WallTime,
+    ) -> Self {
         Self {
             base,
             view: base.clone(),
             changes: BTreeMap::new(),
             touched: Vec::new(),
-            numbers: Numbers::default(),
+            numbers,
             ids,
             now,
             wall,
@@ -115,7 +121,7 @@ impl<'a> Draft<'a> {
         }
     }
 
-    /// When the last address that was given back in a network has rested.
+    /// When the last address that was given back in a network has rested, or when to look again.
     pub(crate) fn resting_until(&self, network: &Network) -> Option<Timestamp> {
         self.numbers.resting_until(network, self.now)
     }

@@ -5,7 +5,7 @@
 
 use super::Draft;
 use crate::{
-    dispatcher::{TaskReport, report},
+    dispatcher::{Position, TaskReport, report},
     liveness::{Liveness, Verdicts},
     model::{Node, NodeDescription, NodeId, NodeState, Timestamp},
     store::StoreView,
@@ -38,11 +38,11 @@ pub enum PlannerInput {
     },
     Heartbeat {
         node: NodeId,
+        /// Up to where its network tables are in force; nodes of older versions do not say.
+        in_force: Option<Position>,
     },
     /// The node stops on purpose. A session that merely breaks says nothing: its expiry decides.
-    Goodbye {
-        node: NodeId,
-    },
+    Goodbye { node: NodeId },
     Reports {
         node: NodeId,
         /// The caller's name for these, given back by `Plan::reports_taken`.
@@ -145,7 +145,7 @@ impl Sessions {
                 self.described.insert(node.clone(), (*description).clone());
                 self.nodes.insert(node, Turned::Opened(description));
             }
-            PlannerInput::Heartbeat { node } => {
+            PlannerInput::Heartbeat { node, .. } => {
                 let stored = known(&node)?;
                 liveness.heard(&node, now, period);
                 if stored.status.state != NodeState::Ready && stored.description.is_some() {

@@ -199,6 +199,9 @@ pub(super) fn no_address(view: &StoreView, lack: &Lack, now: Timestamp) -> Refus
         RefusalCode::Exhausted,
         format!("network {name:?} has no address free for the service's own"),
     );
+    if let Some(node) = &lack.late {
+        return refusal.with_hint(allocator::hint_of_late(view, node));
+    }
     match lack.again_at {
         Some(at) => {
             let seconds = allocator::seconds(at, now);

@@ -36,6 +36,7 @@ impl World {
         let mut ctx = RequestContext {
             ids: &mut self.ids,
             now: Timestamp(1),
+            dropped: Dropped::default(),
             wall: WallTime(1),
             version: self.version,
         };

@@ -43,7 +43,7 @@ impl<'a> Transaction<'a> {
             view: base.clone(),
             changes: Vec::new(),
             places: BTreeMap::new(),
-            numbers: Numbers::default(),
+            numbers: Numbers::new(ctx.dropped.clone()),
             taken: None,
             going: Going::new(),
             stack: Going::new(),

@@ -143,6 +143,12 @@ impl Script {
             "node" | "availability" | "label" | "rmnode" | "silence" | "speak" | "goodbye" | "rmvolume" => {
                 self.node_command(verb, &words)
             }
+            // Its kernel takes no new tables, or takes them again.
+            "stick" | "unstick" => {
+                let worker = self.world.workers.get_mut(&self.nodes[words[0]]).unwrap();
+                worker.set_stuck(verb == "stick");
+                String::new()
+            }
             "service" | "update" | "force" | "rollback" | "scale" | "rm" | "stack" | "rmstack"
             | "network" | "rmnetwork" => self.user_command(verb, &words),
             "step" => {

@@ -6,7 +6,7 @@
 use shoal_core::{
     allocator::REST,
     check,
-    dispatcher::{Assignments, NetworkTables, Sessions, TaskAssignment, TaskReport},
+    dispatcher::{Assignments, NetworkTables, Position, Sessions, TaskAssignment, TaskReport},
     model::*,
     planner::{Planner, PlannerInput, TurnContext},
     refusal::Refusal,
@@ -58,6 +58,10 @@ pub(crate) struct Worker {
     pub(crate) states: BTreeMap<TaskId, TaskState>,
     pub(crate) tables: NetworkTables,
     pub(crate) silent: bool,
+    /// Of the last assignments.
+    position: Position,
+    /// Its kernel takes no tables after those of this position.
+    stuck_at: Option<Position>,
     /// On its disk.
     pub(crate) volumes: BTreeSet<String>,
 }
@@ -122,6 +126,7 @@ impl World {
         let mut ctx = RequestContext {
             ids: &mut ids,
             now: self.now,
+            dropped: self.planner.dropped(self.store.view(), self.now),
             wall,
             version: self.version,
         };
@@ -187,6 +192,7 @@ impl World {
         let mut ctx = RequestContext {
             ids: &mut self.ids,
             now: self.now,
+            dropped: self.planner.dropped(self.store.view(), self.now),
             wall,
             version: self.version,
         };
@@ -282,13 +288,14 @@ impl World {
             .workers
             .iter()
             .filter(|(_, worker)| !worker.silent)
-            .map(|(node, _)| node.clone())
+            .map(|(node, worker)| (node.clone(), worker.stuck_at.unwrap_or(worker.position)))
             .collect();
-        for node in heard {
+        for (node, said) in heard {
+            let in_force = Some(self.sessions.in_force(&view, &node, said));
             // A node that was removed is refused.
             let _known = self
                 .planner
-                .handle(&view, PlannerInput::Heartbeat { node }, self.now);
+                .handle(&view, PlannerInput::Heartbeat { node, in_force }, self.now);
         }
     }
 
@@ -558,7 +565,12 @@ pub(crate) fn told(task: TaskId, state: TaskState) -> TaskReport {
 }
 
 impl Worker {
+    pub(crate) fn set_stuck(&mut self, stuck: bool) {
+        self.stuck_at = stuck.then_some(self.position);
+    }
+
     fn take(&mut self, assignments: Assignments) {
+        self.position = assignments.position;
         if assignments.prev.is_none() {
             self.tables = NetworkTables::default();
             let named: BTreeSet<_> = assignments.tasks.iter().map(|t| t.task.id.clone()).collect();

@@ -9,7 +9,7 @@ use super::{
 };
 use raft::eraftpb::{ConfState, Entry as RaftEntry, HardState, Message, Snapshot};
 use shoal_core::{
-    dispatcher::{Assignments, Opening, TaskReport},
+    dispatcher::{Assignments, Opening, Position, TaskReport},
     model::{NodeDescription, NodeId, RequestId, WallTime},
     refusal::Refusal,
     request::{Request, Response},
@@ -37,27 +37,15 @@ pub enum Input {
     /// From another member. `MsgPropose` is refused.
     Raft(Box<Message>),
     /// The batch of this number, and all before it, are on disk.
-    Persisted {
-        number: u64,
-    },
+    Persisted { number: u64 },
     /// The snapshot asked for with `SaveSnapshot` is on disk; `bytes` is its encoded size.
-    SnapshotSaved {
-        index: u64,
-        bytes: usize,
-    },
+    SnapshotSaved { index: u64, bytes: usize },
     /// It could not be written; the machine asks again later.
-    SnapshotNotSaved {
-        index: u64,
-    },
+    SnapshotNotSaved { index: u64 },
     /// A message to this member could not be sent.
-    Unreachable {
-        member: u64,
-    },
+    Unreachable { member: u64 },
     /// A snapshot message to this member arrived, or did not.
-    SnapshotSent {
-        member: u64,
-        arrived: bool,
-    },
+    SnapshotSent { member: u64, arrived: bool },
     /// A user's write; answered by exactly one `Reply`.
     Propose {
         token: Token,
@@ -80,11 +68,11 @@ pub enum Input {
         goodbye: bool,
     },
     /// The worker cannot apply a diff: it wants everything.
-    Resync {
-        node: NodeId,
-    },
+    Resync { node: NodeId },
     Heartbeat {
         node: NodeId,
+        /// Of the network tables that its kernel has; nodes of older versions do not say.
+        in_force: Option<Position>,
     },
     /// Answered by `ReportsTaken` once they are durable or known; sent again until then.
     Reports {
@@ -93,14 +81,9 @@ pub enum Input {
         reports: Vec<TaskReport>,
     },
     /// From another manager's machine.
-    Peer {
-        from: u64,
-        message: Box<PeerMessage>,
-    },
+    Peer { from: u64, message: Box<PeerMessage> },
     /// A write failed for want of room, or there is room again.
-    Disk {
-        full: bool,
-    },
+    Disk { full: bool },
     /// One member at a time; answered by a `Reply`.
     ChangeMembers {
         token: Token,
@@ -109,19 +92,12 @@ pub enum Input {
         force: bool,
     },
     /// To this member, or to the best one; answered by a `Reply` once another one leads.
-    TransferLeadership {
-        token: Token,
-        to: Option<u64>,
-    },
+    TransferLeadership { token: Token, to: Option<u64> },
     /// Answered by `Output::Read` once the state here is at least as new as everything that was acknowledged anywhere before
     /// this.
-    Read {
-        token: Token,
-    },
+    Read { token: Token },
     /// Another manager refused this one: the cluster was recovered without it, and goes on in this epoch.
-    NewerEpoch {
-        epoch: u64,
-    },
+    NewerEpoch { epoch: u64 },
     /// Hand leadership over, then `Stopped`.
     Stop,
 }
@@ -246,7 +222,8 @@ pub enum PeerMessage {
     /// Sessions that are open on the sender, all of them when the leader changed.
     SessionsOpen(Vec<(NodeId, NodeDescription)>),
     Goodbye(NodeId),
-    Heartbeat(NodeId),
+    /// With the position up to which the node's tables are in force, if it says so.
+    Heartbeat(NodeId, Option<Position>),
     Reports {
         node: NodeId,
         /// Names the session among all that there ever were: a node counts its reports anew in each.

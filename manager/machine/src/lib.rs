@@ -283,7 +283,7 @@ impl Machine {
             Input::Described { node, description } => self.describe(node, *description, now),
             Input::SessionClosed { node, goodbye } => self.close_session(&node, goodbye, now),
             Input::Resync { node } => self.resync_session(&node),
-            Input::Heartbeat { node } => self.heartbeat(node, now),
+            Input::Heartbeat { node, in_force } => self.heartbeat(node, in_force, now),
             Input::Reports {
                 node,
                 sequence,

@@ -5,6 +5,7 @@
 //! member leads, and always with the overlay: the applied state plus everything in flight.
 
 use shoal_core::{
+    allocator::Dropped,
     model::Timestamp,
     planner::{Plan, Planner, PlannerInput, Refuse, TurnContext},
     refusal::Refusal,
@@ -31,6 +32,9 @@ pub trait Planning: fmt::Debug + Send {
 
     /// A session said something. A refusal means that a bound is reached: it must be said again.
     fn handle(&mut self, view: &StoreView, input: PlannerInput, now: Timestamp) -> Result<(), Refuse>;
+
+    /// Which of the addresses that were given back the live nodes have dropped from their tables.
+    fn dropped(&mut self, view: &StoreView, now: Timestamp) -> Dropped;
 
     fn request(
         &mut self,
@@ -86,6 +90,10 @@ impl Planning for CorePlanning {
         self.planner.handle(view, input, now)
     }
 
+    fn dropped(&mut self, view: &StoreView, now: Timestamp) -> Dropped {
+        self.planner.dropped(view, now)
+    }
+
     fn request(
         &mut self,
         view: &StoreView,
@@ -104,6 +112,7 @@ impl Planning for CorePlanning {
             let mut request = RequestContext {
                 ids: &mut *ctx.ids,
                 now: ctx.now,
+                dropped: self.planner.dropped(view, ctx.now),
                 wall: ctx.wall,
                 version: OLDEST_VERSION,
             };

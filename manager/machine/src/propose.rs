@@ -109,6 +109,7 @@ impl Machine {
         let mut ctx = RequestContext {
             ids: &mut self.config.ids,
             now: leading.cluster_time(now),
+            dropped: self.planning.dropped(&leading.overlay, leading.cluster_time(now)),
             wall: now.wall,
             version,
         };

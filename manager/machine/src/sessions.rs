@@ -5,7 +5,7 @@
 
 use super::{Bug, Leadership, Machine, Now, Output, PeerMessage, member::mix, reports::Receipt};
 use shoal_core::{
-    dispatcher::{Assignments, Sessions},
+    dispatcher::{Assignments, Position, Sessions},
     liveness,
     model::{NodeDescription, NodeId},
     planner::PlannerInput,
@@ -111,7 +111,7 @@ impl Machine {
 
     /// A sign of life. It is also what brings a description through that got lost on its way to the
     /// leader, or came before its node was known.
-    pub(crate) fn heartbeat(&mut self, node: NodeId, now: Now) {
+    pub(crate) fn heartbeat(&mut self, node: NodeId, in_force: Option<Position>, now: Now) {
         self.sessions.hear(&node, now);
         let stored = self
             .store
@@ -119,12 +119,14 @@ impl Machine {
             .node(&node)
             .and_then(|node| node.description.as_ref());
         let described = self.sessions.descriptions.get(&node);
-        match described.filter(|described| stored != Some(described)).cloned() {
-            Some(description) => self.tell_of_session(node, description, now),
-            None if self.is_established() => {
-                self.tell_planner(PlannerInput::Heartbeat { node }, now);
-            }
-            None => self.pass_on(PeerMessage::Heartbeat(node)),
+        if let Some(description) = described.filter(|described| stored != Some(described)).cloned() {
+            self.tell_of_session(node.clone(), description, now);
+        }
+        let in_force = in_force.map(|said| self.sessions.assigned.in_force(self.store.view(), &node, said));
+        if self.is_established() {
+            self.tell_planner(PlannerInput::Heartbeat { node, in_force }, now);
+        } else {
+            self.pass_on(PeerMessage::Heartbeat(node, in_force));
         }
     }
 
@@ -173,8 +175,8 @@ impl Machine {
                 };
                 self.take_reports(Some(from), receipt, reports, now);
             }
-            PeerMessage::Heartbeat(node) => {
-                self.tell_planner(PlannerInput::Heartbeat { node }, now);
+            PeerMessage::Heartbeat(node, in_force) => {
+                self.tell_planner(PlannerInput::Heartbeat { node, in_force }, now);
             }
             PeerMessage::SessionsOpen(sessions) => {
                 for (node, description) in sessions {

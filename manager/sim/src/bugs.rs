@@ -3,6 +3,7 @@
 //! Each is a fault that someone could write; each must be found by the checks within a number of seeds.
 
 use shoal_core::{
+    allocator::Dropped,
     dispatcher::TaskReport,
     model::{Attachment, IdGen, NodeState, Task, TaskId, TaskState, TaskStatus, Timestamp},
     planner::{Plan, PlannerInput, Refuse, TurnContext},
@@ -246,6 +247,10 @@ impl<P: Planning> Planning for Saboteur<P> {
             self.heard.extend(reports.iter().cloned());
         }
         self.inner.handle(view, input, now)
+    }
+
+    fn dropped(&mut self, view: &StoreView, now: Timestamp) -> Dropped {
+        self.inner.dropped(view, now)
     }
 
     fn request(

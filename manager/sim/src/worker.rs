@@ -67,8 +67,12 @@ pub(super) struct Session {
 #[derive(Clone, Debug)]
 pub(super) enum Up {
     Open(Box<NodeDescription>),
-    Heartbeat,
-    Reports { sequence: u64, reports: Vec<TaskReport> },
+    /// With the position of its tables.
+    Heartbeat(Position),
+    Reports {
+        sequence: u64,
+        reports: Vec<TaskReport>,
+    },
     Resync,
 }
 
@@ -289,7 +293,7 @@ impl Worker {
         };
         if now >= self.next_heartbeat {
             self.next_heartbeat = now + HEARTBEAT;
-            ups.push(Up::Heartbeat);
+            ups.push(Up::Heartbeat(self.held.unwrap_or_default()));
         }
         if session
             .unanswered

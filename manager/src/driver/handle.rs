@@ -288,12 +288,9 @@ impl SessionFeed {
         self.messages.recv().await
     }
 
-    pub async fn heartbeat(&self) -> Result<(), WriteError> {
-        self.handle
-            .input(Input::Heartbeat {
-                node: self.node.clone(),
-            })
-            .await
+    pub async fn heartbeat(&self, in_force: Option<Position>) -> Result<(), WriteError> {
+        let node = self.node.clone();
+        self.handle.input(Input::Heartbeat { node, in_force }).await
     }
 
     pub async fn described(&self, description: NodeDescription) -> Result<(), WriteError> {

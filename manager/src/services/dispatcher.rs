@@ -368,9 +368,9 @@ impl Session {
     async fn pass_up(&mut self, message: Up) -> Result<(), End> {
         self.still_a_member()?;
         let passed = match message {
-            Up::Heartbeat(_) => {
+            Up::Heartbeat(heartbeat) => {
                 self.look_around().await?;
-                self.feed.heartbeat().await
+                self.feed.heartbeat(heartbeat.in_force.map(Into::into)).await
             }
             Up::Reports(reports) => {
                 let parsed =

@@ -488,7 +488,7 @@ async fn a_removed_node_that_keeps_silent_loses_its_session() {
         let (_, channel) = joined(&manager, seed).await;
         let session = Session::open(channel).await;
         others.spawn(async move {
-            while session.say(Up::Heartbeat(v1::Heartbeat {})).await {
+            while session.say(Up::Heartbeat(v1::Heartbeat::default())).await {
                 tokio::time::sleep(std::time::Duration::from_millis(200)).await;
             }
         });

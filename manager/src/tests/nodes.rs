@@ -36,7 +36,7 @@ impl Nodes {
         for _ in 0..periods {
             for index in alive {
                 let (member, node) = self.0[*index].clone();
-                lab.input(member, Input::Heartbeat { node });
+                lab.input(member, Input::Heartbeat { node, in_force: None });
             }
             lab.tick(PERIOD);
         }

@@ -10,6 +10,7 @@ use shoal_core::model::NodeId;
 use shoal_machine::PeerMessage;
 
 pub(super) fn to_wire(from: u64, message: PeerMessage) -> v1::PeerEnvelope {
+    let mut in_force = None;
     let message = match message {
         PeerMessage::SessionsOpen(sessions) => Wire::SessionsOpen(v1::SessionsOpen {
             sessions: sessions
@@ -21,7 +22,10 @@ pub(super) fn to_wire(from: u64, message: PeerMessage) -> v1::PeerEnvelope {
                 .collect(),
         }),
         PeerMessage::Goodbye(node) => Wire::Goodbye(node.to_string()),
-        PeerMessage::Heartbeat(node) => Wire::Heartbeat(node.to_string()),
+        PeerMessage::Heartbeat(node, position) => {
+            in_force = position.map(Into::into);
+            Wire::Heartbeat(node.to_string())
+        }
         PeerMessage::Reports {
             node,
             session,
@@ -46,6 +50,7 @@ pub(super) fn to_wire(from: u64, message: PeerMessage) -> v1::PeerEnvelope {
     v1::PeerEnvelope {
         from,
         message: Some(message),
+        in_force,
     }
 }
 
@@ -63,7 +68,7 @@ pub(super) fn from_wire(envelope: v1::PeerEnvelope) -> Result<Option<PeerMessage
             PeerMessage::SessionsOpen(sessions.collect::<Result<_, Malformed>>()?)
         }
         Wire::Goodbye(id) => PeerMessage::Goodbye(node(&id)?),
-        Wire::Heartbeat(id) => PeerMessage::Heartbeat(node(&id)?),
+        Wire::Heartbeat(id) => PeerMessage::Heartbeat(node(&id)?, envelope.in_force.map(Into::into)),
         Wire::Reports(reports) => PeerMessage::Reports {
             node: node(&reports.node_id)?,
             session: reports.session,
@@ -85,7 +90,10 @@ fn node(id: &str) -> Result<NodeId, Malformed> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use shoal_core::model::{IdGen, NodeDescription};
+    use shoal_core::{
+        dispatcher::Position,
+        model::{IdGen, NodeDescription},
+    };
 
     #[test]
     fn every_message_comes_out_as_it_went_in() {
@@ -97,7 +105,8 @@ mod tests {
         for message in [
             PeerMessage::SessionsOpen(vec![(node.clone(), description)]),
             PeerMessage::Goodbye(node.clone()),
-            PeerMessage::Heartbeat(node.clone()),
+            PeerMessage::Heartbeat(node.clone(), None),
+            PeerMessage::Heartbeat(node.clone(), Some(Position { epoch: 2, index: 7 })),
             PeerMessage::Reports {
                 node: node.clone(),
                 session: 5,

@@ -6,6 +6,7 @@ mod autolock;
 mod certificates;
 mod churn;
 mod dependencies;
+mod disks;
 mod encrypted;
 mod examples;
 mod faults;

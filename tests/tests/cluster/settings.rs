@@ -151,9 +151,15 @@ fn garbage_and_silence_on_the_managers_port_keep_no_node_from_joining() -> Resul
         .into_iter()
         .map(send)
         .collect::<Result<Vec<_>>>()?;
+    // The start of a record of 16 KiB, whose rest comes a byte at a time.
+    let mut slow = send(&[0x16, 3, 1, 0x40, 0, 1, 0, 0x3f, 0xfc])?;
     hosts.push(lan.host("two")?);
     join(&hosts[1], &hosts[0], "manager")?;
     wait_nodes(&hosts[1], 2)?;
+    until("the manager to close a slow connection", PATIENCE, || {
+        ensure!(slow.write_all(&[0]).is_err(), "it takes more");
+        Ok(())
+    })?;
     for mut stream in streams {
         let end = stream.read_to_end(&mut Vec::new()).map_err(|error| error.kind());
         let is_closed = matches!(end, Ok(_) | Err(std::io::ErrorKind::ConnectionReset));

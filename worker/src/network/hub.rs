@@ -108,6 +108,12 @@ impl NetworkHub {
         self.overlay.status()
     }
 
+    /// Up to where the kernel has the managers' tables.
+    pub(crate) fn position_in_force(&self) -> Position {
+        let in_kernel = self.overlay.status().borrow().revision;
+        self.state().position(in_kernel)
+    }
+
     /// The network of steps of builds.
     pub(crate) fn steps(&self) -> StepPlaces {
         self.steps.clone()

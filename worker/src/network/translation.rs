@@ -50,6 +50,8 @@ pub(crate) struct Translation {
     owned: BTreeMap<ServiceId, Owned>,
     port_owners: BTreeMap<PortKey, ServiceId>,
     tables: Tables,
+    /// The revision at which the managers last changed something in them.
+    changed: Revision,
 }
 
 impl Translation {
@@ -69,6 +71,7 @@ impl Translation {
                     .collect(),
                 ..Tables::default()
             },
+            changed: Revision::default(),
             side,
         };
         translation.update(at, &whole(known));
@@ -77,6 +80,17 @@ impl Translation {
 
     pub(crate) fn known(&self) -> &NetworkTables {
         &self.known
+    }
+
+    /// Up to where the tables are in force if the kernel has those of this revision: later ones may have changed nothing.
+    pub(crate) fn position(&self, in_kernel: Revision) -> Position {
+        let is_current = in_kernel >= self.changed;
+        let Revision { epoch, index } = if is_current {
+            self.tables.revision
+        } else {
+            in_kernel
+        };
+        Position { epoch, index }
     }
 
     /// What the overlay shall have; what did not change is shared with what was given before.
@@ -92,6 +106,9 @@ impl Translation {
         };
         let changed = self.tables.revision.epoch != revision.epoch || !diff.is_empty();
         self.tables.revision = revision;
+        if changed {
+            self.changed = revision;
+        }
         if diff.is_empty() {
             return changed;
         }

@@ -161,7 +161,7 @@ impl<'a> Conversation<'a> {
                 },
                 applied = applied(&mut self.applying) => self.applied(applied),
                 () = clock::sleep_until(self.resync.as_ref().map(|(at, _)| *at)) => self.ask_again().await,
-                _ = self.heartbeat.tick() => self.tell(Up::Heartbeat(v1::Heartbeat {})).await,
+                _ = self.heartbeat.tick() => self.beat().await,
                 () = self.parts.board.news(), if stays && self.said.is_none() => self.report().await,
                 () = clock::sleep_until(self.said.as_ref().map(|said| said.again_at)) => {
                     self.unsay();
@@ -185,6 +185,11 @@ impl<'a> Conversation<'a> {
 
     async fn tell(&self, up: Up) -> Result<(), Fate> {
         send(&self.up, up).await
+    }
+
+    async fn beat(&self) -> Result<(), Fate> {
+        let in_force = Some(position_to_wire((self.parts.in_force)()));
+        self.tell(Up::Heartbeat(v1::Heartbeat { in_force })).await
     }
 
     async fn report(&mut self) -> Result<(), Fate> {

@@ -109,6 +109,7 @@ async fn rig() -> Rig {
         supervisor,
         streams: Arc::new(NoStreams),
         description,
+        in_force: Arc::new(Position::default),
         contact: watch::Sender::new(Contact::Lost(String::new())),
         membership: watch::Sender::default(),
         leaving: watch::Sender::default().subscribe(),

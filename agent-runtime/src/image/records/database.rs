@@ -9,25 +9,17 @@
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError, mpsc};
-use std::time::Duration;
-
-use rustix::fs::FlockOperation;
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use super::RecordError;
 use crate::content::disk::{DiskError, DiskResult, free_bytes, is_full};
+use crate::reopening::{ROOM_BYTES, wait_until_released};
 
 /// sled's default cache is 1 GiB; all records of a node are a few hundred kilobytes.
 const CACHE_BYTES: u64 = 2 << 20;
 
-/// What one change may need: two of sled's segments of 512 KiB.
-const ROOM_BYTES: u64 = 1 << 20;
-
 /// Given up by removals on a full disk.
 const BALLAST_BYTES: u64 = 2 << 20;
-
-/// Much longer than sled's threads take to end what they were doing.
-const RELEASE_LIMIT: Duration = Duration::from_secs(5);
 
 type Contents = BTreeMap<Vec<u8>, Vec<u8>>;
 
@@ -177,24 +169,6 @@ impl Drop for Database {
     fn drop(&mut self) {
         self.lock().db = None;
         wait_until_released(&self.path);
-    }
-}
-
-/// sled's own threads may hold a database that failed, and its lock, for a moment after it was dropped; its kind of
-/// lock can be waited for. Who holds it longer is found out when it is opened.
-fn wait_until_released(path: &Path) {
-    let (told, heard) = mpsc::channel();
-    let Ok(file) = File::open(path.join("db")) else {
-        return;
-    };
-    let waiting = std::thread::Builder::new().spawn(move || {
-        let locked = rustix::fs::flock(&file, FlockOperation::LockExclusive);
-        // Closing is not enough: until its exec, a process that is just being started has the file open too.
-        let released = rustix::fs::flock(&file, FlockOperation::Unlock);
-        let _nobody_waits = told.send(locked.and(released));
-    });
-    if waiting.is_ok() {
-        let _in_time = heard.recv_timeout(RELEASE_LIMIT);
     }
 }
 

@@ -115,8 +115,12 @@ fn check_passes(tx: &Transaction<'_>, other: &Network, subnet: IpNet, spec: &Net
     match tx.numbers.resting_until(other, tx.now) {
         Some(until) if !is_heir(spec, other) => {
             let seconds = allocator::seconds(until, tx.now);
+            let hint = match tx.numbers.late(other, tx.now) {
+                Some(node) => allocator::hint_of_late(&tx.view, node),
+                None => format!("try again in {seconds} s"),
+            };
             Err(conflict(", which is removed and whose last addresses still rest")
-                .with_hint(format!("try again in {seconds} s, or {ANOTHER}")))
+                .with_hint(format!("{hint}, or {ANOTHER}")))
         }
         Some(_) | None => Ok(()),
     }

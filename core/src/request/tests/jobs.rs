@@ -68,6 +68,7 @@ fn jobs_wait_until_every_manager_knows_them() {
             let mut ctx = RequestContext {
                 ids: &mut IdGen::from_number(1),
                 now: Timestamp(1),
+                dropped: Dropped::default(),
                 wall: WallTime(1),
                 version,
             };

@@ -174,6 +174,7 @@ fn options_that_an_older_manager_would_not_carry_out_wait_for_its_upgrade() {
         let mut ctx = RequestContext {
             ids: &mut world.ids,
             now: Timestamp(1),
+            dropped: Dropped::default(),
             wall: WallTime(1),
             version: 3,
         };

@@ -268,7 +268,7 @@ impl World {
             return;
         }
         match message.as_ref() {
-            PeerMessage::Heartbeat(node) => self.heard_of(to, node),
+            PeerMessage::Heartbeat(node, _) => self.heard_of(to, node),
             PeerMessage::SessionsOpen(sessions) => {
                 for (node, _) in sessions {
                     self.heard_of(to, node);
@@ -467,9 +467,12 @@ impl World {
                 self.heard_of(index, &node);
                 Input::SessionOpened { node, description }
             }
-            Up::Heartbeat => {
+            Up::Heartbeat(position) => {
                 self.heard_of(index, &node);
-                Input::Heartbeat { node }
+                Input::Heartbeat {
+                    node,
+                    in_force: Some(position),
+                }
             }
             Up::Reports { sequence, reports } => Input::Reports {
                 node,

@@ -6,6 +6,7 @@
 use super::{ControlService, images, refused, write_failed};
 use shoal_api::{access::FIRST_TRY, convert::Malformed, v1};
 use shoal_core::{
+    allocator::Dropped,
     dispatcher::Position,
     model::{ClusterSpec, IdGen, RequestId, Service, ServiceSpec, StackSpec, Version},
     refusal::Refusal,
@@ -273,6 +274,8 @@ impl ControlService {
         let mut ctx = RequestContext {
             ids: &mut ids,
             now: self.handle.now(),
+            // Only the leader knows better.
+            dropped: Dropped::default(),
             wall: crate::driver::wall_now(),
             version: ENTRY_VERSION,
         };

@@ -37,6 +37,30 @@ async fn changes_are_in_force_when_they_return_and_no_change_costs_nothing() {
 }
 
 #[tokio::test]
+async fn a_position_is_in_force_when_the_kernel_has_what_changed_up_to_it() {
+    let fake = Arc::new(FakeOverlay::default());
+    let mut sketch = sketch();
+    let hub = hub(&fake, &sketch.tables()).await;
+    let diff = sketch.change(|sketch| sketch.endpoint(2, 1, Slot::Replica(2), node(2), false));
+    hub.update(at(2), &diff).await;
+    hub.update(at(3), &TablesDiff::default()).await;
+    assert_eq!(hub.position_in_force(), at(3));
+
+    fake.seen().stuck = true;
+    let diff = sketch.change(|sketch| sketch.remove_endpoint(2));
+    let meanwhile = async {
+        while fake.seen().tables.len() < 3 {
+            tokio::task::yield_now().await;
+        }
+        hub.update(at(5), &TablesDiff::default()).await;
+        assert_eq!(hub.position_in_force(), at(2));
+        fake.freed.notify_one();
+    };
+    tokio::join!(hub.update(at(4), &diff), meanwhile);
+    assert_eq!(hub.position_in_force(), at(5));
+}
+
+#[tokio::test]
 async fn an_ended_container_leaves_at_once_and_stays_away() {
     let fake = Arc::new(FakeOverlay::default());
     let mut sketch = sketch();

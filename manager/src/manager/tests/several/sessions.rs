@@ -72,7 +72,7 @@ impl Worker {
 async fn beat(up: mpsc::Sender<v1::SessionUp>) {
     let mut period = tokio::time::interval(Duration::from_millis(500));
     let heartbeat = v1::SessionUp {
-        up: Some(Up::Heartbeat(v1::Heartbeat {})),
+        up: Some(Up::Heartbeat(v1::Heartbeat::default())),
     };
     while up.send(heartbeat.clone()).await.is_ok() {
         period.tick().await;

@@ -1,0 +1,139 @@
+//! The thread that writes the worker's state, and goes on after a write has failed.
+//!
+//! sled refuses everything after its first failed write, so the database is opened anew once the disk has room. Any part of a
+//! failed write may have reached the disk; it is taken back then, since the worker goes on from what it had before.
+
+use super::{DiskError, Op, QUEUE, TREES, Tree, Write};
+use crate::crash;
+use shoal_agent_runtime::reopening::{has_room, wait_until_released};
+use sled::IVec;
+use std::collections::BTreeMap;
+use std::io;
+use std::path::{Path, PathBuf};
+use tokio::sync::mpsc;
+
+/// Pages kept in memory; sled's default is a gigabyte.
+const CACHE_BYTES: u64 = 4 * 1024 * 1024;
+
+pub(super) struct Open {
+    db: sled::Db,
+    pub(super) trees: Vec<sled::Tree>,
+}
+
+pub(super) struct Writer {
+    path: PathBuf,
+    /// None after a failed write, until the next one that has room.
+    open: Option<Open>,
+    /// What the keys had at the last flush that were written since.
+    flushed: BTreeMap<(Tree, String), Option<IVec>>,
+}
+
+pub(super) fn open(path: &Path) -> sled::Result<Open> {
+    let db = sled::Config::default()
+        .path(path)
+        .cache_capacity(CACHE_BYTES)
+        // Every acknowledged write is flushed by the writer.
+        .flush_every_ms(None)
+        .open()?;
+    let trees = TREES.iter().map(|name| db.open_tree(name));
+    let trees = trees.collect::<sled::Result<_>>()?;
+    Ok(Open { db, trees })
+}
+
+impl Open {
+    fn set(&self, tree: Tree, key: &str, value: Option<&[u8]>) -> sled::Result<()> {
+        let tree = &self.trees[tree as usize];
+        match value {
+            Some(value) => tree.insert(key, value).map(drop),
+            None => tree.remove(key).map(drop),
+        }
+    }
+}
+
+impl Writer {
+    pub(super) fn new(path: &Path, open: Open) -> Self {
+        Self {
+            path: path.to_owned(),
+            open: Some(open),
+            flushed: BTreeMap::new(),
+        }
+    }
+
+    pub(super) fn run(mut self, mut queue: mpsc::Receiver<Write>) {
+        while let Some(first) = queue.blocking_recv() {
+            let mut batch = vec![first];
+            while batch.len() < QUEUE {
+                let Ok(next) = queue.try_recv() else { break };
+                batch.push(next);
+            }
+            let wanted = batch.iter().any(|write| write.done.is_some());
+            let result = self.write(batch.iter().flat_map(|write| &write.ops), wanted);
+            crash::reached("worker.disk.2-flushed");
+            for done in batch.into_iter().filter_map(|write| write.done) {
+                // Whoever asked may have gone.
+                drop(done.send(result.clone().map_err(DiskError::Write)));
+            }
+        }
+    }
+
+    /// Leaves the database closed if it fails.
+    fn write<'a>(&mut self, ops: impl IntoIterator<Item = &'a Op>, flush: bool) -> sled::Result<()> {
+        let open = match self.open.take() {
+            Some(open) => open,
+            None => self.reopen()?,
+        };
+        for op in ops {
+            let before = open.trees[op.tree as usize].get(&op.key)?;
+            self.flushed.entry((op.tree, op.key.clone())).or_insert(before);
+            open.set(op.tree, &op.key, op.value.as_deref())?;
+        }
+        crash::reached("worker.disk.1-written");
+        if flush {
+            open.db.flush()?;
+            self.flushed.clear();
+        }
+        self.open = Some(open);
+        Ok(())
+    }
+
+    fn reopen(&self) -> sled::Result<Open> {
+        if !has_room(&self.path) {
+            return Err(io::Error::from(io::ErrorKind::StorageFull).into());
+        }
+        wait_until_released(&self.path);
+        let open = open(&self.path)?;
+        for ((tree, key), value) in &self.flushed {
+            open.set(*tree, key, value.as_deref())?;
+        }
+        Ok(open)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::disk::{put, remove};
+
+    #[test]
+    fn what_reached_the_disk_of_a_failed_write_is_taken_back() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut writer = Writer::new(dir.path(), open(dir.path()).unwrap());
+        let first = [put(Tree::Tasks, "changed", &1), put(Tree::Tasks, "removed", &1)];
+        writer.write(&first, true).unwrap();
+        let failed = [
+            put(Tree::Tasks, "changed", &2),
+            put(Tree::Tasks, "changed", &3),
+            put(Tree::Tasks, "added", &2),
+            remove(Tree::Tasks, "removed"),
+        ];
+        writer.write(&failed, false).unwrap();
+        // All of it is on the disk, but its flush says otherwise.
+        writer.open.take().unwrap().db.flush().unwrap();
+
+        writer.write(&[put(Tree::Tasks, "later", &4)], true).unwrap();
+        let tasks = &writer.open.as_ref().unwrap().trees[Tree::Tasks as usize];
+        let found: Vec<_> = tasks.iter().map(Result::unwrap).collect();
+        let expected = [("changed", "1"), ("later", "4"), ("removed", "1")];
+        assert_eq!(found, expected.map(|(key, value)| (key.into(), value.into())));
+    }
+}
