@@ -1,4 +1,5 @@
-//! What it takes to open a sled database anew, which refuses everything after its first failed write.
+//! What it takes to keep a sled database usable on a disk that fills up: it refuses everything after its first failed write,
+//! and has to be opened anew.
 //!
 //! For the records of images and for the worker's state.
 
@@ -15,9 +16,41 @@ pub(crate) const ROOM_BYTES: u64 = 1 << 20;
 /// Much longer than sled's threads take to end what they were doing.
 const RELEASE_LIMIT: Duration = Duration::from_secs(5);
 
-/// Has the disk of this database room for a change?
-pub fn has_room(path: &Path) -> bool {
-    crate::content::disk::free_bytes(path).is_ok_and(|free| free >= ROOM_BYTES)
+/// Has the disk of this database room for a change of so many bytes? To be asked first: a large page goes into a file of its
+/// own, and after failing to write that sled waits for ever in its next flush.
+pub fn has_room(path: &Path, bytes: usize) -> bool {
+    // A page is written again when it is split.
+    let needed = ROOM_BYTES.saturating_add((bytes as u64).saturating_mul(2));
+    !crate::content::disk::free_bytes(path).is_ok_and(|free| free < needed)
+}
+
+/// Opens a database whose every change is flushed where it is made.
+///
+/// # Errors
+/// Those of sled.
+pub fn open(path: &Path, cache_bytes: u64) -> sled::Result<sled::Db> {
+    remove_unfinished_snapshots(path)?;
+    let config = sled::Config::new().path(path).cache_capacity(cache_bytes);
+    config.flush_every_ms(None).open()
+}
+
+/// sled writes a snapshot when it opens. One that it could not finish it takes for the newest ever after, and the database for
+/// corrupt.
+fn remove_unfinished_snapshots(path: &Path) -> std::io::Result<()> {
+    let Ok(file) = File::open(path.join("db")) else {
+        return Ok(());
+    };
+    if rustix::fs::flock(&file, FlockOperation::NonBlockingLockExclusive).is_err() {
+        // It is in use, as opening it will say.
+        return Ok(());
+    }
+    let removed = std::fs::read_dir(path).and_then(|entries| {
+        let paths = entries.flatten().map(|entry| entry.path());
+        let mut unfinished = paths.filter(|path| path.extension().is_some_and(|end| end == "generating"));
+        unfinished.try_for_each(std::fs::remove_file)
+    });
+    rustix::fs::flock(&file, FlockOperation::Unlock)?;
+    removed
 }
 
 /// sled's own threads may hold a database that failed, and its lock, for a moment after it was dropped; its kind of
@@ -35,5 +68,24 @@ pub fn wait_until_released(path: &Path) {
     });
     if waiting.is_ok() {
         let _in_time = heard.recv_timeout(RELEASE_LIMIT);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_snapshot_that_a_full_disk_cut_short_is_not_read() {
+        let scratch = tempfile::tempdir().expect("temporary directory");
+        let db = open(scratch.path(), 1 << 20).expect("a new database");
+        db.insert("key", "value").expect("written");
+        db.flush().expect("flushed");
+        drop(db);
+        wait_until_released(scratch.path());
+        std::fs::write(scratch.path().join("snap.00000000FFFFFFFF.generating"), "").expect("written");
+
+        let db = open(scratch.path(), 1 << 20).expect("opened again");
+        assert_eq!(db.get("key").expect("read"), Some("value".into()));
     }
 }

@@ -19,12 +19,16 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
+use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
 
 /// Before a certificate is asked for again: while the old one can be used, and while the node waits for the new one.
 const RENEW_AGAIN: Duration = Duration::from_secs(60);
 const RENEW_SOON: Duration = Duration::from_secs(1);
+
+/// Before the managers' addresses are written again that the disk did not take.
+const SAVE_AGAIN: Duration = Duration::from_secs(2);
 
 /// What the daemon shows of a member.
 #[derive(Clone, Debug)]
@@ -43,6 +47,7 @@ enum Input {
     /// The managers said something new of this node.
     Heard,
     RenewalDue,
+    SaveAgain,
     ManagerEnded(End),
     /// The others may have removed this node's member.
     Stranded,
@@ -63,6 +68,8 @@ pub(super) struct Keeper {
     pub(super) manager: ManagerState<RunningManager>,
     pub(super) role: watch::Sender<Role>,
     pub(super) member: watch::Sender<Member>,
+    /// When to write the managers' addresses again, if they are not on disk.
+    pub(super) save_at: Option<Instant>,
 }
 
 impl Keeper {
@@ -81,6 +88,7 @@ impl Keeper {
                 () = stop.cancelled() => break,
                 Ok(()) = self.heard.changed() => Input::Heard,
                 () = wait_until(renew_at) => Input::RenewalDue,
+                () = sleep_until(self.save_at.unwrap_or_else(Instant::now)), if self.save_at.is_some() => Input::SaveAgain,
                 key = self.key_lock.changed(handle) => Input::UnlockKey(key),
                 input = next(&mut self.manager, &self.identity.membership.node) => input,
             };
@@ -92,6 +100,7 @@ impl Keeper {
                     }
                 }
                 Input::RenewalDue => renew_at = self.renew().await,
+                Input::SaveAgain => self.save_managers(),
                 Input::ManagerEnded(end) => self.site.failed(&mut self.manager, end),
                 Input::Stranded => self.replace_if_removed().await,
                 Input::StartAgain => self.start_manager().await,
@@ -211,14 +220,20 @@ impl Keeper {
             return;
         }
         membership.managers = others;
-        if let Err(error) = self.identity.save_membership(&self.site.config.state("node")) {
-            tracing::warn!(error = %crate::chain(&error), "the managers' addresses are not on disk");
-        }
+        self.save_managers();
         let listen = match &self.manager {
             ManagerState::Running(manager) => Some(manager.view.listen),
             ManagerState::None | ManagerState::Failed(_) => None,
         };
         self.managers.set(addresses(&self.identity.membership, listen));
+    }
+
+    fn save_managers(&mut self) {
+        let saved = self.identity.save_membership(&self.site.config.state("node"));
+        if let (Err(error), None) = (&saved, self.save_at) {
+            tracing::warn!(error = %crate::chain(error), "the managers' addresses are not on disk; it is tried again");
+        }
+        self.save_at = saved.is_err().then(|| Instant::now() + SAVE_AGAIN);
     }
 
     /// Gives the time of the next renewal.
@@ -303,7 +318,7 @@ async fn next(manager: &mut ManagerState<RunningManager>, node: &NodeId) -> Inpu
             }
         }
         ManagerState::Failed(failure) => {
-            tokio::time::sleep_until(failure.again_at).await;
+            sleep_until(failure.again_at).await;
             Input::StartAgain
         }
     }

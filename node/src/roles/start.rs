@@ -102,6 +102,7 @@ impl Roles {
             role,
             member: watch::Sender::new(member(&identity, &manager)),
             key_lock: KeyLock::of(&identity),
+            save_at: None,
             identity,
             manager,
         };

@@ -1,24 +1,38 @@
 //! Nodes whose disks fail or fill up while they run.
 
-use super::{cluster, cluster_with, finish, managers::wait_manager, spread};
+use super::{cluster, cluster_with, finish, join, managers::wait_manager, spread};
 use anyhow::{Context, Result, ensure};
 use shoal_tests::{Host, HostOptions, Lan, PATIENCE, SLEEP, until};
-use std::process::{Child, Command, Stdio};
+use std::{
+    fs,
+    process::{Child, Command, Stdio},
+};
 
-/// Makes the kernel fail every sync of a manager's log, until it is dropped.
-struct BrokenLog(Child);
+fn with_own_disk() -> HostOptions {
+    HostOptions {
+        disk: Some("96m"),
+        ..HostOptions::default()
+    }
+}
 
-impl BrokenLog {
-    fn of(host: &Host) -> Result<Self> {
+/// Makes a daemon's system calls on a file of its state fail, from a moment after it is made until it is dropped.
+struct Failing(Child);
+
+impl Failing {
+    fn calls(host: &Host, call: &str, file: &str, error: &str) -> Result<Self> {
         let mut strace = Command::new("strace");
-        strace.args(["-f", "-e", "trace=fdatasync", "-e", "inject=fdatasync:error=EIO"]);
-        strace.arg("-P").arg(host.state_dir().join("raft/log.redb"));
+        strace.args([
+            "-f",
+            &format!("--trace={call}"),
+            &format!("--inject={call}:error={error}"),
+        ]);
+        strace.arg("-P").arg(host.state_dir().join(file));
         strace.arg("-p").arg(host.daemon_pid()?.to_string());
         Ok(Self(strace.stderr(Stdio::null()).spawn().context("strace")?))
     }
 }
 
-impl Drop for BrokenLog {
+impl Drop for Failing {
     fn drop(&mut self) {
         // Unlike SIGKILL, this lets it finish a call that it has changed.
         drop(Command::new("kill").arg(self.0.id().to_string()).status());
@@ -34,7 +48,7 @@ fn a_manager_whose_disk_fails_is_started_again_and_its_tasks_go_on() -> Result<(
     one.create("web", &["--mode=global"], &SLEEP)?;
     let before = one.running("web", 3)?;
 
-    let broken = BrokenLog::of(three)?;
+    let broken = Failing::calls(three, "fdatasync", "raft/log.redb", "EIO")?;
     let mut writes = 0;
     until("the manager to fail", PATIENCE, || {
         writes += 1;
@@ -59,11 +73,7 @@ fn a_manager_whose_disk_fails_is_started_again_and_its_tasks_go_on() -> Result<(
 #[test]
 fn an_address_is_given_again_when_a_node_with_a_full_disk_has_dropped_it() -> Result<()> {
     let lan = Lan::new()?;
-    let options = HostOptions {
-        disk: Some("96m"),
-        ..HostOptions::default()
-    };
-    let mut hosts = cluster_with(&lan, &["one"], &["two"], &options)?;
+    let hosts = cluster_with(&lan, &["one"], &["two"], &with_own_disk())?;
     let (one, two) = (&hosts[0], &hosts[1]);
     // Six addresses: one for each service, and four for tasks.
     one.shoal(&["network", "create", "--subnet=10.9.0.0/29", "tiny"])?;
@@ -73,16 +83,6 @@ fn an_address_is_given_again_when_a_node_with_a_full_disk_has_dropped_it() -> Re
     one.shoal(&["service", "scale", "web=3"])?;
 
     two.fill_disk()?;
-    // Its store may have room left in what it holds. Every node is told of a published port.
-    let mut port = 9000;
-    until("the node to refuse a change", PATIENCE, || {
-        port += 1;
-        let create =
-            format!("service create -d --replicas=0 --name=port{port} --publish={port}:80 busybox:1");
-        one.shoal(&create.split(' ').collect::<Vec<_>>())?;
-        ensure!(two.daemon_log().contains("until the disk takes them"));
-        Ok(())
-    })?;
     one.shoal(&["service", "scale", "web=2"])?;
     one.shoal(&["service", "scale", "--detach", "web=3"])?;
     until("the task to wait for the node", PATIENCE, || {
@@ -107,17 +107,56 @@ fn an_address_is_given_again_when_a_node_with_a_full_disk_has_dropped_it() -> Re
 
     two.free_disk()?;
     spread(one, "web", 3)?;
-    one.shoal(&["service", "scale", "client=0"])?;
-    one.create("late", &["--constraint=node.hostname==two"], &SLEEP)?;
+    finish(hosts)
+}
+
+#[test]
+fn a_worker_goes_on_after_a_write_has_failed() -> Result<()> {
+    let mut host = Host::with_busybox("failed-write")?;
+    let failing = Failing::calls(&host, "pwrite64", "worker/db", "ENOSPC")?;
+    host.create("web", &["--detach"], &SLEEP)?;
+    let mut changes = 0;
+    until("the worker to refuse a change", PATIENCE, || {
+        changes += 1;
+        host.shoal(&[
+            "service",
+            "scale",
+            "--detach",
+            &format!("web={}", 1 + changes % 2),
+        ])?;
+        ensure!(host.daemon_log().contains("until the disk takes them"));
+        Ok(())
+    })?;
+    host.shoal(&["service", "scale", "--detach", "web=3"])?;
+    drop(failing);
+    let before = host.running("web", 3)?;
+
     // What it wrote after the failure is read by its next daemon.
-    let before = one.running("late", 1)?;
-    hosts[1].kill_daemon()?;
-    hosts[1].start_daemon()?;
-    hosts[0].shoal(&["service", "scale", "late=2"])?;
-    let after = hosts[0].running("late", 2)?;
-    ensure!(
-        before.iter().all(|task| after.contains(task)),
-        "{before:?} became {after:?}"
-    );
+    host.kill_daemon()?;
+    host.start_daemon()?;
+    host.shoal(&["service", "scale", "web=4"])?;
+    let after = host.running("web", 4)?;
+    ensure!(after[..3] == before, "{before:?} became {after:?}");
+    host.finish()
+}
+
+#[test]
+fn a_worker_keeps_the_address_of_a_manager_that_came_while_its_disk_was_full() -> Result<()> {
+    let lan = Lan::new()?;
+    let mut hosts = cluster_with(&lan, &["one"], &["two"], &with_own_disk())?;
+    hosts[1].fill_disk()?;
+    hosts.push(lan.host("three")?);
+    join(&hosts[2], &hosts[0], "manager")?;
+    let two = &hosts[1];
+    until("the worker to fail in keeping it", PATIENCE, || {
+        ensure!(two.daemon_log().contains("addresses are not on disk"));
+        Ok(())
+    })?;
+    two.free_disk()?;
+    until("the address to be on disk", PATIENCE, || {
+        let kept = fs::read_to_string(two.outside(&two.state_dir().join("node/node.json")))?;
+        ensure!(kept.contains("198.51.100.13:2377"), "{kept}");
+        Ok(())
+    })?;
     finish(hosts)
 }

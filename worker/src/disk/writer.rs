@@ -5,7 +5,7 @@
 
 use super::{DiskError, Op, QUEUE, TREES, Tree, Write};
 use crate::crash;
-use shoal_agent_runtime::reopening::{has_room, wait_until_released};
+use shoal_agent_runtime::reopening::{self, has_room, wait_until_released};
 use sled::IVec;
 use std::collections::BTreeMap;
 use std::io;
@@ -29,12 +29,7 @@ pub(super) struct Writer {
 }
 
 pub(super) fn open(path: &Path) -> sled::Result<Open> {
-    let db = sled::Config::default()
-        .path(path)
-        .cache_capacity(CACHE_BYTES)
-        // Every acknowledged write is flushed by the writer.
-        .flush_every_ms(None)
-        .open()?;
+    let db = reopening::open(path, CACHE_BYTES)?;
     let trees = TREES.iter().map(|name| db.open_tree(name));
     let trees = trees.collect::<sled::Result<_>>()?;
     Ok(Open { db, trees })
@@ -76,8 +71,12 @@ impl Writer {
         }
     }
 
-    /// Leaves the database closed if it fails.
-    fn write<'a>(&mut self, ops: impl IntoIterator<Item = &'a Op>, flush: bool) -> sled::Result<()> {
+    /// Leaves the database closed if it fails in it.
+    fn write<'a>(&mut self, ops: impl Iterator<Item = &'a Op> + Clone, flush: bool) -> sled::Result<()> {
+        let bytes = ops.clone().filter_map(|op| op.value.as_ref()).map(Vec::len).sum();
+        if !has_room(&self.path, bytes) {
+            return Err(io::Error::from(io::ErrorKind::StorageFull).into());
+        }
         let open = match self.open.take() {
             Some(open) => open,
             None => self.reopen()?,
@@ -97,9 +96,6 @@ impl Writer {
     }
 
     fn reopen(&self) -> sled::Result<Open> {
-        if !has_room(&self.path) {
-            return Err(io::Error::from(io::ErrorKind::StorageFull).into());
-        }
         wait_until_released(&self.path);
         let open = open(&self.path)?;
         for ((tree, key), value) in &self.flushed {
@@ -119,18 +115,20 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let mut writer = Writer::new(dir.path(), open(dir.path()).unwrap());
         let first = [put(Tree::Tasks, "changed", &1), put(Tree::Tasks, "removed", &1)];
-        writer.write(&first, true).unwrap();
+        writer.write(first.iter(), true).unwrap();
         let failed = [
             put(Tree::Tasks, "changed", &2),
             put(Tree::Tasks, "changed", &3),
             put(Tree::Tasks, "added", &2),
             remove(Tree::Tasks, "removed"),
         ];
-        writer.write(&failed, false).unwrap();
+        writer.write(failed.iter(), false).unwrap();
         // All of it is on the disk, but its flush says otherwise.
         writer.open.take().unwrap().db.flush().unwrap();
 
-        writer.write(&[put(Tree::Tasks, "later", &4)], true).unwrap();
+        writer
+            .write([put(Tree::Tasks, "later", &4)].iter(), true)
+            .unwrap();
         let tasks = &writer.open.as_ref().unwrap().trees[Tree::Tasks as usize];
         let found: Vec<_> = tasks.iter().map(Result::unwrap).collect();
         let expected = [("changed", "1"), ("later", "4"), ("removed", "1")];

@@ -13,7 +13,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use super::RecordError;
 use crate::content::disk::{DiskError, DiskResult, free_bytes, is_full};
-use crate::reopening::{ROOM_BYTES, wait_until_released};
+use crate::reopening::{self, ROOM_BYTES, wait_until_released};
 
 /// sled's default cache is 1 GiB; all records of a node are a few hundred kilobytes.
 const CACHE_BYTES: u64 = 2 << 20;
@@ -182,12 +182,7 @@ fn read_all(path: &Path, db: &sled::Db) -> Result<Contents, RecordError> {
 }
 
 fn open(path: &Path) -> Result<sled::Db, RecordError> {
-    let opened = sled::Config::new()
-        .path(path)
-        .cache_capacity(CACHE_BYTES)
-        // Every change is flushed where it is made.
-        .flush_every_ms(None)
-        .open();
+    let opened = reopening::open(path, CACHE_BYTES);
     opened.map_err(|source| match source {
         sled::Error::Io(source) if source.to_string().contains("could not acquire lock") => {
             RecordError::Locked {
