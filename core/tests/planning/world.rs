@@ -291,7 +291,9 @@ impl World {
             .map(|(node, worker)| (node.clone(), worker.stuck_at.unwrap_or(worker.position)))
             .collect();
         for (node, said) in heard {
-            let in_force = Some(self.sessions.in_force(&view, &node, said));
+            // The large worlds open no sessions.
+            let is_open = self.sessions.is_open(&node);
+            let in_force = is_open.then(|| self.sessions.in_force(&view, &node, said));
             // A node that was removed is refused.
             let _known = self
                 .planner
