@@ -89,6 +89,7 @@ impl Bootstrap for BootstrapService {
             )?,
         };
         let made = self.roles.init(spec).await.map_err(|error| refuse(&error))?;
+        self.roles.wait_until_listed().await;
         Ok(Response::new(v1::InitResponse {
             cluster_id: made.cluster.to_string(),
             node_id: made.node.to_string(),
@@ -180,6 +181,7 @@ impl Bootstrap for BootstrapService {
                 .unwrap_or_default(),
             problems: state.problems.into_iter().chain(of_containers).collect(),
             ready: state.ready,
+            manager_serves: state.manager_serves,
             locked: state.locked,
             manager: state.manager.unwrap_or_default(),
             ..v1::StatusResponse::default()

@@ -72,6 +72,7 @@ pub(crate) struct NodeStatus {
     pub listen: Option<SocketAddr>,
     pub problems: Vec<String>,
     pub ready: bool,
+    pub manager_serves: bool,
     /// It waits for the unlock key.
     pub locked: bool,
     /// What stands in the way of its containers; it takes part all the same.
@@ -252,6 +253,14 @@ impl Roles {
             manager_token,
             pools,
         })
+    }
+
+    /// Waits until the next command finds the node that made a cluster by its name. The cluster is there in any case, and
+    /// `cluster info` says what holds the node up.
+    pub(crate) async fn wait_until_listed(&self) {
+        if let Some(running) = self.running.lock().await.as_ref() {
+            let _late = tokio::time::timeout(JOIN_PATIENCE, running.taking_part(&self.door)).await;
+        }
     }
 
     /// Makes this node a member of a cluster that exists; returns once it takes part.

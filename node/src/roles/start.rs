@@ -12,6 +12,7 @@ use crate::gate::Door;
 use crate::identity::{Identity, Membership};
 use shoal_api::call::Managers;
 use shoal_api::identity::LiveCredentials;
+use shoal_api::v1::Node;
 use shoal_core::model::Role;
 use shoal_manager::driver::Handle;
 use shoal_worker::dial::Dial;
@@ -156,13 +157,14 @@ impl Roles {
 }
 
 impl Running {
-    /// Returns once a manager keeps a session with this node, and this node's own manager, if it has one, has a vote.
+    /// Returns once a manager keeps a session with this node, and this node's own manager, if it has one, has a vote
+    /// and knows the node's name.
     pub(super) async fn taking_part(&self, door: &watch::Sender<Door>) {
         let mut contact = self.worker.contact();
         let in_session = contact.wait_for(|contact| matches!(contact, Contact::Manager(_)));
         // Its sender lives as long as the worker.
         drop(in_session.await);
-        while self.member.borrow().membership.role == Role::Manager && !has_vote(door).await {
+        while self.member.borrow().membership.role == Role::Manager && !is_listed_with_a_vote(door).await {
             sleep(LOOK_AGAIN).await;
         }
     }
@@ -192,6 +194,7 @@ impl Running {
                 problems.push(format!("the manager has failed and is started again: {reason}"));
             }
         }
+        let manager_serves = listen.is_some() && problems.is_empty();
         if let Some(reason) = member.removed {
             problems.push(format!(
                 "the cluster has removed this node ({reason}): `shoal cluster leave` ends its membership here too"
@@ -214,6 +217,7 @@ impl Running {
             membership: Some(member.membership),
             listen,
             ready: problems.is_empty(),
+            manager_serves,
             locked: false,
             problems,
             of_containers: self.worker.description().borrow().problems.clone(),
@@ -242,9 +246,11 @@ async fn stop(keeper: JoinHandle<()>, stop: &CancellationToken) {
     }
 }
 
-async fn has_vote(door: &watch::Sender<Door>) -> bool {
+async fn is_listed_with_a_vote(door: &watch::Sender<Door>) -> bool {
     let Some(mut own) = OwnManager::behind(door) else {
         return false;
     };
-    own.node().await.is_ok_and(|node| node.voter)
+    let is_described = |node: Node| node.description.is_some();
+    let found = own.node().await;
+    found.is_ok_and(|found| found.voter && found.node.is_some_and(is_described))
 }

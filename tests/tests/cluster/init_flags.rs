@@ -48,6 +48,7 @@ fn nodes_use_the_data_path_port_and_managers_the_snapshot_settings() -> Result<(
     hosts.iter().try_for_each(Host::load_busybox)?;
     refused(one, "cluster init --data-path-port=49152", "1024 to 49151")?;
     shoal(one, "cluster init --data-path-port=4790 --max-snapshots=3")?;
+    shoal(one, "node inspect one")?;
     ensure!(info(one)?["DataPathPort"] == 4790);
 
     let taken = two.net()?.inside(|| UdpSocket::bind("0.0.0.0:4790"))??;

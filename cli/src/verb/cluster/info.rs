@@ -36,7 +36,10 @@ pub(crate) async fn run(client: &Client, args: InfoArgs) -> Result<()> {
         ));
     }
     // Only managers with a leader know the cluster; the node itself is shown in any case.
-    let knows = |status: &v1::StatusResponse| status.ready && status.role() == v1::Role::Manager;
+    let knows = |status: &v1::StatusResponse| {
+        // Daemons of older versions say only whether the worker is ready too.
+        status.manager_serves || (status.ready && status.role() == v1::Role::Manager)
+    };
     let cluster = if status.as_ref().is_none_or(knows) {
         let answer = connection.control().get_cluster(v1::GetClusterRequest {}).await;
         Some(answer.map_err(refused)?.into_inner())
