@@ -75,6 +75,10 @@ impl Handover {
 
 impl Machine {
     pub(crate) fn set_disk(&mut self, full: bool) {
+        if self.handover.disk_full && !full {
+            // Next time, the others may have room that they lacked this time.
+            self.handover.left_alone.clear();
+        }
         self.handover.disk_full = full;
     }
 

@@ -59,6 +59,23 @@ fn a_leader_whose_disk_is_full_is_replaced_and_does_not_come_back() {
 }
 
 #[test]
+fn a_leader_hands_over_each_time_that_its_disk_fills_up() {
+    let mut lab = Lab::grown(3);
+    for time in 1..=3 {
+        lab.input(1, Input::Disk { full: true });
+        let ticks = lab.until("another one leads", |lab| matches!(lab.leader(), Some(2 | 3)));
+        assert!(ticks <= SOON, "time {time}: {ticks} ticks");
+        lab.input(1, Input::Disk { full: false });
+        lab.tick(5);
+        let leader = lab.leader().unwrap();
+        lab.ask(leader, |token| Input::TransferLeadership { token, to: Some(1) })
+            .unwrap();
+        lab.until("it leads again", |lab| lab.leader() == Some(1));
+        lab.tick(5);
+    }
+}
+
+#[test]
 fn a_member_elected_with_a_full_disk_hands_over() {
     let mut lab = Lab::grown(3);
     lab.input(2, Input::Disk { full: true });
