@@ -34,8 +34,8 @@ pub fn open(path: &Path, cache_bytes: u64) -> sled::Result<sled::Db> {
     config.flush_every_ms(None).open()
 }
 
-/// sled writes a snapshot when it opens. One that it could not finish it takes for the newest ever after, and the database for
-/// corrupt.
+/// sled writes a snapshot when it opens. If that is cut short, every later open reads the partial file and reports a corrupt
+/// database.
 fn remove_unfinished_snapshots(path: &Path) -> std::io::Result<()> {
     let Ok(file) = File::open(path.join("db")) else {
         return Ok(());

@@ -18,12 +18,12 @@ const LONGEST_WAIT: Duration = Duration::from_secs(600);
 /// Between looks whether the nodes have dropped a number that has rested.
 const LOOK_AGAIN: Duration = Duration::from_secs(1);
 
-/// What the live nodes have dropped from their tables. The default is everything, for those who cannot know.
+/// What the live nodes have dropped from their tables. The default says that no node is late.
 #[derive(Clone, Debug, Default)]
 pub struct Dropped(Option<(Timestamp, NodeId)>);
 
 impl Dropped {
-    /// All that was given back before a time; of what came later, this node has not said so yet.
+    /// Numbers given back before `time` are dropped everywhere; for later ones, `awaited` has not confirmed it yet.
     pub(crate) fn before(time: Timestamp, awaited: NodeId) -> Self {
         Self(Some((time, awaited)))
     }

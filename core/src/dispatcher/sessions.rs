@@ -143,8 +143,8 @@ impl Sessions {
         self.nodes.contains_key(node)
     }
 
-    /// Up to where a node has the tables in force that says it has those of `said`. It is sent only what concerns it: with the
-    /// last of that it has everything up to `view`, the one that `handle` has come to.
+    /// The position up to which a node's tables are in force, given that it reports `said`. A node is sent only the changes that
+    /// concern it, so if it has the last one sent, it is current up to `view`. `view` must be the last one given to `handle`.
     pub fn in_force(&self, view: &StoreView, node: &NodeId, said: Position) -> Position {
         match self.nodes.get(node) {
             Some(session) if said >= session.position => Position::of(view),

@@ -24,7 +24,7 @@ pub(super) struct Writer {
     path: PathBuf,
     /// None after a failed write, until the next one that has room.
     open: Option<Open>,
-    /// What the keys had at the last flush that were written since.
+    /// For each key written since the last flush, the value that it had before.
     flushed: BTreeMap<(Tree, String), Option<IVec>>,
 }
 
@@ -71,7 +71,7 @@ impl Writer {
         }
     }
 
-    /// Leaves the database closed if it fails in it.
+    /// After an error of sled the database stays closed until the next write.
     fn write<'a>(&mut self, ops: impl Iterator<Item = &'a Op> + Clone, flush: bool) -> sled::Result<()> {
         let bytes = ops.clone().filter_map(|op| op.value.as_ref()).map(Vec::len).sum();
         if !has_room(&self.path, bytes) {
@@ -123,7 +123,7 @@ mod tests {
             remove(Tree::Tasks, "removed"),
         ];
         writer.write(failed.iter(), false).unwrap();
-        // All of it is on the disk, but its flush says otherwise.
+        // As if the flush had reported an error although everything reached the disk.
         writer.open.take().unwrap().db.flush().unwrap();
 
         writer
