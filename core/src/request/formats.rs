@@ -9,7 +9,7 @@ use crate::{
         TaskSpec, UpdateConfig, UpdateState, VolumeDriver,
     },
     refusal::{Refusal, RefusalCode},
-    store::{Change, OLDEST_VERSION, Object},
+    store::{Change, ENTRY_VERSION, OLDEST_VERSION, Object},
 };
 
 /// Since which format there are secrets, configs, dependencies and the rest of `ContainerSpec`.
@@ -54,7 +54,7 @@ const SECCOMP_AND_SUBMOUNTS: u32 = 11;
 
 /// Refuses changes that a manager would not understand which reads `version` at most.
 pub(super) fn check(changes: &[Change], version: u32) -> Result<(), Refusal> {
-    if version >= CLUSTER_SETTINGS {
+    if version >= ENTRY_VERSION {
         return Ok(());
     }
     let needed = changes.iter().map(|change| match change {
