@@ -1,23 +1,25 @@
-//! A host of its own on this machine: network, mount and UTS namespace, own /run and state.
+//! A host of its own on this machine: network, mount and UTS namespace, root file system and boot id.
 //!
 //! Several stand side by side. Entered with setns, which leaves /sys and its cgroups as they are.
+//! `root.rs` explains how to put a file on one host only, and `power.rs` how to cut a host's power.
 //! `finish` ends the daemon and demands that nothing is left; a host that is dropped without it (a
 //! failed test) clears up by force.
 
 use crate::{
+    keeper::Keeper,
     leftovers::{Leftovers, end_processes},
+    power::{Uplink, boot},
+    root::RootFileSystem,
     service::{is_running, json_lines},
     until,
 };
 use anyhow::{Context, Result, bail, ensure};
-use nix::sched::{CloneFlags, setns, unshare};
-use rustix::process::{Pid, PidfdFlags, pidfd_open};
 use std::{
     ffi::OsStr,
     fs::{self, File},
-    io::{BufRead, BufReader},
     path::{Path, PathBuf},
     process::{Child, Command, ExitStatus, Output, Stdio},
+    sync::Mutex,
     time::Duration,
 };
 
@@ -68,9 +70,13 @@ impl Default for HostOptions {
 #[derive(Debug)]
 pub struct Host {
     name: String,
+    /// Holds the namespaces of the current boot.
+    pub(crate) keeper: Keeper,
+    pub(crate) root: RootFileSystem,
+    /// Dropped after the namespaces that mount it.
     folder: tempfile::TempDir,
-    /// Holds the namespaces open.
-    pub(crate) keeper: Child,
+    pub(crate) uplinks: Mutex<Vec<Uplink>>,
+    pub(crate) is_off: bool,
     pub(crate) daemon: Option<Child>,
     options: HostOptions,
     /// The folder of the programs.
@@ -94,52 +100,21 @@ impl Host {
         let folder = tempfile::Builder::new()
             .prefix("shoal-test-")
             .tempdir_in("/var/tmp")?;
-        // The last word is this host's mark on its keeper, for whoever reads a process list.
-        let script = "hostname \"$1\" && ip link set lo up && mount -t tmpfs tmpfs /run && echo up && exec sleep infinity";
-        let mut keeper = Command::new("unshare")
-            .args([
-                "--net",
-                "--mount",
-                "--uts",
-                "--propagation",
-                "private",
-                "sh",
-                "-c",
-                script,
-                "sh",
-                name,
-            ])
-            .stdout(Stdio::piped())
-            .spawn()
-            .context("cannot start unshare")?;
-        let mut line = String::new();
-        let stdout = keeper.stdout.take().context("no output")?;
-        BufReader::new(stdout).read_line(&mut line)?;
+        let root = RootFileSystem::new(folder.path(), options.disk)?;
         let host = Self {
             name: name.to_owned(),
+            keeper: boot(&root, name)?,
+            root,
             folder,
-            keeper,
+            uplinks: Mutex::default(),
+            is_off: false,
             daemon: None,
             programs: dist().join(options.kind),
             options,
             finished: false,
         };
-        if line.trim() != "up" {
-            bail!("host {name} did not come up: {line:?}");
-        }
-        fs::create_dir(host.disk())?;
         if let Some(offset) = host.options.clock {
             host.set_clock(offset)?;
-        }
-        if let Some(size) = host.options.disk {
-            let mut mount = host.command("mount");
-            mount
-                .args(["-t", "tmpfs", "-o"])
-                .arg(format!("size={size}"))
-                .arg("disk")
-                .arg(host.disk());
-            let status = mount.status()?;
-            ensure!(status.success(), "mount: {status}");
         }
         Ok(host)
     }
@@ -210,6 +185,7 @@ impl Host {
         root.join(path.strip_prefix("/").unwrap_or(path))
     }
 
+    /// Returns a folder that the test and this host see at the same path. Other hosts do not see it.
     pub fn folder(&self) -> &Path {
         self.folder.path()
     }
@@ -234,6 +210,20 @@ impl Host {
         Ok(folder)
     }
 
+    /// Installs the programs of this folder over those of the last call, as a package upgrade does. No process is restarted.
+    pub fn install_programs(&mut self, from: &Path) -> Result<()> {
+        let folder = self.folder.path().join("bin");
+        fs::create_dir_all(&folder)?;
+        for entry in fs::read_dir(from).with_context(|| from.display().to_string())? {
+            let entry = entry?;
+            if entry.file_name().to_string_lossy().starts_with("shoal") {
+                crate::install(&entry.path(), &folder.join(entry.file_name()))?;
+            }
+        }
+        self.programs = folder;
+        Ok(())
+    }
+
     /// A command that will run in the host.
     pub fn command(&self, program: impl AsRef<OsStr>) -> Command {
         let mut command = Command::new("nsenter");
@@ -253,16 +243,7 @@ impl Host {
     pub(crate) fn output(&self, program: impl AsRef<OsStr>, words: &[&str]) -> Result<Output> {
         let mut command = self.with_environment(Command::new(program));
         command.args(words);
-        let keeper = pidfd_open(Pid::from_child(&self.keeper), PidfdFlags::empty())?;
-        let spaces = CloneFlags::CLONE_NEWNET | CloneFlags::CLONE_NEWNS | CloneFlags::CLONE_NEWUTS;
-        let run = move || {
-            // Threads share their root and working folder; one that changes its mounts needs its own.
-            unshare(CloneFlags::CLONE_FS)?;
-            setns(keeper, spaces)?;
-            Ok(command.output()?)
-        };
-        let ended = std::thread::spawn(run).join();
-        ended.unwrap_or_else(|_| bail!("the thread panicked"))
+        self.keeper.inside(|| Ok(command.output()?))
     }
 
     fn with_environment(&self, mut command: Command) -> Command {
@@ -337,6 +318,7 @@ impl Host {
 
     /// Starts `shoald` and returns at once.
     pub fn spawn_daemon(&mut self) -> Result<()> {
+        self.power_on()?;
         let log = File::options()
             .create(true)
             .append(true)
@@ -393,7 +375,7 @@ impl Host {
         Ok(self.daemon.take().context("the daemon is not running")?.wait()?)
     }
 
-    /// As a loss of power does: no process of this host is left.
+    /// Kills every process of the host, but keeps its links, mounts and boot id. See also `power_off`.
     pub fn end_processes(&mut self) -> Result<()> {
         self.kill_daemon()?;
         end_processes(self.keeper.id())
@@ -487,7 +469,5 @@ impl Drop for Host {
         if !self.finished {
             Leftovers::clear(&self.state_dir(), self.keeper.id());
         }
-        drop(self.keeper.kill());
-        drop(self.keeper.wait());
     }
 }

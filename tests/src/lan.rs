@@ -2,7 +2,7 @@
 //!
 //! Hosts on it reach each other and nothing else.
 
-use crate::{Host, HostOptions, Netns, outside::Keeper};
+use crate::{Host, HostOptions, Netns, keeper::Keeper};
 use anyhow::Result;
 use std::cell::Cell;
 
@@ -54,6 +54,13 @@ impl Lan {
         Ok(host)
     }
 
+    /// Creates a host on the switch that runs no daemon, such as a user's laptop. End it with `finish_bare`.
+    pub fn client(&self, name: &str) -> Result<Host> {
+        let host = Host::new(name, HostOptions::default())?;
+        self.join(&host)?;
+        Ok(host)
+    }
+
     /// Wires a host to the switch.
     pub fn join(&self, host: &Host) -> Result<()> {
         self.hosts.set(self.hosts.get() + 1);
@@ -64,13 +71,11 @@ impl Lan {
             &format!("link add lan type veth peer name {port} netns {pid}"),
         )?;
         self.net.run("ip", &format!("link set {port} master lan up"))?;
-        for words in [
+        let setup = vec![
             format!("addr add {RANGE}.{number}/24 dev lan"),
             "link set lan up".to_owned(),
             format!("route add default via {GATEWAY}"),
-        ] {
-            host.run("ip", &words)?;
-        }
-        Ok(())
+        ];
+        host.add_uplink("lan", setup)
     }
 }

@@ -34,16 +34,7 @@ impl Leftovers {
             ..Self::default()
         };
         let inside = state_dir.strip_prefix("/").unwrap_or(state_dir);
-        // Without a tag no daemon was ever there.
-        if let Some(tag) = tag_of(
-            &Path::new("/proc")
-                .join(keeper.to_string())
-                .join("root")
-                .join(inside),
-        ) {
-            let name = format!("shoal-{tag}");
-            find_cgroups(Path::new(CGROUP_ROOT), &name, 3, &mut found.cgroups);
-        }
+        found.cgroups = cgroups(&Path::new(&format!("/proc/{keeper}/root")).join(inside));
         let state = state_dir.display().to_string();
         for table in [
             "/proc/self/mountinfo".to_owned(),
@@ -75,7 +66,7 @@ impl Leftovers {
         end_all(&found.processes);
         // Containers have mount namespaces of their own: they are found by their cgroup.
         for cgroup in &found.cgroups {
-            clear_cgroup(cgroup);
+            remove_cgroup(cgroup);
         }
     }
 }
@@ -99,10 +90,11 @@ fn end(pid: rustix::process::Pid) {
     rustix::process::kill_process(pid, rustix::process::Signal::KILL).unwrap_or_default();
 }
 
-fn clear_cgroup(cgroup: &Path) {
+/// Kills the processes of a cgroup and its descendants, and removes the cgroups that are already empty.
+pub(crate) fn remove_cgroup(cgroup: &Path) {
     for entry in fs::read_dir(cgroup).into_iter().flatten().flatten() {
         if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
-            clear_cgroup(&entry.path());
+            remove_cgroup(&entry.path());
         }
     }
     let pids = fs::read_to_string(cgroup.join("cgroup.procs")).unwrap_or_default();
@@ -123,7 +115,7 @@ pub fn tag_of(state_dir: &Path) -> Option<String> {
 }
 
 /// Every process in the keeper's mount or network namespace, but the keeper.
-fn processes(keeper: u32) -> Result<Vec<(u32, String)>> {
+pub(crate) fn processes(keeper: u32) -> Result<Vec<(u32, String)>> {
     let space = |pid: u32, kind: &str| fs::read_link(format!("/proc/{pid}/ns/{kind}")).ok();
     let (mount, network) = (space(keeper, "mnt"), space(keeper, "net"));
     let mut found = Vec::new();
@@ -169,6 +161,15 @@ fn network(keeper: u32) -> Result<Vec<String>> {
         found.extend(ours.map(|line| format!("{words}: {}", line.trim())));
     }
     Ok(found)
+}
+
+/// Returns the cgroups with the tag of this data directory. Without a tag, no daemon has run there.
+pub(crate) fn cgroups(state_dir: &Path) -> Vec<PathBuf> {
+    let mut found = Vec::new();
+    if let Some(tag) = tag_of(state_dir) {
+        find_cgroups(Path::new(CGROUP_ROOT), &format!("shoal-{tag}"), 3, &mut found);
+    }
+    found
 }
 
 fn find_cgroups(folder: &Path, name: &str, depth: usize, found: &mut Vec<PathBuf>) {

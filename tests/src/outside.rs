@@ -2,56 +2,14 @@
 //!
 //! It is the host's way out and its client from elsewhere: only what it asks passes the host's FORWARD.
 
-use crate::{Host, Netns};
-use anyhow::{Context, Result, ensure};
-use std::{
-    io::{BufRead, BufReader},
-    process::{Child, Command, Stdio},
-};
+use crate::{Host, Netns, keeper::Keeper};
+use anyhow::Result;
 
 /// The host's addresses on its uplink, and those of the machine outside.
 pub const HOST_V4: &str = "192.0.2.2";
 pub const HOST_V6: &str = "2001:db8::2";
 pub const OUTSIDE_V4: &str = "192.0.2.9";
 pub const OUTSIDE_V6: &str = "2001:db8::9";
-
-/// Holds a network namespace open for as long as it lives.
-#[derive(Debug)]
-pub(crate) struct Keeper(Child);
-
-impl Keeper {
-    pub(crate) fn start() -> Result<Self> {
-        let mut child = Command::new("unshare")
-            .args([
-                "--net",
-                "sh",
-                "-c",
-                "ip link set lo up && echo up && exec sleep infinity",
-            ])
-            .stdout(Stdio::piped())
-            .spawn()?;
-        let mut line = String::new();
-        BufReader::new(child.stdout.take().context("no output")?).read_line(&mut line)?;
-        let keeper = Self(child);
-        ensure!(line.trim() == "up", "a namespace did not come up: {line:?}");
-        Ok(keeper)
-    }
-
-    pub(crate) fn id(&self) -> u32 {
-        self.0.id()
-    }
-
-    pub(crate) fn net(&self) -> Result<Netns> {
-        Netns::of(&self.id().to_string())
-    }
-}
-
-impl Drop for Keeper {
-    fn drop(&mut self) {
-        drop(self.0.kill());
-        drop(self.0.wait());
-    }
-}
 
 #[derive(Debug)]
 pub struct Outside {
@@ -72,14 +30,13 @@ impl Outside {
             "ip",
             &format!("link add uplink type veth peer name uplink netns {pid}"),
         )?;
-        for words in settle(HOST_V4, HOST_V6) {
-            host.run("ip", &words)?;
-        }
         for words in settle(OUTSIDE_V4, OUTSIDE_V6) {
             outside.run("ip", &words)?;
         }
-        host.run("ip", &format!("route add default via {OUTSIDE_V4}"))?;
-        host.run("ip", &format!("-6 route add default via {OUTSIDE_V6}"))?;
+        let mut setup = settle(HOST_V4, HOST_V6).to_vec();
+        setup.push(format!("route add default via {OUTSIDE_V4}"));
+        setup.push(format!("-6 route add default via {OUTSIDE_V6}"));
+        host.add_uplink("uplink", setup)?;
         Ok(outside)
     }
 

@@ -161,15 +161,6 @@ fn services_and_containers_of_one_name_do_not_disturb_each_other() -> Result<()>
     host.finish()
 }
 
-/// As after a loss of power: no process of the cluster and nothing in memory is left.
-fn switch_off(host: &mut Host) -> Result<()> {
-    host.end_processes()?;
-    let run = host.run_dir().display().to_string();
-    host.command("umount").arg(format!("{run}/net/router")).output()?;
-    host.command("rm").args(["-rf", &run]).output()?;
-    Ok(())
-}
-
 #[test]
 fn restart_policies_hold_over_a_reboot_and_files_too() -> Result<()> {
     let mut host = Host::with_busybox("policy")?;
@@ -187,7 +178,7 @@ fn restart_policies_hold_over_a_reboot_and_files_too() -> Result<()> {
     host.kill_daemon()?;
     host.start_daemon()?;
     ensure!(pid(&host)? == before && status(&host, "stays")?.starts_with("Up"));
-    switch_off(&mut host)?;
+    host.power_off()?;
     host.start_daemon()?;
     wait_status(&host, "ends", "Exited")?;
     wait_status(&host, "stays", "Up")?;

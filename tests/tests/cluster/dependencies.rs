@@ -11,7 +11,7 @@ x-all: &all
   image: busybox:1
   network_mode: none
   hostname: "{{.Node.Hostname}}"
-  volumes: [.:/shared]
+  volumes: ['SHARED:/shared']
   working_dir: /shared
   healthcheck: { test: [CMD, test, -e, /ready], interval: 200ms, retries: 1000 }
 services:
@@ -42,25 +42,30 @@ fn services_on_three_hosts_start_restart_and_end_in_order() -> Result<()> {
     let lan = Lan::new()?;
     let hosts = cluster(&lan, &["one"], &["two", "three"])?;
     let manager = &hosts[0];
-    let order = manager.folder().join("order");
+    let shared = tempfile::tempdir()?;
+    for host in &hosts {
+        host.mount_shared(shared.path())?;
+    }
+    let stack = STACK.replace("SHARED", &shared.path().display().to_string());
+    let order = shared.path().join("order");
     let expect = |lines: &str| -> Result<()> {
         let found = fs::read_to_string(&order)?;
         ensure!(found == lines, "{found}");
         Ok(fs::remove_file(&order)?)
     };
-    let file = compose_file(manager, STACK)?;
+    let file = compose_file(manager, &stack)?;
     manager.shoal(&["stack", "deploy", "-d", "-c", &file, "app"])?;
     until("web to wait for the migration", PATIENCE, || {
         let why = manager.shoal(&["service", "why", "app_web"])?;
         ensure!(why.contains("waits for app_migrate to complete"), "{why}");
         Ok(())
     })?;
-    fs::write(manager.folder().join("go"), "")?;
+    fs::write(shared.path().join("go"), "")?;
     let deploy = ["stack", "deploy", "-q", "-c", &file, "app"];
     manager.shoal(&deploy)?;
     expect("db on two\nmigrated on one\nweb on three\n")?;
 
-    compose_file(manager, &STACK.replace("first", "second"))?;
+    compose_file(manager, &stack.replace("first", "second"))?;
     let said = manager.shoal(&deploy)?;
     ensure!(said.contains("restarted with app_db"), "{said}");
     expect("db ended\ndb on two\nweb ended\nweb on three\n")?;

@@ -200,7 +200,11 @@ fn a_copy_of_a_node_does_not_start() -> Result<()> {
     copy.kill_daemon()?;
     let (from, to) = (hosts[1].state_dir(), copy.state_dir());
     copy.run("rm", &format!("-r {}", to.display()))?;
-    copy.run("cp", &format!("-a {} {}", from.display(), to.display()))?;
+    let status = std::process::Command::new("cp")
+        .arg("-a")
+        .args([from, to])
+        .status()?;
+    ensure!(status.success(), "cp: {status}");
     copy.spawn_daemon()?;
     until("the daemon to say why it does not start", PATIENCE, || {
         let log = copy.daemon_log();

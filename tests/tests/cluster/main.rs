@@ -13,6 +13,7 @@ mod faults;
 mod images;
 mod init_flags;
 mod joining;
+mod machines;
 mod managers;
 mod nodes;
 mod pausing;

@@ -95,18 +95,7 @@ fn a_machine_that_was_switched_off_has_its_services_again() -> Result<()> {
         outside.net.get(&format!("{HOST_V4}:8080"))
     })?;
     let before = host.running("web", 2)?;
-    let mut all = processes(&host)?;
-    // The daemon first, so that it takes no note of the others' ends.
-    all.remove(0);
-    host.kill_daemon()?;
-    for pid in &all {
-        // A container ends with its shim, which may be quicker.
-        host.command("kill").args(["-9", pid]).output()?;
-    }
-    host.run("nft", "flush ruleset")?;
-    let run = host.run_dir().display().to_string();
-    host.run("umount", &format!("{run}/net/router"))?;
-    host.command("rm").args(["-rf", &run]).output()?;
+    host.power_off()?;
     host.start_daemon()?;
     replaced(&host, &before)?;
     until("the port again", PATIENCE, || {

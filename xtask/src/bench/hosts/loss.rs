@@ -1,6 +1,6 @@
 //! A host is lost: how long until the next write is accepted, and until its tasks run elsewhere.
 //!
-//! The daemons are killed, as if the power were cut; what is counted begins with the kill.
+//! Only the daemon is killed, so its peers receive TCP resets. The time is counted from the kill.
 
 use super::{Cluster, swarm::Swarm};
 use crate::bench::report::{Better, Figure, Report};

@@ -5,7 +5,7 @@
 use super::{HOSTS, all_meet, deploy, task_on_each, wait_verified};
 use anyhow::{Context, Result, ensure};
 use shoal_tests::{Host, Lan, Netns, PATIENCE, cluster, finish, text, until, wait_nodes};
-use std::{fs, net::IpAddr};
+use std::net::IpAddr;
 
 #[test]
 fn tasks_return_with_their_names_and_addresses_without_a_manager() -> Result<()> {
@@ -19,8 +19,8 @@ fn tasks_return_with_their_names_and_addresses_without_a_manager() -> Result<()>
     drop(tasks);
 
     // The managers first, so that they see no task end.
-    cut_power(&mut late)?;
-    hosts.iter_mut().try_for_each(cut_power)?;
+    late.power_off()?;
+    hosts.iter_mut().try_for_each(Host::power_off)?;
     hosts.iter_mut().try_for_each(Host::spawn_daemon)?;
     let tasks = hosts.iter().map(restarted_task).collect::<Result<Vec<_>>>()?;
     all_meet(&tasks, "web")?;
@@ -41,38 +41,6 @@ fn tasks_return_with_their_names_and_addresses_without_a_manager() -> Result<()>
 fn addresses_and_names(tasks: &[Netns]) -> Result<Vec<[Vec<IpAddr>; 3]>> {
     let of = |task: &Netns| Ok([task.addresses()?, task.lookup("web")?, task.lookup("tasks.web")?]);
     tasks.iter().map(of).collect()
-}
-
-/// Leaves nothing of Shoal but its data directory, and gives the host another boot id.
-fn cut_power(host: &mut Host) -> Result<()> {
-    host.end_processes()?;
-    host.run("nft", "flush ruleset")?;
-    let (run, state) = (host.run_dir(), host.state_dir());
-    for mount in host
-        .run("findmnt", "--raw --noheadings --output TARGET")?
-        .lines()
-        .rev()
-    {
-        if [&run, &state]
-            .iter()
-            .any(|folder| std::path::Path::new(mount).starts_with(folder))
-        {
-            host.run("umount", &format!("--lazy {mount}"))?;
-        }
-    }
-    until("the router to go", PATIENCE, || {
-        let links = host.links()?;
-        ensure!(!links.iter().any(|link| link.starts_with("shoal")), "{links:?}");
-        Ok(())
-    })?;
-    fs::remove_dir_all(host.outside(&run))?;
-    let boot = host.folder().join("boot_id");
-    fs::write(&boot, fs::read("/proc/sys/kernel/random/uuid")?)?;
-    host.run(
-        "mount",
-        &format!("--bind {} /proc/sys/kernel/random/boot_id", boot.display()),
-    )
-    .map(drop)
 }
 
 fn restarted_task(host: &Host) -> Result<Netns> {

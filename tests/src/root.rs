@@ -1,0 +1,78 @@
+//! The root file system of a host: an overlay over the machine's, made by `scripts/private-root`.
+//!
+//! To put a file on one host only, write it below `host.folder()`, which the test and that host see at the same path, or
+//! call `host.write_file` with any other path. Other hosts see neither, and no host sees the machine's `/tmp` or `/var/tmp`.
+//! All hosts can read the source tree and the programs. `host.mount_shared` gives several hosts one writable folder.
+
+use crate::{Host, dist, keeper::Keeper};
+use anyhow::{Context, Result};
+use rustix::{
+    fs::CWD,
+    mount::{MoveMountFlags, OpenTreeFlags, move_mount, open_tree},
+};
+use std::{fs, path::Path, process::Command};
+use tempfile::TempDir;
+
+/// The mounts that survive a power-off. Each boot starts with a copy of this mount namespace.
+#[derive(Debug)]
+pub(crate) struct RootFileSystem {
+    pub(crate) mounts: Keeper,
+    _layers: TempDir,
+}
+
+impl RootFileSystem {
+    /// Creates a root with the machine's `folder` at its own path, and a tmpfs of `disk_size` on `folder/disk`.
+    pub(crate) fn new(folder: &Path, disk_size: Option<&str>) -> Result<Self> {
+        let layers = tempfile::Builder::new()
+            .prefix("shoal-root-")
+            .tempdir_in("/var/tmp")?;
+        let tree = Path::new(env!("CARGO_MANIFEST_DIR")).join("..").canonicalize()?;
+        let programs = dist().canonicalize();
+        let programs = programs.context("no programs: run `cargo xtask build --dev`")?;
+        let mut command = Command::new(tree.join("scripts/private-root"));
+        command.arg(layers.path());
+        command.arg("--read-only").arg(tree);
+        command.arg("--read-only").arg(programs);
+        command.arg("--bind").args([folder, folder]).arg("--");
+        let disk = folder.join("disk");
+        fs::create_dir(&disk)?;
+        let setup = disk_size.map(|size| format!("mount -t tmpfs -o size={size} disk {}", disk.display()));
+        Ok(Self {
+            mounts: Keeper::start_with(&mut command, &setup.unwrap_or_default())?,
+            _layers: layers,
+        })
+    }
+}
+
+impl Host {
+    /// Writes a file on this host only, and creates its folder.
+    pub fn write_file(&self, path: impl AsRef<Path>, content: impl AsRef<[u8]>) -> Result<()> {
+        let (path, content) = (path.as_ref(), content.as_ref());
+        let written = self.keeper.inside(|| {
+            fs::create_dir_all(path.parent().context("the path has no folder")?)?;
+            Ok(fs::write(path, content)?)
+        });
+        written.with_context(|| format!("cannot write {} on {}", path.display(), self.name()))
+    }
+
+    /// Reads a file of this host.
+    pub fn read_file(&self, path: impl AsRef<Path>) -> Result<String> {
+        let path = path.as_ref();
+        let content = self.keeper.inside(|| Ok(fs::read_to_string(path)?));
+        content.with_context(|| format!("cannot read {} on {}", path.display(), self.name()))
+    }
+
+    /// Mounts a folder of the machine, such as another host's `folder()`, at the same path on this host.
+    pub fn mount_shared(&self, folder: &Path) -> Result<()> {
+        for namespace in [&self.root.mounts, &self.keeper] {
+            let flags = OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC;
+            let mount = open_tree(CWD, folder, flags)?;
+            namespace.inside(|| {
+                fs::create_dir_all(folder)?;
+                move_mount(&mount, "", CWD, folder, MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH)?;
+                Ok(())
+            })?;
+        }
+        Ok(())
+    }
+}

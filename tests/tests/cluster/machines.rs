@@ -1,0 +1,68 @@
+//! The test hosts behave like separate machines: they share no files, and they can lose power.
+//!
+//! Other tests rely on these properties without checking them.
+
+use anyhow::{Context, Result, ensure};
+use shoal_tests::{HostOptions, Lan, Netns, PATIENCE, echo_over, finish, text, until};
+use std::{
+    fs,
+    io::{ErrorKind, Read},
+    path::Path,
+};
+
+const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
+
+#[test]
+fn a_file_of_one_host_is_on_no_other_host() -> Result<()> {
+    let lan = Lan::new()?;
+    let (one, two) = (lan.client("one")?, lan.client("two")?);
+    let in_folder = one.folder().join("file");
+    fs::write(&in_folder, "one")?;
+    ensure!(one.read_file(&in_folder)? == "one" && two.read_file(&in_folder).is_err());
+    for folder in ["/etc", "/srv/site", "/tmp", "/var/tmp", "/run", "/dev/shm"] {
+        let file = Path::new(folder).join("only-on-one");
+        one.write_file(&file, "one")?;
+        ensure!(one.read_file(&file)? == "one");
+        ensure!(two.read_file(&file).is_err() && !file.exists(), "{folder}");
+    }
+    two.mount_shared(one.folder())?;
+    ensure!(two.read_file(&in_folder)? == "one");
+    two.finish_bare()?;
+    one.finish_bare()
+}
+
+#[test]
+fn a_power_off_resets_no_connection_and_keeps_only_files() -> Result<()> {
+    let lan = Lan::new()?;
+    let options = HostOptions {
+        disk: Some("64m"),
+        ..HostOptions::default()
+    };
+    let mut hosts = shoal_tests::cluster_with(&lan, &["one"], &[], &options)?;
+    let host = &mut hosts[0];
+    let flags = ["--network", "bridge", "-p", "7007:7"];
+    host.create("echo", &flags, &shoal_tests::ECHO)?;
+    let echo = || {
+        until("the published port", PATIENCE, || {
+            let mut connection = lan.net.connect("198.51.100.11:7007")?;
+            echo_over(&mut connection, "hello").map(|()| connection)
+        })
+    };
+    let mut connection = echo()?;
+    let pid = text(host.containers()?.first().context("no container")?, "Pid");
+    host.write_file("/etc/kept", "")?;
+    host.write_file("/run/lost", "")?;
+    let boot = host.read_file(BOOT_ID)?;
+
+    host.power_off()?;
+    ensure!(Netns::of(&pid).is_err(), "the container survived");
+    connection.set_nonblocking(true)?;
+    let read = connection.read(&mut [0]).map_err(|error| error.kind());
+    ensure!(read == Err(ErrorKind::WouldBlock), "{read:?}");
+
+    host.start_daemon()?;
+    ensure!(host.read_file(BOOT_ID)? != boot);
+    ensure!(host.read_file("/etc/kept").is_ok() && host.read_file("/run/lost").is_err());
+    echo()?;
+    finish(hosts)
+}
