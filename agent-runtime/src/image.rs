@@ -61,7 +61,7 @@ pub use crate::archive::import::ImportError;
 pub use crate::archive::save::SaveError;
 use crate::registry::Origin;
 pub use crate::registry::{
-    BlobBytes, BlobSource, CERTS_DIRS, Credential, InsecureRegistry, Mirror, PullError, PushError,
+    BlobBytes, BlobSource, CERTS_DIRS, Credential, InsecureRegistry, Mirror, Proxies, PullError, PushError,
     RegistryError, RegistrySettingError, RegistrySettings, SourceError,
 };
 use crate::snapshot::Snapshots;
@@ -107,6 +107,17 @@ impl Images {
 
     pub(crate) fn store(&self) -> Arc<ImageStore> {
         Arc::clone(&self.store)
+    }
+
+    /// Returns the settings with which registries are reached.
+    #[must_use]
+    pub fn registry_settings(&self) -> &RegistrySettings {
+        self.client().settings()
+    }
+
+    /// Returns the anonymous HTTP client.
+    pub(crate) fn client(&self) -> &crate::registry::Registry {
+        &self.remote.client
     }
 
     /// Loads every image of an archive (`docker save` or OCI layout, plain or compressed), all or none.

@@ -13,11 +13,16 @@ mod credential;
 mod fetch;
 mod mirrors;
 mod origin;
+mod proxy;
 mod push;
+mod request;
 mod scheme;
 mod settings;
+mod signatures;
 mod tags;
+mod transport;
 mod trust;
+mod upload;
 
 #[cfg(test)]
 mod tests;
@@ -45,9 +50,11 @@ pub use credential::Credential;
 use fetch::{Fetch, fetch_layer};
 pub(crate) use origin::Origin;
 pub use origin::{BlobBytes, BlobSource, SourceError};
+pub use proxy::Proxies;
 pub(crate) use push::Push;
 pub use push::PushError;
 pub use settings::{CERTS_DIRS, InsecureRegistry, Mirror, RegistrySettingError, RegistrySettings};
+pub(crate) use transport::next_chunk;
 
 /// Layers that are fetched at once, as in Docker: more only share the same line.
 const PARALLEL_LAYERS: usize = 3;

@@ -6,7 +6,7 @@ use crate::args::{ImageArgs, NodeArgs};
 use crate::programs::{NamedPrograms, ProgramError, Programs};
 use serde::Deserialize;
 use shoal_agent_runtime::CDI_DIRS;
-use shoal_agent_runtime::image::{CERTS_DIRS, RegistrySettingError, RegistrySettings};
+use shoal_agent_runtime::image::{CERTS_DIRS, Proxies, RegistrySettingError, RegistrySettings};
 use shoal_core::model::{GenericAmount, GenericResources, Labels};
 use shoal_core::validate::{self, MAX_DEVICES, MAX_GENERIC_KINDS, is_generic_name, is_kind};
 use shoal_manager::PoolsAsked;
@@ -319,6 +319,7 @@ fn registries(
         insecure: all_of(insecure, "insecure-registries")?,
         mirrors: all_of(mirrors, "registry-mirrors")?,
         certs_dirs,
+        proxies: Proxies::from_variables(|name| std::env::var(name).ok()),
     })
 }
 

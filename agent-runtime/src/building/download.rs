@@ -4,19 +4,14 @@
 //! layer.
 
 use std::path::{Path, PathBuf};
-use std::time::{Duration, SystemTime};
+use std::time::SystemTime;
 
-use reqwest::{Client, Url, header};
+use reqwest::{Url, header};
 use sha2::{Digest as _, Sha256};
 use tokio::io::AsyncWriteExt;
 
 use crate::image::{Digest, Images};
-
-/// A connection that takes longer is given up.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// A server that sends nothing for so long is given up; a slow one is not.
-const READ_TIMEOUT: Duration = Duration::from_secs(60);
+use crate::registry::next_chunk;
 
 /// Larger files are refused: layers of images have no more.
 const MAX_BYTES: u64 = 16 << 30;
@@ -30,7 +25,7 @@ pub enum DownloadError {
     Request {
         url: String,
         #[source]
-        source: reqwest::Error,
+        source: std::io::Error,
     },
     #[error("{url} cannot be fetched: the server answers {status}")]
     Status { url: String, status: u16 },
@@ -68,12 +63,7 @@ impl Images {
             url: url.to_owned(),
             source,
         };
-        let client = Client::builder()
-            .connect_timeout(CONNECT_TIMEOUT)
-            .read_timeout(READ_TIMEOUT)
-            .user_agent(concat!("shoal/", env!("CARGO_PKG_VERSION")));
-        let client = client.build().map_err(failed)?;
-        let mut response = client.get(parsed).send().await.map_err(failed)?;
+        let mut response = self.client().get_file(parsed).await.map_err(failed)?;
         if !response.status().is_success() {
             let (url, status) = (url.to_owned(), response.status().as_u16());
             return Err(DownloadError::Status { url, status });
@@ -90,7 +80,7 @@ impl Images {
         let created = options.write(true).create_new(true).mode(0o600).open(&path);
         let mut file = created.await.map_err(disk)?;
         let (mut hasher, mut bytes) = (Sha256::new(), 0);
-        while let Some(piece) = response.chunk().await.map_err(failed)? {
+        while let Some(piece) = next_chunk(&mut response).await.map_err(failed)? {
             bytes += piece.len() as u64;
             if bytes > MAX_BYTES {
                 return Err(DownloadError::TooLarge { url: url.to_owned() });

@@ -27,7 +27,7 @@ pub enum ResolveError {
 /// What `Images` needs beyond this node.
 #[derive(Debug)]
 pub(super) struct Remote {
-    client: Registry,
+    pub(super) client: Registry,
     /// One turn a reference; those that nobody holds are forgotten.
     turns: Mutex<HashMap<Reference, Weak<tokio::sync::Mutex<()>>>>,
 }

@@ -54,6 +54,38 @@ impl Images {
             .unwrap_or(Err(TagError::Stopped))
     }
 
+    /// Tags an image that was pulled by `digest` with the tag that the digest was resolved from. The tag moves from another
+    /// pulled image, but not from one that was built or loaded here.
+    ///
+    /// # Errors
+    /// When the metadata cannot be read or written.
+    pub async fn tag_pulled(&self, tagged: &Reference, digest: &Digest) -> Result<(), TagError> {
+        if self
+            .known(tagged)
+            .await?
+            .is_some_and(|known| !known.may_have_moved)
+        {
+            return Ok(());
+        }
+        self.tag(&tagged.with_digest(digest.clone()).to_string(), tagged)
+            .await
+    }
+
+    /// Returns whether the image was fetched from the tag's repository by `digest`, and no image here has the tag.
+    ///
+    /// # Errors
+    /// When the metadata cannot be read.
+    pub async fn lacks_tag(&self, tagged: &Reference, digest: &Digest) -> Result<bool, TagError> {
+        let (store, tagged, pinned) = (
+            Arc::clone(&self.store),
+            tagged.clone(),
+            tagged.with_digest(digest.clone()),
+        );
+        let lacks =
+            move || Ok(store.records.named(&tagged)?.is_none() && store.records.named(&pinned)?.is_some());
+        blocking(lacks).await.unwrap_or(Err(TagError::Stopped))
+    }
+
     /// Removes those of these images, by manifest, that no container was made from and that were not used after the
     /// time beside them.
     ///

@@ -8,8 +8,10 @@ use std::time::Duration;
 use reqwest::StatusCode;
 use serde::Deserialize;
 
+use super::auth::{Access, Demand};
 use super::credential::Credential;
 use super::origin::SourceError;
+use super::transport::next_chunk;
 use crate::image::{Digest, ImageEvent, Progress, Reference};
 
 /// Failures in a row, without a byte in between, after which a request is given up.
@@ -43,6 +45,18 @@ pub enum RegistryError {
         #[source]
         source: Arc<dyn std::error::Error + Send + Sync>,
     },
+    /// No connection through a proxy.
+    #[error(
+        "registry {registry} cannot be reached through the proxy {proxy}; to connect directly, add {host} to NO_PROXY in \
+         the daemon's environment"
+    )]
+    Proxy {
+        registry: String,
+        proxy: String,
+        host: String,
+        #[source]
+        source: std::io::Error,
+    },
     /// There is no such image.
     #[error("registry {registry} has no {name}")]
     NotFound { registry: String, name: String },
@@ -67,6 +81,20 @@ pub enum RegistryError {
     Login {
         registry: String,
         name: String,
+        user: String,
+        /// As in `Denied`.
+        server: String,
+        message: String,
+    },
+    /// The user, or an anonymous client, may not write to the repository.
+    #[error(
+        "registry {registry} does not allow {user} to push to {repository}{message}: log in as a user with write access \
+         (\"shoal login{server}\")"
+    )]
+    PushDenied {
+        registry: String,
+        repository: String,
+        /// `user "NAME"` or `anonymous users`.
         user: String,
         /// As in `Denied`.
         server: String,
@@ -202,7 +230,7 @@ impl Refusal {
         let mut body = Vec::new();
         // A body that breaks off explains as much as has come.
         while body.len() < MAX_BODY_BYTES
-            && let Ok(Some(chunk)) = response.chunk().await
+            && let Ok(Some(chunk)) = next_chunk(&mut response).await
         {
             body.extend_from_slice(&chunk);
         }
@@ -252,18 +280,36 @@ impl Refusal {
         }
     }
 
-    /// The same for an image that this user, or an anonymous one, may not have.
-    pub(super) fn denied(self, reference: &Reference, credential: Option<&Credential>) -> Attempt {
+    /// Returns the error for access that is denied to this user, or to an anonymous one.
+    pub(super) fn denied(self, demand: &Demand<'_>, credential: Option<&Credential>) -> Attempt {
+        let reference = demand.reference;
         let (registry, name) = (reference.registry().to_owned(), reference.familiar());
         let message = match self.message.as_str() {
             "" => String::new(),
             text => format!(" ({text})"),
         };
+        if !demand.is_registry {
+            let other = demand.url.origin().ascii_serialization();
+            let problem = format!(
+                "it refers to {other}, which demands authorization{message}; a login is sent only to the registry and its \
+                 token server"
+            );
+            return Attempt::unusable(reference, problem);
+        }
         let server = match registry.as_str() {
             "docker.io" => String::new(),
             other => format!(" {other}"),
         };
         Attempt::last(match credential {
+            _ if demand.access == Access::Push => RegistryError::PushDenied {
+                registry,
+                repository: reference.repository().to_owned(),
+                user: credential.map_or("anonymous users".to_owned(), |login| {
+                    format!("user {:?}", login.username)
+                }),
+                server,
+                message,
+            },
             Some(credential) => RegistryError::Login {
                 registry,
                 name,

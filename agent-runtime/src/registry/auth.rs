@@ -1,6 +1,6 @@
 //! Answers a registry's demand for authorization, and keeps what was granted while it is valid.
 //!
-//! Asked by `client` when a request is refused with 401. The user's credential goes to the registry that the image
+//! Called by `request` when a request is refused with 401. The user's credential goes to the registry that the image
 //! names and to the token server that this registry names, and to nobody whom either redirects to.
 
 use std::collections::HashMap;
@@ -8,14 +8,14 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use reqwest::header::HeaderValue;
-use reqwest::{Response, Url};
+use reqwest::{Method, Response, Url};
 use serde::Deserialize;
 
 use super::attempt::{Attempt, Refusal, unreachable};
 use super::challenge::Challenge;
 use super::connections::{Connection, Connections};
 use super::credential::Credential;
-use super::settings::host_of;
+use super::transport::{IDLE_TIMEOUT, MAX_REDIRECTS, read_body, redirect_target, send, shares_login};
 use crate::image::Reference;
 
 /// How long a token lives that does not say it (Docker's token specification).
@@ -28,10 +28,49 @@ const MARGIN: Duration = Duration::from_secs(5);
 const MAX_TOKENS: usize = 1000;
 
 /// Bytes of a token server's answer.
-const MAX_ANSWER_BYTES: usize = 1 << 20;
+const MAX_ANSWER_BYTES: u64 = 1 << 20;
 
 /// Host and port of a server with its scheme, and the repository for which it granted something.
 type Place = (String, String);
+
+/// The rights that a request needs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Access {
+    /// None: the request only checks a login.
+    Login,
+    Pull,
+    Push,
+}
+
+/// A server's demand for authorization.
+pub(super) struct Demand<'a> {
+    pub(super) reference: &'a Reference,
+    pub(super) access: Access,
+    /// The URL that was refused.
+    pub(super) url: &'a Url,
+    /// False for a server that the registry redirected to or named for an upload.
+    pub(super) is_registry: bool,
+}
+
+impl Demand<'_> {
+    /// Returns the scopes to request, separated by spaces.
+    ///
+    /// A push asks for both rights from its first request on, though that is a read: some registries create a repository
+    /// only when they issue a token for pushing.
+    fn scopes(&self, challenged: Option<&str>) -> String {
+        let pull = format!("repository:{}:pull", self.reference.repository());
+        match (self.access, challenged) {
+            (Access::Login, scopes) => scopes.unwrap_or_default().to_owned(),
+            (Access::Pull, scopes) => scopes.map_or(pull, str::to_owned),
+            (Access::Push, scopes) => {
+                let push = format!("{pull},push");
+                let others = scopes.unwrap_or_default().split_whitespace();
+                let others = others.filter(|scope| *scope != pull && *scope != push);
+                others.fold(push.clone(), |all, scope| format!("{all} {scope}"))
+            }
+        }
+    }
+}
 
 /// What servers granted to one user, or to an anonymous one. Cheap to clone.
 #[derive(Clone, Default)]
@@ -62,23 +101,17 @@ impl Grants {
         (Instant::now() < *until).then(|| header.clone())
     }
 
-    pub(super) fn forget(&self, url: &Url, reference: &Reference) {
-        self.known().remove(&place(url, reference));
-    }
-
-    /// Answers the demand that came with a refused request. `default_scope` is asked for where the demand names none;
-    /// `is_registry` says whether the registry itself refused it.
+    /// Obtains the header that a response 401 demands, in place of any earlier one.
     pub(super) async fn obtain(
         &self,
         (connections, registry): (&Connections, &Connection),
-        (reference, default_scope): (&Reference, &str),
+        demand: &Demand<'_>,
         refused: Response,
-        is_registry: bool,
     ) -> Result<(), Attempt> {
-        let credential = self.credential.as_deref().filter(|_| is_registry);
-        let (challenge, url) = (Challenge::of(refused.headers()), refused.url().clone());
+        let credential = self.credential();
+        let challenge = Challenge::of(refused.headers());
         let refusal = Refusal::read(refused).await;
-        let denied = || refusal.clone().denied(reference, credential);
+        let denied = || refusal.clone().denied(demand, credential);
         let (header, life) = match challenge {
             None => return Err(denied()),
             Some(Challenge::Basic) => {
@@ -96,14 +129,14 @@ impl Grants {
                 match registry_token.filter(|token| !token.is_empty()) {
                     Some(token) => (format!("Bearer {token}"), DEFAULT_LIFE),
                     None => {
-                        let question = TokenQuestion {
-                            reference,
+                        let request = TokenRequest {
+                            demand,
                             realm: &realm,
                             service: service.as_deref().unwrap_or_default(),
-                            scope: scope.as_deref().unwrap_or(default_scope),
+                            scope: &demand.scopes(scope.as_deref()),
                             credential,
                         };
-                        question.ask(connections, registry, &url).await?
+                        request.ask(connections, registry).await?
                     }
                 }
             }
@@ -117,7 +150,7 @@ impl Grants {
             known.clear();
         }
         let until = Instant::now() + life.saturating_sub(MARGIN);
-        known.insert(place(&url, reference), (header, until));
+        known.insert(place(demand.url, demand.reference), (header, until));
         Ok(())
     }
 
@@ -144,59 +177,48 @@ fn basic(credential: &Credential) -> String {
     format!("Basic {}", base64::engine::general_purpose::STANDARD.encode(pair))
 }
 
-/// One question to a token server (<https://distribution.github.io/distribution/spec/auth/token/>).
-struct TokenQuestion<'a> {
-    reference: &'a Reference,
+/// One request to a token server (<https://distribution.github.io/distribution/spec/auth/token/>).
+struct TokenRequest<'a> {
+    demand: &'a Demand<'a>,
     realm: &'a str,
     service: &'a str,
     scope: &'a str,
     credential: Option<&'a Credential>,
 }
 
-impl TokenQuestion<'_> {
+impl TokenRequest<'_> {
     /// The header for the token, and how long it lives.
     async fn ask(
         &self,
         connections: &Connections,
         registry: &Connection,
-        url: &Url,
     ) -> Result<(String, Duration), Attempt> {
-        let reference = self.reference;
+        let reference = self.demand.reference;
         let unusable = |problem: String| Attempt::unusable(reference, problem);
         let realm = Url::parse(self.realm)
             .map_err(|error| unusable(format!("the address of its token server is not usable: {error}")))?;
-        if self.credential.is_some() && url.scheme() == "https" && realm.scheme() != "https" {
+        if self.credential.is_some() && self.demand.url.scheme() == "https" && realm.scheme() != "https" {
             return Err(unusable(
                 "its token server speaks plain HTTP, over which no login is sent".to_owned(),
             ));
         }
-        let connection = connections.to_token_server(&host_of(&realm), registry).await;
-        let connection = connection.map_err(Attempt::last)?;
-        let mut response = self
-            .request(&connection.http, realm.clone())
-            .send()
-            .await
-            .map_err(|source| connection.failed(reference, source))?;
+        let response = self.send(connections, registry, &realm).await?;
         let status = response.status();
         if matches!(status.as_u16(), 400 | 401 | 403) {
-            return Err(Refusal::read(response).await.denied(reference, self.credential));
+            return Err(Refusal::read(response).await.denied(self.demand, self.credential));
         }
         if !status.is_success() {
             return Err(Refusal::read(response).await.attempt(reference, "its token"));
         }
-        let mut bytes = Vec::new();
-        while let Some(chunk) = response
-            .chunk()
-            .await
+        let body = read_body(response, MAX_ANSWER_BYTES).await;
+        let too_large = || {
+            unusable(format!(
+                "its token server sends more than {MAX_ANSWER_BYTES} bytes"
+            ))
+        };
+        let bytes = body
             .map_err(|source| unreachable(reference, source))?
-        {
-            if bytes.len() + chunk.len() > MAX_ANSWER_BYTES {
-                return Err(unusable(format!(
-                    "its token server sends more than {MAX_ANSWER_BYTES} bytes"
-                )));
-            }
-            bytes.extend_from_slice(&chunk);
-        }
+            .ok_or_else(too_large)?;
         let answer: Option<TokenAnswer> = serde_json::from_slice(&bytes).ok();
         // The answer may hold a token, so no error quotes it.
         let no_token = || unusable("its token server sends no token".to_owned());
@@ -208,40 +230,69 @@ impl TokenQuestion<'_> {
         Ok((format!("Bearer {}", token.ok_or_else(no_token)?), life))
     }
 
-    fn request(&self, http: &reqwest::Client, mut realm: Url) -> reqwest::RequestBuilder {
-        let identity = self.credential.map(|known| known.identity_token.as_str());
-        if let Some(identity) = identity.filter(|token| !token.is_empty()) {
-            let mut form = realm.clone();
-            form.set_query(None);
-            form.query_pairs_mut()
-                .append_pair("grant_type", "refresh_token")
-                .append_pair("service", self.service)
-                .append_pair("scope", self.scope)
-                .append_pair("client_id", "shoal")
-                .append_pair("refresh_token", identity);
-            let kind = "application/x-www-form-urlencoded";
-            let body = form.query().unwrap_or_default().to_owned();
-            return http
-                .post(realm)
-                .header(reqwest::header::CONTENT_TYPE, kind)
-                .body(body);
-        }
-        {
-            let mut query = realm.query_pairs_mut();
-            for scope in self.scope.split_whitespace() {
-                query.append_pair("scope", scope);
+    /// Sends the request and follows redirects. The login is sent to the realm's server only.
+    async fn send(
+        &self,
+        connections: &Connections,
+        registry: &Connection,
+        realm: &Url,
+    ) -> Result<Response, Attempt> {
+        let reference = self.demand.reference;
+        let form = self.refresh_form(realm);
+        let (method, mut url) = match form {
+            Some(_) => (Method::POST, realm.clone()),
+            None => (Method::GET, self.with_query(realm.clone())),
+        };
+        for _ in 0..=MAX_REDIRECTS {
+            let connection = connections
+                .to_other(&url, registry)
+                .await
+                .map_err(Attempt::last)?;
+            let request = connection.http.request(method.clone(), url.clone());
+            let request = match (self.credential.filter(|_| shares_login(realm, &url)), &form) {
+                (Some(_), Some(form)) => request
+                    .header(reqwest::header::CONTENT_TYPE, "application/x-www-form-urlencoded")
+                    .body(form.clone()),
+                (Some(login), None) => request.basic_auth(&login.username, Some(&login.password)),
+                (None, Some(_)) => {
+                    let other = url.origin().ascii_serialization();
+                    let problem = format!("its token server redirects to {other}, to which no login is sent");
+                    return Err(Attempt::unusable(reference, problem));
+                }
+                (None, None) => request,
+            };
+            let sent = send(request, IDLE_TIMEOUT).await;
+            let response = sent.map_err(|source| connection.failed(reference, &url, source))?;
+            match redirect_target(&method, &url, &response) {
+                Some(target) => url = target,
+                None => return Ok(response),
             }
-            if !self.service.is_empty() {
-                query.append_pair("service", self.service);
-            }
-            if let Some(credential) = self.credential {
-                query.append_pair("account", &credential.username);
-            }
         }
-        let request = http.get(realm);
-        match self.credential {
-            Some(credential) => request.basic_auth(&credential.username, Some(&credential.password)),
-            None => request,
-        }
+        let problem = format!("its token server redirects more than {MAX_REDIRECTS} times");
+        Err(Attempt::unusable(reference, problem))
+    }
+
+    /// Returns the OAuth 2 form for a login that has an identity token.
+    fn refresh_form(&self, realm: &Url) -> Option<String> {
+        let identity = Some(&self.credential?.identity_token).filter(|token| !token.is_empty())?;
+        let mut form = realm.clone();
+        form.query_pairs_mut()
+            .clear()
+            .append_pair("grant_type", "refresh_token")
+            .append_pair("service", self.service)
+            .append_pair("scope", self.scope)
+            .append_pair("client_id", "shoal")
+            .append_pair("refresh_token", identity);
+        form.query().map(str::to_owned)
+    }
+
+    fn with_query(&self, mut realm: Url) -> Url {
+        let scopes = self.scope.split_whitespace().map(|scope| ("scope", scope));
+        let service = Some(("service", self.service)).filter(|_| !self.service.is_empty());
+        let account = self.credential.map(|login| ("account", login.username.as_str()));
+        realm
+            .query_pairs_mut()
+            .extend_pairs(scopes.chain(service).chain(account));
+        realm
     }
 }

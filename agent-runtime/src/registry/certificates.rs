@@ -149,6 +149,13 @@ fn read(path: &Path) -> Result<Vec<u8>, FileProblem> {
             format!("it is larger than {MAX_FILE_BYTES} bytes"),
         ));
     }
+    // Windows adds a byte-order mark, and may write UTF-16. PEM is ASCII, so dropping all other bytes decodes both.
+    if matches!(
+        bytes[..],
+        [0xef, 0xbb, 0xbf, ..] | [0xff, 0xfe, ..] | [0xfe, 0xff, ..]
+    ) {
+        bytes.retain(|byte| (1..0x80).contains(byte));
+    }
     Ok(bytes)
 }
 

@@ -11,14 +11,15 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use reqwest::Client;
+use reqwest::{Client, Proxy, Url, redirect};
 use rustls::AlertDescription as Alert;
 use rustls::crypto::CryptoProvider;
 
 use super::attempt::{Attempt, RegistryError, unreachable};
 use super::certificates::{Certificates, FileProblem, Stamp, stamp};
-use super::settings::{InsecureRegistry, RegistrySettings};
-use super::trust;
+use super::proxy::without_login;
+use super::settings::{InsecureRegistry, RegistrySettings, host_of, is_loopback, name_of};
+use super::{signatures, trust};
 use crate::image::Reference;
 
 /// A connection that takes longer is given up.
@@ -27,8 +28,9 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The same for a mirror: its registry can be asked instead.
 const MIRROR_CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// A registry that sends nothing for so long is given up; a slow one is not.
-const READ_TIMEOUT: Duration = Duration::from_secs(30);
+/// Time after which the kernel closes a connection whose peer accepts no data. The default of `reqwest`, 30 s, is too short
+/// for a registry that waits for its storage during an upload.
+const TCP_USER_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Clients kept; all are forgotten when there are more.
 const MAX_CLIENTS: usize = 100;
@@ -37,7 +39,7 @@ const MAX_CLIENTS: usize = 100;
 pub(super) const HUB_HOST: &str = "registry-1.docker.io";
 
 /// What one client was made for.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 struct Purpose {
     folder: Option<PathBuf>,
     is_lenient: bool,
@@ -56,7 +58,7 @@ pub(super) struct Connection {
     certificates: Arc<Certificates>,
     /// Where certificates for the host are, or belong.
     folder: PathBuf,
-    has_folder: bool,
+    settings: Arc<RegistrySettings>,
 }
 
 /// Cheap to clone.
@@ -69,8 +71,8 @@ pub(super) struct Connections {
 
 impl Connections {
     pub(super) fn new(settings: Arc<RegistrySettings>) -> Self {
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
-        // Whoever came first has set the same provider.
+        let provider = Arc::new(signatures::provider());
+        // Other HTTPS clients of the process use the default. Installing fails only if it was done before.
         drop(CryptoProvider::install_default((*provider).clone()));
         Self {
             settings,
@@ -79,24 +81,64 @@ impl Connections {
         }
     }
 
-    /// The way to a registry, a mirror or a token server, by `host[:port]`.
+    pub(super) fn settings(&self) -> &RegistrySettings {
+        &self.settings
+    }
+
+    /// Returns the connection to a registry or mirror, by `host[:port]`.
     pub(super) async fn to(&self, host: &str, is_mirror: bool) -> Result<Connection, RegistryError> {
+        let (purpose, folder, files) = self.purpose(host).await;
+        self.open(host, Purpose { is_mirror, ..purpose }, folder, files)
+    }
+
+    /// Returns the connection to a server that a registry refers to. As in Docker, the registry's TLS settings apply, unless
+    /// the server has its own.
+    pub(super) async fn to_other(
+        &self,
+        url: &Url,
+        registry: &Connection,
+    ) -> Result<Connection, RegistryError> {
+        let host = host_of(url);
+        let (purpose, folder, files) = self.purpose(&host).await;
+        if purpose == Purpose::default() {
+            return Ok(registry.clone());
+        }
+        self.open(&host, purpose, folder, files)
+    }
+
+    /// Returns a client that trusts the system's CAs only.
+    pub(super) fn to_web(&self) -> Result<Client, RegistryError> {
+        Ok(self
+            .open("", Purpose::default(), PathBuf::new(), Stamp::new())?
+            .http)
+    }
+
+    /// Returns the kind of client that a host needs, its folder of certificates, and that folder's state.
+    async fn purpose(&self, host: &str) -> (Purpose, PathBuf, Stamp) {
         let is_named_insecure = self.is_named_insecure(host).await;
         let (folder, files) = self.folder(host);
+        let purpose = Purpose {
+            folder: files.is_some().then(|| folder.clone()),
+            // Certificates that were provided for a loopback registry are checked.
+            is_lenient: is_named_insecure || (is_loopback(host) && files.as_ref().is_none_or(Vec::is_empty)),
+            is_mirror: false,
+        };
+        (purpose, folder, files.unwrap_or_default())
+    }
+
+    fn open(
+        &self,
+        host: &str,
+        purpose: Purpose,
+        folder: PathBuf,
+        files: Stamp,
+    ) -> Result<Connection, RegistryError> {
         let file_problem = |problem: FileProblem| RegistryError::CertificateFile {
             registry: host.to_owned(),
             file: problem.file.display().to_string(),
             problem: problem.problem,
         };
-        let has_folder = files.is_some();
-        let files = files.unwrap_or_default();
-        // Whoever gives certificates for a loopback registry wants them used.
-        let is_lenient = is_named_insecure || (is_loopback(host) && files.is_empty());
-        let purpose = Purpose {
-            folder: has_folder.then(|| folder.clone()),
-            is_lenient,
-            is_mirror,
-        };
+        let is_lenient = purpose.is_lenient;
         let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
         let (http, certificates) = match known.get(&purpose) {
             Some((stamp, http, certificates)) if *stamp == files => (http.clone(), Arc::clone(certificates)),
@@ -116,19 +158,8 @@ impl Connections {
             is_lenient,
             certificates,
             folder,
-            has_folder,
+            settings: Arc::clone(&self.settings),
         })
-    }
-
-    /// The way to a registry's token server. As in Docker the registry's certificates count for it, unless it has its own.
-    pub(super) async fn to_token_server(
-        &self,
-        host: &str,
-        registry: &Connection,
-    ) -> Result<Connection, RegistryError> {
-        let own = self.to(host, false).await?;
-        let has_own = own.is_lenient || own.has_folder || registry.is_lenient;
-        Ok(if has_own { own } else { registry.clone() })
     }
 
     fn client(&self, purpose: &Purpose, certificates: &Certificates) -> Result<Client, RegistryError> {
@@ -136,16 +167,15 @@ impl Connections {
             true => MIRROR_CONNECT_TIMEOUT,
             false => CONNECT_TIMEOUT,
         };
-        let mut builder = Client::builder()
+        let tls = trust::config(certificates, purpose.is_lenient, Arc::clone(&self.provider));
+        let proxies = self.settings.proxies.clone();
+        let builder = Client::builder()
             .connect_timeout(connect_timeout)
-            .read_timeout(READ_TIMEOUT)
+            .tcp_user_timeout(TCP_USER_TIMEOUT)
+            .redirect(redirect::Policy::none())
+            .proxy(Proxy::custom(move |url| proxies.select(url).cloned()))
+            .tls_backend_preconfigured(tls.map_err(RegistryError::Tls)?)
             .user_agent(concat!("shoal/", env!("CARGO_PKG_VERSION")));
-        if purpose.is_lenient {
-            builder = builder.tls_danger_accept_invalid_certs(true);
-        } else if purpose.folder.is_some() {
-            let tls = trust::config(certificates, Arc::clone(&self.provider));
-            builder = builder.tls_backend_preconfigured(tls.map_err(RegistryError::Tls)?);
-        }
         builder.build().map_err(RegistryError::Setup)
     }
 
@@ -192,11 +222,11 @@ impl Connections {
 
 impl Connection {
     /// What a request that got no answer means.
-    pub(super) fn failed(&self, reference: &Reference, error: reqwest::Error) -> Attempt {
+    pub(super) fn failed(&self, reference: &Reference, url: &Url, error: io::Error) -> Attempt {
         let problem = match tls_error(&error) {
             Some(rustls::Error::InvalidCertificate(_)) => self.untrusted(),
             Some(rustls::Error::AlertReceived(alert)) if is_about_certificates(*alert) => self.refused(),
-            _ => return unreachable(reference, error),
+            _ => return self.unreachable(reference, url, error),
         };
         Attempt::last(RegistryError::Certificate {
             registry: reference.registry().to_owned(),
@@ -208,6 +238,22 @@ impl Connection {
     /// The client certificates, for an answer that is about them.
     pub(super) fn client_files(&self) -> &[String] {
         &self.certificates.client_files
+    }
+
+    fn unreachable(&self, reference: &Reference, url: &Url, source: io::Error) -> Attempt {
+        let Some(proxy) = self.settings.proxies.select(url) else {
+            return unreachable(reference, source);
+        };
+        let error = RegistryError::Proxy {
+            registry: reference.registry().to_owned(),
+            proxy: without_login(proxy),
+            host: host_of(url),
+            source,
+        };
+        Attempt {
+            again: true,
+            ..Attempt::last(error)
+        }
     }
 
     fn untrusted(&self) -> String {
@@ -233,21 +279,6 @@ impl Connection {
     }
 }
 
-/// The part of `host[:port]` before the port, without brackets.
-fn name_of(host: &str) -> &str {
-    match host.strip_prefix('[') {
-        Some(rest) => rest.split(']').next().unwrap_or_default(),
-        None => host.split(':').next().unwrap_or_default(),
-    }
-}
-
-/// Is `host[:port]` on the loopback device, by its name or address alone?
-fn is_loopback(host: &str) -> bool {
-    let name = name_of(host);
-    name.eq_ignore_ascii_case("localhost")
-        || name.parse::<IpAddr>().is_ok_and(|address| address.is_loopback())
-}
-
 /// What a server sends that does not accept its client's certificate, or got none (RFC 8446, section 6.2).
 fn is_about_certificates(alert: Alert) -> bool {
     let all = [
@@ -264,7 +295,7 @@ fn is_about_certificates(alert: Alert) -> bool {
 }
 
 /// The fault of TLS behind an error. An `io::Error` is not the source of what it wraps, but holds it.
-fn tls_error(error: &reqwest::Error) -> Option<&rustls::Error> {
+pub(super) fn tls_error(error: &io::Error) -> Option<&rustls::Error> {
     let mut next: Option<&(dyn Error + 'static)> = Some(error);
     while let Some(error) = next {
         if let Some(found) = error.downcast_ref() {

@@ -4,28 +4,19 @@
 //! length is known; one that breaks off is begun anew.
 
 use std::fs::File;
-use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
 
-use bytes::Bytes;
-use futures::Stream;
-use http_body::{Body, Frame, SizeHint};
 use reqwest::{Method, header};
-use tokio_util::io::ReaderStream;
 
 use super::attempt::{Attempt, RegistryError, pause};
-use super::client::{Question, Registry, Sent};
+use super::auth::Access;
+use super::client::Registry;
+use super::request::Request;
+use super::upload::{BlobFile, Upload};
 use crate::building::BuildingError;
 use crate::image::manifest::{Descriptor, Document, parse_document};
 use crate::image::store::ImageStore;
 use crate::image::{Digest, DocumentError, ImageEvent, LookupError, Progress, Reference, find};
-
-/// Read at once from a blob's file.
-const PIECE_BYTES: usize = 128 << 10;
-
-/// Between two events of how far a layer is.
-const STEP_BYTES: u64 = 1 << 20;
 
 /// Why an image was not pushed. Blobs that arrived before stay at the registry, which removes what nothing names.
 #[derive(Debug, thiserror::Error)]
@@ -145,15 +136,17 @@ impl Push<'_> {
     async fn try_blob(&self, blob: &Descriptor, file: File, is_layer: bool) -> Result<bool, Attempt> {
         let (digest, repository) = (&blob.digest, self.reference.repository());
         let path = format!("{repository}/blobs/{digest}");
-        match self.registry.request(&self.question(Method::HEAD, path)).await {
+        match self.registry.request(&self.request(Method::HEAD, path)).await {
             Ok(_) => return Ok(false),
-            Err(Attempt {
-                error: RegistryError::NotFound { .. },
-                ..
-            }) => {}
-            Err(attempt) => return Err(attempt),
+            Err(attempt) if attempt.again => return Err(attempt),
+            // Some registries refuse reads from a repository that does not exist yet. If the refusal is real, the response
+            // to the POST explains it, which one to HEAD cannot.
+            Err(_) => {}
         }
-        let begin = self.question(Method::POST, format!("{repository}/blobs/uploads/"));
+        let begin = Request {
+            upload: Some(Upload::Empty),
+            ..self.request(Method::POST, format!("{repository}/blobs/uploads/"))
+        };
         let begun = self.registry.request(&begin).await?;
         let location = begun.headers().get(header::LOCATION);
         let location = location.and_then(|value| value.to_str().ok());
@@ -163,12 +156,20 @@ impl Push<'_> {
             return Err(Attempt::unusable(self.reference, problem));
         };
         place.query_pairs_mut().append_pair("digest", &digest.to_string());
-        let told = is_layer.then(|| (digest.clone(), self.progress.clone()));
-        let body = FileBody::new(file, blob.size, told);
-        let send = Question {
-            sent: Some(Sent::once(reqwest::Body::wrap(body), "application/octet-stream")),
+        let body = BlobFile {
+            file: Arc::new(file),
+            digest: digest.clone(),
+            size: blob.size,
+            progress: if is_layer {
+                self.progress.clone()
+            } else {
+                Progress::none()
+            },
+        };
+        let send = Request {
+            upload: Some(Upload::Blob(body)),
             url: Some(place),
-            ..self.question(Method::PUT, String::new())
+            ..self.request(Method::PUT, String::new())
         };
         self.registry.request(&send).await?;
         Ok(true)
@@ -178,76 +179,21 @@ impl Push<'_> {
     async fn name(&self, manifest: &[u8], media_type: &str) -> Result<(), Attempt> {
         let (repository, tag) = (self.reference.repository(), self.reference.tag());
         let path = format!("{repository}/manifests/{}", tag.unwrap_or("latest"));
-        let send = Question {
-            sent: Some(Sent::once(manifest.to_vec().into(), media_type)),
-            ..self.question(Method::PUT, path)
+        let send = Request {
+            upload: Some(Upload::Manifest {
+                bytes: manifest,
+                media_type,
+            }),
+            ..self.request(Method::PUT, path)
         };
         self.registry.request(&send).await.map(drop)
     }
 
-    fn question(&self, method: Method, path: String) -> Question<'_> {
-        Question {
-            reference: self.reference,
+    fn request(&self, method: Method, path: String) -> Request<'_> {
+        Request {
             method,
-            path,
-            url: None,
-            scope: format!("repository:{}:pull,push", self.reference.repository()),
-            name: self.reference.familiar(),
-            accept: &["*/*"],
-            offset: 0,
-            sent: None,
+            access: Access::Push,
+            ..Request::get(self.reference, path, self.reference.familiar())
         }
-    }
-}
-
-/// A file that is sent with its length ahead.
-struct FileBody {
-    pieces: ReaderStream<tokio::fs::File>,
-    size: u64,
-    done: u64,
-    shown: u64,
-    told: Option<(Digest, Progress)>,
-}
-
-impl FileBody {
-    fn new(file: File, size: u64, told: Option<(Digest, Progress)>) -> Self {
-        let file = tokio::fs::File::from_std(file);
-        Self {
-            pieces: ReaderStream::with_capacity(file, PIECE_BYTES),
-            size,
-            done: 0,
-            shown: 0,
-            told,
-        }
-    }
-}
-
-impl Body for FileBody {
-    type Data = Bytes;
-    type Error = std::io::Error;
-
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, std::io::Error>>> {
-        let polled = Pin::new(&mut self.pieces).poll_next(context);
-        if let Poll::Ready(Some(Ok(piece))) = &polled {
-            self.done += piece.len() as u64;
-            if self.done - self.shown >= STEP_BYTES || self.done == self.size {
-                self.shown = self.done;
-                if let Some((digest, progress)) = &self.told {
-                    progress.send(ImageEvent::LayerPushing {
-                        digest: digest.clone(),
-                        bytes: self.done,
-                        total: self.size,
-                    });
-                }
-            }
-        }
-        polled.map(|piece| piece.map(|piece| piece.map(Frame::data)))
-    }
-
-    fn size_hint(&self) -> SizeHint {
-        SizeHint::with_exact(self.size - self.done)
     }
 }

@@ -1,21 +1,37 @@
-//! Whether a registry is spoken to by HTTPS or plain HTTP.
+//! Selects HTTPS or plain HTTP for a registry.
 //!
-//! As in Docker, registries on the loopback device need neither TLS nor a known certificate, nor do those that the
-//! settings name as insecure. Which of the two one of them speaks is found out once; every other registry gets HTTPS.
+//! As in Docker, insecure and loopback registries are tried with HTTPS first and with plain HTTP second. The result is
+//! cached. Every other registry gets HTTPS.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
-use reqwest::{Client, StatusCode};
+use futures::FutureExt;
+use reqwest::Client;
 
-use super::connections::Connection;
+use super::connections::{Connection, tls_error};
+use super::transport::{IDLE_TIMEOUT, send};
 
-/// What insecure registries speak, as far as they were asked. Cheap to clone.
+/// Time after which plain HTTP is tried while HTTPS is still pending: a firewall may drop packets for port 443, and a plain
+/// server may never answer a TLS handshake.
+const HTTPS_HEAD_START: Duration = Duration::from_secs(2);
+
+/// The schemes of the insecure registries that were probed. Cheap to clone.
 #[derive(Clone, Default)]
 pub(super) struct Schemes(Arc<Mutex<HashMap<String, &'static str>>>);
 
+/// The result of a probe, from worst to best.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Probe {
+    NoAnswer,
+    /// A TLS alert or an error status, which may come from a proxy or another web site on the host.
+    Error,
+    Registry,
+}
+
 impl Schemes {
-    /// The scheme by which a registry is spoken to, by `host[:port]`.
+    /// Returns the scheme for `host[:port]`.
     pub(super) async fn of(&self, host: &str, connection: &Connection) -> &'static str {
         if !connection.is_lenient {
             return "https";
@@ -24,33 +40,50 @@ impl Schemes {
         if let Some(scheme) = known {
             return scheme;
         }
-        let Some(scheme) = ask(&connection.http, host).await else {
+        let Some(scheme) = Box::pin(detect(&connection.http, host)).await else {
             return "http";
         };
         self.found().insert(host.to_owned(), scheme);
         scheme
     }
 
-    /// Has the host asked again: it did not understand, so another server may listen there by now.
+    /// Removes a cached scheme after a failure, since another server may listen there by now.
     pub(super) fn forget(&self, host: &str) {
         self.found().remove(host);
     }
 
-    /// Every change under the lock is one insertion or removal.
+    /// Ignoring a poisoned lock is safe: each update is one insertion or removal.
     fn found(&self) -> MutexGuard<'_, HashMap<String, &'static str>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// Plain HTTP first: a server that speaks TLS refuses it at once, while one without TLS may wait for the rest of what it
-/// takes for a request. `None` when the registry does not answer at all.
-async fn ask(http: &Client, host: &str) -> Option<&'static str> {
-    let plain = http.get(format!("http://{host}/v2/")).send().await;
-    match plain {
-        Ok(answer) if answer.status() != StatusCode::BAD_REQUEST => return Some("http"),
-        Err(error) if error.is_connect() || error.is_timeout() => return None,
-        Ok(_) | Err(_) => {}
+/// Returns `None` if the host answers neither scheme.
+async fn detect(http: &Client, host: &str) -> Option<&'static str> {
+    let secure = probe(http, format!("https://{host}/v2/")).shared();
+    if tokio::time::timeout(HTTPS_HEAD_START, secure.clone()).await == Ok(Probe::Registry) {
+        return Some("https");
     }
-    let secure = http.get(format!("https://{host}/v2/")).send().await;
-    Some(if secure.is_ok() { "https" } else { "http" })
+    let plain = tokio::select! {
+        biased;
+        Probe::Registry = secure.clone() => return Some("https"),
+        plain = probe(http, format!("http://{host}/v2/")) => plain,
+    };
+    if plain == Probe::Registry {
+        return Some("http");
+    }
+    match secure.await {
+        secure if plain > secure => Some("http"),
+        Probe::NoAnswer => None,
+        Probe::Error | Probe::Registry => Some("https"),
+    }
+}
+
+async fn probe(http: &Client, url: String) -> Probe {
+    match send(http.get(url), IDLE_TIMEOUT).await {
+        Ok(response) if matches!(response.status().as_u16(), 400 | 404 | 500..) => Probe::Error,
+        Ok(_) => Probe::Registry,
+        Err(error) if matches!(tls_error(&error), Some(rustls::Error::AlertReceived(_))) => Probe::Error,
+        Err(_) => Probe::NoAnswer,
+    }
 }

@@ -2,12 +2,14 @@
 //!
 //! Values only, parsed from the words of a setting; `connections` and `mirrors` act on them.
 
+use std::fmt;
 use std::net::IpAddr;
 use std::path::PathBuf;
 use std::str::FromStr;
 
 use reqwest::Url;
 
+use super::proxy::Proxies;
 use crate::image::Reference;
 
 /// Folders with a folder for each registry, `HOST[:PORT]`, that has its certificates. The first that has one counts.
@@ -22,6 +24,7 @@ pub struct RegistrySettings {
     pub mirrors: Vec<Mirror>,
     /// Usually [`CERTS_DIRS`].
     pub certs_dirs: Vec<PathBuf>,
+    pub proxies: Proxies,
 }
 
 /// A registry, or all those whose addresses are in a range, as in Docker's `insecure-registries`.
@@ -73,6 +76,15 @@ impl InsecureRegistry {
     }
 }
 
+impl fmt::Display for InsecureRegistry {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Named(host) => f.write_str(host),
+            Self::Range { address, length } => write!(f, "{address}/{length}"),
+        }
+    }
+}
+
 impl FromStr for InsecureRegistry {
     type Err = RegistrySettingError;
 
@@ -104,6 +116,15 @@ impl Mirror {
         match self.url.contains("/v2/") {
             true => self.url.clone(),
             false => format!("{}/v2", self.url),
+        }
+    }
+}
+
+impl fmt::Display for Mirror {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.registry.as_str() {
+            "docker.io" => f.write_str(&self.url),
+            registry => write!(f, "{registry}={}", self.url),
         }
     }
 }
@@ -146,6 +167,21 @@ pub(super) fn host_of(url: &Url) -> String {
         Some(port) => format!("{host}:{port}"),
         None => host.to_owned(),
     }
+}
+
+/// The part of `host[:port]` before the port, without brackets.
+pub(super) fn name_of(host: &str) -> &str {
+    match host.strip_prefix('[') {
+        Some(rest) => rest.split(']').next().unwrap_or_default(),
+        None => host.split(':').next().unwrap_or_default(),
+    }
+}
+
+/// Is `host[:port]` on the loopback device, by its name or address alone?
+pub(super) fn is_loopback(host: &str) -> bool {
+    let name = name_of(host);
+    name.eq_ignore_ascii_case("localhost")
+        || name.parse::<IpAddr>().is_ok_and(|address| address.is_loopback())
 }
 
 #[cfg(test)]

@@ -3,11 +3,13 @@
 //! Long lists come in parts, each of which says where the next one is.
 
 use futures::FutureExt;
-use reqwest::{Method, Response, Url, header};
+use reqwest::{Response, Url, header};
 use serde::Deserialize;
 
 use super::attempt::{Attempt, RegistryError, pause, unreachable};
-use super::client::{Question, Registry};
+use super::client::Registry;
+use super::request::Request;
+use super::transport::read_body;
 use crate::image::manifest::MAX_DOCUMENT_BYTES;
 use crate::image::{Progress, Reference};
 
@@ -47,18 +49,13 @@ impl Registry {
         let mut tags = Vec::new();
         let mut url = None;
         for _ in 0..MAX_PARTS {
-            let question = Question {
-                reference,
-                method: Method::GET,
-                path: format!("{}/tags/list", reference.repository()),
+            let path = format!("{}/tags/list", reference.repository());
+            let request = Request {
                 url: url.take(),
-                scope: format!("repository:{}:pull", reference.repository()),
-                name: reference.repository().to_owned(),
                 accept: &["application/json"],
-                offset: 0,
-                sent: None,
+                ..Request::get(reference, path, reference.repository().to_owned())
             };
-            let response = self.request(&question).await?;
+            let response = self.request(&request).await?;
             url = next_part(&response);
             let list: TagList =
                 serde_json::from_slice(&whole(reference, response).await?).map_err(|error| {
@@ -74,20 +71,13 @@ impl Registry {
     }
 }
 
-async fn whole(reference: &Reference, mut response: Response) -> Result<Vec<u8>, Attempt> {
-    let mut bytes = Vec::new();
-    while let Some(chunk) = response
-        .chunk()
-        .await
-        .map_err(|source| unreachable(reference, source))?
-    {
-        if (bytes.len() + chunk.len()) as u64 > MAX_DOCUMENT_BYTES {
+async fn whole(reference: &Reference, response: Response) -> Result<Vec<u8>, Attempt> {
+    let body = read_body(response, MAX_DOCUMENT_BYTES).await;
+    body.map_err(|source| unreachable(reference, source))?
+        .ok_or_else(|| {
             let problem = format!("a part of its list of tags has more than {MAX_DOCUMENT_BYTES} bytes");
-            return Err(Attempt::unusable(reference, problem));
-        }
-        bytes.extend_from_slice(&chunk);
-    }
-    Ok(bytes)
+            Attempt::unusable(reference, problem)
+        })
 }
 
 /// `Link: </v2/app/tags/list?last=b&n=2>; rel="next"`

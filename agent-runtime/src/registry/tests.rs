@@ -3,6 +3,7 @@
 mod demands;
 mod liar;
 mod mirrors;
+mod pushes;
 mod server;
 mod tls;
 

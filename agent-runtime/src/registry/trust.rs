@@ -1,6 +1,7 @@
-//! Which certificates a node and a registry accept from each other, for a registry that has a folder of its own.
+//! The certificates that a node and a registry accept from each other.
 //!
-//! Beside the CAs of the machine, its `*.crt` count: as CAs, or as the registry's very own certificate.
+//! Besides the system's CAs, the `*.crt` files of the registry's folder are trusted: as CAs, or as the registry's own
+//! certificate. An insecure registry is not verified.
 
 use std::sync::Arc;
 
@@ -20,16 +21,20 @@ use super::certificates::{Certificates, flaw};
 /// TLS to a registry with these certificates.
 pub(super) fn config(
     certificates: &Certificates,
+    is_insecure: bool,
     provider: Arc<CryptoProvider>,
 ) -> Result<ClientConfig, Error> {
-    let verifier = OwnVerifier {
-        platform: Verifier::new_with_extra_roots(certificates.roots.clone(), Arc::clone(&provider))?,
-        own: certificates.roots.clone(),
+    let verifier: Arc<dyn ServerCertVerifier> = match is_insecure {
+        true => Arc::new(NoVerifier(
+            provider.signature_verification_algorithms.supported_schemes(),
+        )),
+        false => Arc::new(OwnVerifier {
+            platform: Verifier::new_with_extra_roots(certificates.roots.clone(), Arc::clone(&provider))?,
+            own: certificates.roots.clone(),
+        }),
     };
     let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;
-    let builder = builder
-        .dangerous()
-        .with_custom_certificate_verifier(Arc::new(verifier));
+    let builder = builder.dangerous().with_custom_certificate_verifier(verifier);
     let mut config =
         builder.with_client_cert_resolver(Arc::new(ClientCertificates(certificates.clients.clone())));
     config.alpn_protocols = vec![b"http/1.1".to_vec()];
@@ -81,6 +86,45 @@ impl ServerCertVerifier for OwnVerifier {
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
         self.platform.supported_verify_schemes()
+    }
+}
+
+/// Accepts any server. Unlike the switch of `reqwest`, it can be combined with client certificates.
+#[derive(Debug)]
+struct NoVerifier(Vec<SignatureScheme>);
+
+impl ServerCertVerifier for NoVerifier {
+    fn verify_server_cert(
+        &self,
+        _: &CertificateDer<'_>,
+        _: &[CertificateDer<'_>],
+        _: &ServerName<'_>,
+        _: &[u8],
+        _: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        Ok(ServerCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        _: &[u8],
+        _: &CertificateDer<'_>,
+        _: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        Ok(HandshakeSignatureValid::assertion())
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        _: &[u8],
+        _: &CertificateDer<'_>,
+        _: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        Ok(HandshakeSignatureValid::assertion())
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.0.clone()
     }
 }
 

@@ -7,6 +7,7 @@ use crate::driver::wall_now;
 use reqwest::{Client, Url, header::CONTENT_TYPE, redirect};
 use rustls::{
     ClientConfig,
+    crypto::CryptoProvider,
     pki_types::{CertificateDer, pem::PemObject},
 };
 use rustls_platform_verifier::Verifier;
@@ -97,7 +98,9 @@ fn client(
     root_pem: &str,
     credentials: Option<Arc<LiveCredentials>>,
 ) -> Result<Client, Box<dyn Error + Send + Sync>> {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    // In the daemon, the default accepts the same signature algorithms as the registry client.
+    let provider = CryptoProvider::get_default().cloned();
+    let provider = provider.unwrap_or_else(|| Arc::new(rustls::crypto::ring::default_provider()));
     let root = CertificateDer::from_pem_slice(root_pem.as_bytes())?;
     let verifier = Verifier::new_with_extra_roots([root], Arc::clone(&provider))?;
     let tls = ClientConfig::builder_with_provider(provider)

@@ -1,7 +1,7 @@
 //! A registry of our own that breaks, lies and stalls.
 
 use serde_json::json;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpListener, TcpStream};
 
 use super::{chain, layers, open};
@@ -77,11 +77,7 @@ async fn answer(
     fault: Fault,
     seen: &Seen,
 ) -> std::io::Result<()> {
-    let mut request = Vec::new();
-    while !request.ends_with(b"\r\n\r\n") {
-        request.push(socket.read_u8().await?);
-    }
-    let request = String::from_utf8_lossy(&request).to_lowercase();
+    let request = super::server::read_head(&mut socket).await?.to_lowercase();
     let path = request.split(' ').nth(1).unwrap_or_default().to_owned();
     let offset: usize = request
         .split("range: bytes=")

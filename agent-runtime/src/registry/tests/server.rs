@@ -13,6 +13,8 @@ pub(super) struct Request {
     /// Path and query.
     pub(super) path: String,
     pub(super) authorization: Option<String>,
+    /// The value of `Content-Length`.
+    pub(super) length: Option<usize>,
     pub(super) body: String,
     /// How often the path was asked for, this time included.
     pub(super) count: usize,
@@ -96,31 +98,40 @@ async fn hang_up(mut socket: TcpStream) {
     drop(tokio::io::copy(&mut socket, &mut tokio::io::sink()).await);
 }
 
+/// Reads a request up to its body. Like real servers, fails at once on a TLS handshake.
+pub(super) async fn read_head(socket: &mut (impl AsyncRead + Unpin)) -> std::io::Result<String> {
+    let mut head = vec![socket.read_u8().await?];
+    if !head[0].is_ascii_alphabetic() {
+        return Err(std::io::ErrorKind::InvalidData.into());
+    }
+    while !head.ends_with(b"\r\n\r\n") {
+        head.push(socket.read_u8().await?);
+    }
+    Ok(String::from_utf8_lossy(&head).into_owned())
+}
+
 async fn serve(
     mut socket: impl AsyncRead + AsyncWrite + Unpin,
     seen: &Seen,
     answer: impl Fn(&Request) -> Answer,
 ) -> std::io::Result<()> {
-    let mut head = Vec::new();
-    while !head.ends_with(b"\r\n\r\n") {
-        head.push(socket.read_u8().await?);
-    }
-    let head = String::from_utf8_lossy(&head).into_owned();
+    let head = read_head(&mut socket).await?;
     let header = |name: &str| {
         let mut lines = head.lines().filter_map(|line| line.split_once(": "));
         lines
             .find(|(key, _)| key.eq_ignore_ascii_case(name))
             .map(|(_, value)| value.to_owned())
     };
-    let length = header("content-length").map_or(0, |length| length.parse().expect("length"));
-    let mut body = vec![0; length];
+    let length = header("content-length").map(|length| length.parse().expect("length"));
+    let mut body = vec![0; length.unwrap_or(0)];
     socket.read_exact(&mut body).await?;
     let mut words = head.split(' ').map(str::to_owned);
     let mut request = Request {
         method: words.next().expect("method"),
         path: words.next().expect("path"),
         authorization: header("authorization"),
-        body: String::from_utf8(body).expect("text"),
+        length,
+        body: String::from_utf8_lossy(&body).into_owned(),
         count: 1,
     };
     {

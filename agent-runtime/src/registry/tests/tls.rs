@@ -4,13 +4,14 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use rcgen::{BasicConstraints, Certificate, CertificateParams, DnType, IsCa, Issuer, KeyPair, date_time_ymd};
+use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::WebPkiClientVerifier;
 use rustls::{RootCertStore, ServerConfig};
 
 use super::demands::{honest, image_digest, pull_into};
-use super::open_with;
 use super::server::{Answer, Server};
+use super::{open, open_with};
 use crate::image::{Images, RegistrySettings};
 
 /// A CA, or a certificate that signs itself.
@@ -58,7 +59,7 @@ impl Authority {
 }
 
 /// A server with this certificate; `clients` signs those of the clients that it lets in, if only some.
-async fn serve(certificate: &Certificate, key: &KeyPair, clients: Option<&Authority>) -> Server {
+async fn serve(certificate: &CertificateDer<'static>, key: &KeyPair, clients: Option<&Authority>) -> Server {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let builder = ServerConfig::builder_with_provider(Arc::clone(&provider));
     let builder = builder.with_safe_default_protocol_versions().expect("versions");
@@ -71,7 +72,7 @@ async fn serve(certificate: &Certificate, key: &KeyPair, clients: Option<&Author
             builder.with_client_cert_verifier(verifier.build().expect("verifier"))
         }
     };
-    let chain: Vec<CertificateDer<'static>> = vec![certificate.der().clone()];
+    let chain: Vec<CertificateDer<'static>> = vec![certificate.clone()];
     let key = PrivateKeyDer::try_from(key.serialize_der()).expect("key");
     let config = builder.with_single_cert(chain, key).expect("configuration");
     Server::start_secure(config, |_, request| honest(request)).await
@@ -138,7 +139,7 @@ fn file(folder: &Path, name: &str) -> String {
 async fn a_registry_is_trusted_once_its_ca_is_in_its_folder() {
     let (company, other) = (Authority::new("company", 2999), Authority::new("other", 2999));
     let own = company.sign("registry", 2999);
-    let registry = serve(&own.certificate, &own.key, None).await;
+    let registry = serve(own.certificate.der(), &own.key, None).await;
     let node = Node::new(&registry).await;
     let ca = file(&node.folder, "ca.crt");
     node.write("ca.crt", &other.certificate.pem());
@@ -160,7 +161,7 @@ async fn a_registry_is_trusted_once_its_ca_is_in_its_folder() {
 async fn a_mirror_is_of_use_as_soon_as_its_ca_is_in_its_folder() {
     let company = Authority::new("company", 2999);
     let own = company.sign("mirror", 2999);
-    let mirror = serve(&own.certificate, &own.key, None).await;
+    let mirror = serve(own.certificate.der(), &own.key, None).await;
     let registry = Server::start(|_, _| Answer(404, Vec::new(), Vec::new())).await;
     let address = format!("{}=https://{}", registry.address, mirror.address);
     let node = Node::with_mirrors(&mirror, &[address]).await;
@@ -175,7 +176,7 @@ async fn a_certificate_that_signs_itself_is_its_own_ca() {
     // As Docker's manual has it made: it may sign others too.
     let own = Authority::new("registry", 2999);
     let key = KeyPair::from_pem(&own.key_pem).expect("key");
-    let registry = serve(&own.certificate, &key, None).await;
+    let registry = serve(own.certificate.der(), &key, None).await;
     let node = Node::new(&registry).await;
     node.write("domain.crt", &own.certificate.pem());
     node.succeeds(&registry).await;
@@ -185,7 +186,7 @@ async fn a_certificate_that_signs_itself_is_its_own_ca() {
 async fn a_registry_gets_the_client_certificate_that_it_wants() {
     let (company, other) = (Authority::new("company", 2999), Authority::new("other", 2999));
     let own = company.sign("registry", 2999);
-    let registry = serve(&own.certificate, &own.key, Some(&company)).await;
+    let registry = serve(own.certificate.der(), &own.key, Some(&company)).await;
     let node = Node::new(&registry).await;
     let [cert, key] = ["client.cert", "client.key"].map(|name| file(&node.folder, name));
     node.write("ca.crt", &company.certificate.pem());
@@ -214,4 +215,66 @@ async fn a_registry_gets_the_client_certificate_that_it_wants() {
     node.write("second.cert", &second.certificate.pem());
     node.write("second.key", &second.key.serialize_pem());
     node.succeeds(&registry).await;
+}
+
+/// Creates a CA on a curve and a certificate for `key` that it signed. `rcgen` cannot sign with P-521 or SHA-512.
+fn sign_with_openssl(curve: &str, hash: &str, key: &KeyPair) -> (String, CertificateDer<'static>) {
+    let scratch = tempfile::tempdir().expect("temporary directory");
+    let path = |name| scratch.path().join(name);
+    std::fs::write(path("key"), key.serialize_pem()).expect("write");
+    for words in [
+        format!("-newkey ec -pkeyopt ec_paramgen_curve:{curve} -nodes -subj /CN=ca -keyout ca.key -out ca"),
+        "-CA ca -CAkey ca.key -key key -subj /CN=registry -out cert -addext subjectAltName=IP:127.0.0.1 \
+         -addext basicConstraints=CA:FALSE"
+            .to_owned(),
+    ] {
+        let mut openssl = std::process::Command::new("openssl");
+        openssl.args(["req", "-x509", hash]).args(words.split(' '));
+        let output = openssl
+            .current_dir(scratch.path())
+            .output()
+            .expect("openssl is installed");
+        assert!(output.status.success(), "{output:?}");
+    }
+    let certificate = CertificateDer::from_pem_file(path("cert")).expect("certificate");
+    (std::fs::read_to_string(path("ca")).expect("read"), certificate)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_ca_may_use_p521_or_sha512() {
+    let key = KeyPair::generate().expect("key");
+    for (curve, hash) in [
+        ("P-521", "-sha512"),
+        ("P-521", "-sha256"),
+        ("P-384", "-sha512"),
+        ("P-256", "-sha512"),
+    ] {
+        let (ca, certificate) = sign_with_openssl(curve, hash, &key);
+        let registry = serve(&certificate, &key, None).await;
+        let node = Node::new(&registry).await;
+        // The same name with another key.
+        node.write("ca.crt", &sign_with_openssl(curve, hash, &key).0);
+        node.fails(&registry, &["BadSignature"]).await;
+        // As Notepad saves it.
+        node.write("ca.crt", &format!("\u{feff}{}", ca.replace('\n', "\r\n")));
+        node.succeeds(&registry).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_insecure_registry_may_speak_tls_or_redirect_to_it() {
+    let own = Authority::new("unknown", 2999).sign("registry", 2020);
+    let secure = serve(own.certificate.der(), &own.key, None).await;
+    let target = format!("location: https://{}", secure.address);
+    let plain =
+        Server::start(move |_, request| Answer(308, vec![format!("{target}{}", request.path)], Vec::new()))
+            .await;
+    for registry in [&secure, &plain] {
+        let scratch = tempfile::tempdir().expect("temporary directory");
+        let images = open(scratch.path(), &registry.address).await;
+        assert_eq!(
+            pull_into(&images, &registry.address, None).await.pulled,
+            Ok(image_digest())
+        );
+    }
 }
