@@ -1,7 +1,7 @@
 //! Serving for those who only watch: Traefik, Prometheus, dashboards.
 //!
-//! What such clients ask of Docker is answered without the variables of programs, which may have passwords in them. Every other
-//! call is refused: also those that give files, logs and tokens.
+//! Responses omit the fields that may hold passwords (see `clear`). Every call that such clients do not need is refused,
+//! including those that return files, logs and tokens.
 
 use crate::{
     answer::{Answer, JSON, json_with},
@@ -75,18 +75,49 @@ pub(crate) async fn cleared(call: &Call, answer: Answer) -> Answer {
     }
 }
 
+/// Empties the fields that may hold passwords, and keeps their JSON types.
 fn clear(value: &mut Value) {
     match value {
         Value::Object(fields) => {
+            let is_volume = fields.contains_key("Mountpoint");
             for (name, value) in fields {
-                match name.as_str() {
-                    "Env" => *value = Value::Array(Vec::new()),
+                // A container's `HostConfig` repeats what its client sent, in any case of letters.
+                match name.to_ascii_lowercase().as_str() {
+                    // Their keys are the user's, and Traefik needs their values.
+                    "labels" => {}
+                    "env" => *value = Value::Array(Vec::new()),
+                    "args" | "cmd" | "command" | "entrypoint" | "test" if value.is_array() => {
+                        empty_value(value);
+                    }
+                    "command" if value.is_string() => empty_value(value),
+                    "options" if is_volume => empty_value(value),
+                    "driverconfig" => field_values(value, "options").for_each(empty_value),
+                    "externalcas" => {
+                        let cas = value.as_array_mut().into_iter().flatten();
+                        cas.flat_map(|ca| field_values(ca, "url")).for_each(empty_value);
+                    }
                     _ => clear(value),
                 }
             }
         }
         Value::Array(values) => values.iter_mut().for_each(clear),
         Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => {}
+    }
+}
+
+fn field_values<'a>(object: &'a mut Value, name: &'a str) -> impl Iterator<Item = &'a mut Value> {
+    let fields = object.as_object_mut().into_iter().flatten();
+    fields
+        .filter(|(key, _)| key.eq_ignore_ascii_case(name))
+        .map(|(_, value)| value)
+}
+
+fn empty_value(value: &mut Value) {
+    match value {
+        Value::Object(fields) => fields.clear(),
+        Value::Array(values) => values.clear(),
+        Value::String(text) => text.clear(),
+        Value::Null | Value::Bool(_) | Value::Number(_) => {}
     }
 }
 
@@ -107,6 +138,27 @@ mod tests {
         }
         let served = calls().filter(|call| check(call).is_ok()).count();
         assert_eq!(served, SERVED.len());
+    }
+
+    #[test]
+    fn passwords_are_left_out_and_other_options_stay() {
+        let answer = |options: Value, words: Value, text: &str| {
+            let mount = json!({"Target": "/d", "VolumeOptions": {"DriverConfig": {"Name": "local", "Options": options}}});
+            json!({
+                "Volumes": [{"Name": "share", "Mountpoint": "/v", "Options": options}],
+                "ContainerSpec": {
+                    "Mounts": [mount], "Command": words, "Args": words, "Healthcheck": {"Test": words, "Retries": 3},
+                    "DNSConfig": {"Options": ["ndots:2"]}, "Labels": {"env": "prod", "Command": "kept"},
+                },
+                "Containers": [{"Command": text, "HostConfig": {"mounts": [{"driverconfig": {"options": options}}]}}],
+                "Config": {"Cmd": words, "Entrypoint": null},
+                "CAConfig": {"ExternalCAs": [{"Protocol": "cfssl", "URL": text}]},
+                "Networks": [{"Options": {"encrypted": ""}}],
+            })
+        };
+        let mut value = answer(json!({"o": "password=secret"}), json!(["-psecret"]), "secret");
+        clear(&mut value);
+        assert_eq!(value, answer(json!({}), json!([]), ""));
     }
 
     #[test]
