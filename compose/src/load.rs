@@ -23,7 +23,10 @@ use crate::{
     tree::{At, Directive, Node, Value},
     volumes,
 };
-use shoal_core::{model::StackSpec, written::decode};
+use shoal_core::{
+    model::StackSpec,
+    written::{Comments, decode_with_comments},
+};
 use sources::{Place, Sources};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -143,8 +146,8 @@ fn whole_file(reader: &mut Reader<'_>, name: &str) -> At {
 }
 
 /// What a file says where texts are read.
-pub(crate) fn read_text(files: &mut dyn Files, path: &str) -> Result<String, FileError> {
-    decode(&files.read(path)?).map_err(FileError::Unreadable)
+pub(crate) fn read_text(files: &mut dyn Files, path: &str, comments: Comments) -> Result<String, FileError> {
+    decode_with_comments(&files.read(path)?, comments).map_err(FileError::Unreadable)
 }
 
 fn merged(
@@ -154,7 +157,7 @@ fn merged(
 ) -> Option<Node> {
     let mut trees = Vec::new();
     for file in &options.files {
-        match decode(&file.bytes) {
+        match decode_with_comments(&file.bytes, Comments::Trailing) {
             Ok(text) => trees.extend(parsed(reader, &file.name, &text)),
             Err(message) => {
                 let at = whole_file(reader, &file.name);

@@ -5,6 +5,7 @@
 //! itself ("billion laughs") ends in an error, not in memory.
 
 mod indentation;
+mod input;
 
 use crate::tree::{At, Directive, Entry, NOTHING, Node, Scalar, Value};
 use saphyr_parser::{Event, Marker, Parser, ScalarStyle, Tag};
@@ -74,7 +75,7 @@ fn copied(text: &str, error: &ParseError) -> Option<ParseError> {
 }
 
 fn read(text: &str, mut builder: Builder) -> Result<Node, ParseError> {
-    let mut parser = Parser::new_from_str(text);
+    let mut parser = Parser::new(input::TabTolerant::new(text));
     while let Some(event) = parser.next_event() {
         let (event, span) = event.map_err(|error| ParseError {
             at: builder.at(error.marker()),

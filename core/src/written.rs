@@ -8,5 +8,5 @@ mod text;
 mod units;
 
 pub use suggest::nearest;
-pub use text::decode;
+pub use text::{Comments, decode, decode_with_comments};
 pub use units::{parse_duration, scaled};

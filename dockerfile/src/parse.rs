@@ -9,7 +9,7 @@ use crate::{
     lines::{DEFAULT_ESCAPE, Statement, statements},
     words::{first_word, flags, plain_words},
 };
-use shoal_core::written::decode;
+use shoal_core::written::{Comments, decode_with_comments};
 
 /// A Dockerfile that was read. [`Dockerfile::plan`] says what it takes to build it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -35,7 +35,7 @@ impl Dockerfile {
 /// # Errors
 /// Names the line of the first mistake, what was expected there, and what to write.
 pub fn parse(file: &str, bytes: &[u8]) -> Result<Dockerfile, Error> {
-    let text = decode(bytes).map_err(at(file, 0))?;
+    let text = decode_with_comments(bytes, Comments::WholeLines).map_err(at(file, 0))?;
     let found = statements(&text).map_err(|(line, problem)| at(file, line)(problem))?;
     let mut dockerfile = Dockerfile {
         file: file.to_owned(),

@@ -9,6 +9,7 @@ use shoal_agent_runtime::CDI_DIRS;
 use shoal_agent_runtime::image::{CERTS_DIRS, Proxies, RegistrySettingError, RegistrySettings};
 use shoal_core::model::{GenericAmount, GenericResources, Labels};
 use shoal_core::validate::{self, MAX_DEVICES, MAX_GENERIC_KINDS, is_generic_name, is_kind};
+use shoal_core::written::{Comments, decode_with_comments};
 use shoal_manager::PoolsAsked;
 use shoal_overlay_net::desired::Protocol;
 use shoal_worker::ImageLimits;
@@ -462,16 +463,15 @@ fn read_file(path: &Path, may_miss: bool) -> Result<SettingsFile, ConfigError> {
         }
         Err(error) => return Err(fail(error)),
     };
-    let mut text = String::new();
-    let read = file
-        .take(FILE_LIMIT + 1)
-        .read_to_string(&mut text)
-        .map_err(fail)?;
+    let mut bytes = Vec::new();
+    let read = file.take(FILE_LIMIT + 1).read_to_end(&mut bytes).map_err(fail)?;
     if u64::try_from(read).unwrap_or(u64::MAX) > FILE_LIMIT {
         return Err(ConfigError::TooLarge {
             path: path.to_owned(),
         });
     }
+    let text = decode_with_comments(&bytes, Comments::Trailing)
+        .map_err(|problem| fail(std::io::Error::other(problem)))?;
     toml::from_str(&text).map_err(|source| ConfigError::Parse {
         path: path.to_owned(),
         source,
@@ -667,5 +667,21 @@ mod tests {
             .unwrap_err()
             .to_string();
         assert_eq!(missing, "reading settings from /nonexistent/shoald.toml");
+    }
+
+    #[test]
+    fn the_file_is_read_as_windows_saves_it() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("shoald.toml");
+        let utf16 = "\u{feff}log-level = 'debug'\r\n"
+            .encode_utf16()
+            .flat_map(u16::to_le_bytes);
+        for bytes in [utf16.collect(), b"log-level = 'debug' # Gr\xf6\xdfe\r\n".to_vec()] {
+            std::fs::write(&path, bytes).unwrap();
+            assert_eq!(
+                read_file(&path, false).unwrap().log_level.as_deref(),
+                Some("debug")
+            );
+        }
     }
 }

@@ -10,6 +10,7 @@ use crate::{
     reader::{Field, Reader},
     tree::Node,
 };
+use shoal_core::written::Comments;
 use std::{collections::BTreeMap, rc::Rc};
 
 /// Most further files of one stack; the largest known has 40.
@@ -63,7 +64,7 @@ impl Sources<'_, '_> {
                 .error(field, format!("more than {MAX_FILES} further files"));
             return None;
         }
-        match read_text(self.files, path) {
+        match read_text(self.files, path, Comments::Trailing) {
             Ok(text) => parsed(self.reader, path, &text),
             Err(error) => {
                 self.reader.error(field, unreadable("file", path, &error));

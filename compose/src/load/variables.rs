@@ -9,6 +9,7 @@ use crate::{
     reader::Reader,
     tree::{At, Node, Value},
 };
+use shoal_core::written::Comments;
 use std::collections::BTreeMap;
 
 /// The caller's variables, with those of env files below them.
@@ -25,7 +26,7 @@ pub(super) fn environment(
         None => (default.as_slice(), false),
     };
     for path in paths {
-        let text = match read_text(files, path) {
+        let text = match read_text(files, path, Comments::Trailing) {
             Ok(text) => text,
             Err(FileError::NotFound) if !required => continue,
             Err(error) => {

@@ -10,6 +10,7 @@ use crate::{
     reader::{Field, Reader},
     tree::Value,
 };
+use shoal_core::written::Comments;
 use shoal_core::{
     devices::is_device_name,
     model::{ContainerSpec, Device, IpcMode},
@@ -186,6 +187,7 @@ fn security_option(
 
 fn seccomp_profile(path: &str, scope: &mut Scope<'_>) -> Result<Seccomp, String> {
     let path = mounts::absolute(path, scope);
-    let json = read_text(scope.files, &path).map_err(|error| unreadable("seccomp profile", &path, &error))?;
+    let json = read_text(scope.files, &path, Comments::WholeLines)
+        .map_err(|error| unreadable("seccomp profile", &path, &error))?;
     Seccomp::from_json(&json).map_err(|error| format!("{path}: {error}"))
 }

@@ -9,6 +9,7 @@ use crate::{
     load::{FileError, read_text, unreadable, variables::env_file},
     reader::{Field, Reader},
 };
+use shoal_core::written::Comments;
 use std::collections::BTreeMap;
 
 #[derive(Default)]
@@ -123,7 +124,12 @@ fn read_pairs(
     scope: &mut Scope<'_>,
 ) -> BTreeMap<String, String> {
     let path = super::mounts::absolute(&file.path, scope);
-    let text = match read_text(scope.files, &path) {
+    let comments = if file.raw {
+        Comments::WholeLines
+    } else {
+        Comments::Trailing
+    };
+    let text = match read_text(scope.files, &path, comments) {
         Ok(text) => text,
         Err(FileError::NotFound) if !file.required => return BTreeMap::new(),
         Err(error) => {

@@ -3,6 +3,58 @@
 //! Everything that is read as text passes here: compose files, Dockerfiles, env files, files of labels. Contents of secrets and configs do
 //! not.
 
+/// Where a file format allows comments that begin with `#`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Comments {
+    /// On lines of their own.
+    WholeLines,
+    /// Also after a value and white space.
+    Trailing,
+}
+
+/// Decodes like [`decode`], but also accepts comments in a legacy encoding such as Windows-1252, and lines that end with
+/// a carriage return alone. Outside comments, a legacy encoding is an error: guessing it could change a value.
+///
+/// # Errors
+/// As [`decode`].
+pub fn decode_with_comments(bytes: &[u8], comments: Comments) -> Result<String, String> {
+    let text = match bytes {
+        [0xff, 0xfe, ..] | [0xfe, 0xff, ..] => decode(bytes)?,
+        _ => {
+            let bytes = bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(bytes);
+            let mut repaired = Vec::with_capacity(bytes.len());
+            for line in bytes.split_inclusive(|byte| matches!(byte, b'\n' | b'\r')) {
+                let (content, comment) = line.split_at(comment_start(line, comments));
+                repaired.extend_from_slice(content);
+                repaired.extend_from_slice(String::from_utf8_lossy(comment).as_bytes());
+            }
+            utf8(&repaired)?
+        }
+    };
+    Ok(if text.contains('\n') {
+        text
+    } else {
+        text.replace('\r', "\n")
+    })
+}
+
+/// Returns the offset of a line's comment, or the line's length. A `#` inside quotes begins none.
+fn comment_start(line: &[u8], comments: Comments) -> usize {
+    let (mut quote, mut after_space) = (None, true);
+    for (offset, &byte) in line.iter().enumerate() {
+        match byte {
+            b'#' if after_space && quote.is_none() => return offset,
+            b' ' | b'\t' => {}
+            _ if comments == Comments::WholeLines => break,
+            b'"' | b'\'' if quote.is_none() => quote = Some(byte),
+            _ if quote == Some(byte) => quote = None,
+            _ => {}
+        }
+        after_space = matches!(byte, b' ' | b'\t');
+    }
+    line.len()
+}
+
 /// The text without its byte-order mark.
 ///
 /// # Errors
@@ -43,6 +95,36 @@ fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_legacy_encoding_is_accepted_in_comments_only() {
+        use Comments::{Trailing, WholeLines};
+        for (bytes, comments, expect) in [
+            (
+                &b" # Gr\xf6\xdfe\r\nA=\xc3\xa4\n"[..],
+                WholeLines,
+                Ok(" # Gr\u{fffd}\u{fffd}e\r\nA=ä\n"),
+            ),
+            (b"A='1' # \xe4\n", Trailing, Ok("A='1' # \u{fffd}\n")),
+            (b"# a\rA=1\r", WholeLines, Ok("# a\nA=1\n")),
+            (b"\xff\xfeA\0", WholeLines, Ok("A")),
+            (b"A=1 # \xe4", WholeLines, Err(1)),
+            (b"#\xe4\nA=\xe4", Trailing, Err(2)),
+            (b"A=1#\xe4", Trailing, Err(1)),
+            (b"A=\"1 #\xe4\"", Trailing, Err(1)),
+        ] {
+            let refused = |line: u32| format!("line {line} is not UTF-8; save the file as UTF-8");
+            let expect = expect.map(str::to_owned).map_err(refused);
+            assert_eq!(decode_with_comments(bytes, comments), expect, "{bytes:?}");
+        }
+    }
+
+    proptest::proptest! {
+        #[test]
+        fn valid_text_is_unchanged(text in "[a#ä '\"\t\r\n]{0,30}\n") {
+            proptest::prop_assert_eq!(decode_with_comments(text.as_bytes(), Comments::Trailing), Ok(text));
+        }
+    }
 
     #[test]
     fn every_way_to_save_a_text() {
