@@ -29,6 +29,9 @@ use std::time::{Duration, Instant};
 /// What a check wrote may arrive after its exit; its children may keep its output open for ever.
 const LAST_WORDS: Duration = Duration::from_millis(500);
 
+/// Longest delay of a start for asking a manager whether an image that is already here may be tagged.
+const TAG_TIMEOUT: Duration = Duration::from_millis(300);
+
 /// See the module.
 #[derive(Clone, Debug)]
 pub struct NodeRuntime {
@@ -104,21 +107,41 @@ impl NodeRuntime {
         }
     }
 
-    async fn fetch_one(&self, image: &str, digest: &str, progress: &Progress) -> Result<(), Failure> {
-        if self.config(digest).await.is_some() {
+    /// Fetches an image unless it is here. With `keep_tag`, an image from a registry gets the tag that the user wrote.
+    async fn fetch_one(
+        &self,
+        (image, digest): (&str, &str),
+        keep_tag: bool,
+        progress: &Progress,
+    ) -> Result<(), Failure> {
+        let is_here = self.config(digest).await.is_some();
+        if is_here && !keep_tag {
             return Ok(());
         }
         let reference: Reference = image.parse().map_err(|error| failed(&error))?;
         let parsed: Digest = digest.parse().map_err(|error| failed(&error))?;
-        let pinned = reference.with_digest(parsed.clone());
+        let keep_tag = keep_tag && reference.digest().is_none();
         let images = self.runtime.images();
-        let fetched = self.others.fetch(images, (&pinned, &parsed), progress).await;
-        fetched.map_err(|error| {
-            Failure::new(format!(
-                "image {image} ({digest}) is neither on this node nor on another one that answers, and could not be pulled: {}",
-                chain(&error)
-            ))
-        })
+        let is_registry_tag = || self.others.is_registry_tag(&reference, &parsed);
+        let gets_tag = if is_here {
+            keep_tag
+                && images.lacks_tag(&reference, &parsed).await.unwrap_or(false)
+                && tokio::time::timeout(TAG_TIMEOUT, is_registry_tag()).await == Ok(true)
+        } else {
+            let pinned = reference.with_digest(parsed.clone());
+            let fetched = self.others.fetch(images, (&pinned, &parsed), progress).await;
+            let is_pulled = fetched.map_err(|error| {
+                Failure::new(format!(
+                    "image {image} ({digest}) is neither on this node nor on another one that answers, and could not be pulled: {}",
+                    chain(&error)
+                ))
+            })?;
+            keep_tag && (is_pulled || is_registry_tag().await)
+        };
+        if gets_tag && let Err(error) = images.tag_pulled(&reference, &parsed).await {
+            tracing::warn!(image, error = %chain(&error), "cannot tag a pulled image");
+        }
+        Ok(())
     }
 }
 
@@ -174,7 +197,8 @@ impl TaskRuntime for NodeRuntime {
     async fn fetch(&self, task: &AssignedTask, progress: &Progress) -> Result<ImageFacts, Failure> {
         let task = self.pinned(task).await?;
         for (image, digest) in task.spec.container.images() {
-            self.fetch_one(image, digest.unwrap_or_default(), progress)
+            // As in Swarm, a service's tasks move no tags: they may run an older digest.
+            self.fetch_one((image, digest.unwrap_or_default()), task.own, progress)
                 .await?;
         }
         Ok(self.facts_of(&task).await.unwrap_or_default())

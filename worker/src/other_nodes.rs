@@ -44,15 +44,16 @@ impl OtherNodes {
     }
 
     /// Gets the image with this digest. `reference` names its registry and has the digest, too.
+    /// Returns whether the image came from the registry.
     pub(crate) async fn fetch(
         &self,
         images: &Images,
         (reference, digest): (&Reference, &Digest),
         progress: &Progress,
-    ) -> Result<(), PullError> {
+    ) -> Result<bool, PullError> {
         let mut failed = Vec::new();
         loop {
-            let found = match self.find(digest, &failed).await {
+            let found = match self.find(digest, &failed, "").await {
                 Ok(found) => found,
                 Err(reason) => {
                     tracing::info!(%reference, reason, "no manager says which nodes have an image: its registry is asked");
@@ -71,7 +72,7 @@ impl OtherNodes {
                 return images
                     .pull_as(reference, login.as_ref(), progress)
                     .await
-                    .map(drop);
+                    .map(|_| true);
             }
             let holders = Arc::new(Holders {
                 dial: Arc::clone(&self.0),
@@ -83,7 +84,7 @@ impl OtherNodes {
                 .copy(reference, Arc::<Holders>::clone(&holders), progress)
                 .await;
             match copied {
-                Ok(_) => return Ok(()),
+                Ok(_) => return Ok(false),
                 Err(error) if is_own(&error) => return Err(error),
                 Err(error) => {
                     tracing::warn!(%reference, nodes = ?holders.nodes, error = %chain(&error), "an image could not be copied from other nodes");
@@ -93,10 +94,23 @@ impl OtherNodes {
         }
     }
 
-    async fn find(&self, image: &Digest, failed: &[String]) -> Result<v1::ImageFindResponse, String> {
+    /// Returns whether the tag is known to have been resolved by a registry. A copy of an image that another node built or
+    /// loaded must not get its tag: it would hide the next build.
+    pub(crate) async fn is_registry_tag(&self, tagged: &Reference, digest: &Digest) -> bool {
+        let found = self.find(digest, &[], &tagged.to_string()).await;
+        found.is_ok_and(|found| found.tag_is_from_registry)
+    }
+
+    async fn find(
+        &self,
+        image: &Digest,
+        failed: &[String],
+        tag: &str,
+    ) -> Result<v1::ImageFindResponse, String> {
         let request = v1::ImageFindRequest {
             image: image.to_string(),
             failed: failed.to_vec(),
+            tag: tag.to_owned(),
         };
         let asking = async {
             let mut client = client(self.0.as_ref()).await?;

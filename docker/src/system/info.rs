@@ -52,6 +52,7 @@ fn details(info: &v1::InfoResponse, cluster: Option<&v1::GetClusterResponse>) ->
         .collect();
     let version = if info.cgroup.contains('2') { "2" } else { "1" };
     let system = std::fs::read_to_string("/etc/os-release").unwrap_or_default();
+    let registries = info.registries.clone().unwrap_or_default();
     let stopped = info.containers.saturating_sub(info.containers_running);
     json!({
         "ID": info.node_id,
@@ -79,7 +80,7 @@ fn details(info: &v1::InfoResponse, cluster: Option<&v1::GetClusterResponse>) ->
         },
         "NCPU": resources.cpu_nanos / 1_000_000_000, "MemTotal": resources.memory_bytes, "GenericResources": null,
         "DockerRootDir": info.state_directory,
-        "HttpProxy": "", "HttpsProxy": "", "NoProxy": "",
+        "HttpProxy": registries.http_proxy, "HttpsProxy": registries.https_proxy, "NoProxy": registries.no_proxy,
         "Name": node.hostname, "Labels": labels, "ExperimentalBuild": false,
         "ServerVersion": info.version, "ApiVersion": API_VERSION,
         "Runtimes": {"shoal": {"path": "shoal-spawn"}}, "DefaultRuntime": "shoal",

@@ -151,6 +151,12 @@ impl ImageFinder {
         })
     }
 
+    /// Returns whether a node other than `asker` has built or loaded an image with this reference.
+    pub(crate) async fn is_loaded(&self, reference: &str, asker: &NodeId) -> bool {
+        let answers = self.ask(reference, asker, MOST_ASKED).await;
+        answers.iter().any(|(_, found)| !found.pulled)
+    }
+
     /// The login that the cluster keeps for the registry of an image.
     pub(crate) fn login_for(&self, reference: &str) -> Option<Content> {
         login_for(&self.handle.view(), reference).cloned()

@@ -70,11 +70,14 @@ impl Images for ImagesService {
         let message = request.into_inner();
         let failed: Result<Vec<NodeId>, _> = message.failed.iter().map(|id| id.parse()).collect();
         let failed = failed.map_err(|error| Malformed::new("failed", error))?;
-        let found = self
-            .finder
-            .find((&node, task.clone()), &message.image, &failed)
-            .await;
-        let mut answer = v1::ImageFindResponse::default();
+        let (found, tag_is_from_registry) = tokio::join!(
+            self.finder.find((&node, task.clone()), &message.image, &failed),
+            async { !message.tag.is_empty() && !self.finder.is_loaded(&message.tag, &node).await },
+        );
+        let mut answer = v1::ImageFindResponse {
+            tag_is_from_registry,
+            ..v1::ImageFindResponse::default()
+        };
         match found {
             Whereabouts::Nodes(nodes) => answer.nodes = nodes.iter().map(ToString::to_string).collect(),
             Whereabouts::FetchedBy(node) => answer.fetched_by = self.name_of(&node),

@@ -5,7 +5,7 @@
 use super::{LocalService, refuse};
 use crate::network::{host_problems, notes};
 use crate::session::Contact;
-use shoal_agent_runtime::{CgroupVersion, HostFacts};
+use shoal_agent_runtime::{CgroupVersion, HostFacts, image::RegistrySettings};
 use shoal_api::v1::{self, ErrorCode};
 use shoal_overlay_net::NetStatus;
 use std::collections::BTreeMap;
@@ -39,6 +39,7 @@ impl LocalService {
             snapshotter: "overlayfs".to_owned(),
             warnings: warnings(facts),
             version: env!("CARGO_PKG_VERSION").to_owned(),
+            registries: Some(registries(self.runtime.images().registry_settings())),
             ..v1::InfoResponse::default()
         };
         let mut host = host_problems(&self.runtime).await;
@@ -62,6 +63,17 @@ impl LocalService {
             }
         }
         Ok(response)
+    }
+}
+
+fn registries(settings: &RegistrySettings) -> v1::RegistryInfo {
+    let [http_proxy, https_proxy, no_proxy] = settings.proxies.describe();
+    v1::RegistryInfo {
+        insecure: settings.insecure.iter().map(ToString::to_string).collect(),
+        mirrors: settings.mirrors.iter().map(ToString::to_string).collect(),
+        http_proxy,
+        https_proxy,
+        no_proxy,
     }
 }
 

@@ -27,7 +27,7 @@ async fn join(manager: &TestManager) -> (Channel, Session) {
 fn find(image: &str) -> v1::ImageFindRequest {
     v1::ImageFindRequest {
         image: image.to_owned(),
-        failed: Vec::new(),
+        ..v1::ImageFindRequest::default()
     }
 }
 
