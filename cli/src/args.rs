@@ -59,6 +59,16 @@ pub(crate) enum Command {
     Builder(verb::builder::Builder),
     /// Manage a node's images
     Image(verb::image::Images),
+    /// List a node's images
+    Images(verb::OnNode<verb::image::ls::LsArgs>),
+    /// Pull an image from a registry
+    Pull(verb::OnNode<verb::image::pull::PullArgs>),
+    /// Push an image to its registry
+    Push(verb::OnNode<verb::image::push::PushArgs>),
+    /// Give an image another name
+    Tag(verb::OnNode<verb::image::tag::TagArgs>),
+    /// Remove images
+    Rmi(verb::OnNode<verb::image::rm::RmArgs>),
     /// Log in to a registry
     Login(verb::login::LoginArgs),
     /// Log out from a registry
@@ -118,6 +128,8 @@ pub(crate) enum Command {
     Export(verb::export::ExportArgs),
     /// Display detailed information on tasks, services, nodes or networks
     Inspect(verb::inspect::InspectArgs),
+    /// Show a summary of a node
+    Info(verb::OnNode<verb::info::InfoArgs>),
     /// Show the versions of the client and the daemon
     Version(verb::version::VersionArgs),
     /// Generate the completion script for a shell
@@ -224,6 +236,20 @@ mod tests {
             ("-H tcp://x:1 service create --host db:10.0.0.1 img", true),
             ("--context a -H tcp://x:1 ps", false),
             ("nonsense", false),
+        ] {
+            check(line, valid);
+        }
+    }
+
+    #[test]
+    fn shortcuts_for_images_and_info() {
+        for (line, valid) in [
+            ("pull -q --node two app:1", true),
+            ("push app:1", true),
+            ("images -q app", true),
+            ("tag app:1", false),
+            ("rmi -f a b", true),
+            ("info --format json", true),
         ] {
             check(line, valid);
         }

@@ -3,7 +3,7 @@
 //! Without `-c` the file is looked for by Compose's default names, here and in the folders above, with its
 //! override beside it. What the reader says goes to standard error, errors last.
 
-use crate::{failure::hinted, output::note};
+use crate::{failure::hinted, output::note_line};
 use anyhow::{Context, Result};
 use shoal_compose::{
     DEFAULT_FILES, FileError, Files, Loaded, MAX_FILE_BYTES, OVERRIDE_FILES, Options, Severity, SourceFile,
@@ -95,7 +95,7 @@ impl ComposeArgs {
         warnings
             .iter()
             .chain(&errors)
-            .for_each(|diagnostic| note(&diagnostic.to_string()));
+            .for_each(|diagnostic| note_line(&diagnostic.to_string()));
         if errors.is_empty() {
             return Ok(loaded);
         }

@@ -4,8 +4,10 @@
 //! in the file itself, or the file names another; relative paths start in the folder of contexts.
 
 use crate::failure::hinted;
+use crate::input::{read_commented, read_text};
 use anyhow::{Context as _, Result, bail};
 use serde::{Deserialize, Serialize};
+use shoal_core::written::Comments;
 use std::{
     env, fs,
     io::Write,
@@ -54,9 +56,7 @@ impl From<Pem> for String {
 impl Pem {
     pub(crate) fn read(&self) -> Result<String> {
         match self {
-            Self::File(path) => {
-                fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))
-            }
+            Self::File(path) => read_text(path).with_context(|| format!("cannot read {}", path.display())),
             Self::Text(text) => Ok(text.clone()),
         }
     }
@@ -87,7 +87,8 @@ impl Context {
                 ),
             ));
         }
-        let text = fs::read_to_string(&path).with_context(|| format!("cannot read {}", path.display()))?;
+        let text = read_commented(&path, Comments::Trailing)
+            .with_context(|| format!("cannot read {}", path.display()))?;
         let mut context =
             Self::parse(&text).with_context(|| format!("{} is not a context", path.display()))?;
         for file in [&mut context.ca, &mut context.cert, &mut context.key] {
@@ -99,7 +100,15 @@ impl Context {
     }
 
     pub(crate) fn parse(text: &str) -> Result<Self> {
-        Ok(toml::from_str(text)?)
+        let text = text.replace("\r\n", "\n");
+        // The parser's own message quotes the line, which may hold a key.
+        toml::from_str(&text).map_err(|error| {
+            let before = error
+                .span()
+                .and_then(|span| text.get(..span.start))
+                .unwrap_or_default();
+            anyhow::anyhow!("line {}: {}", 1 + before.matches('\n').count(), error.message())
+        })
     }
 
     pub(crate) fn text(&self) -> Result<String> {
@@ -123,7 +132,7 @@ impl Context {
 pub(crate) fn follow_managers(name: &str, managers: &[String]) -> Result<()> {
     let path = path_of(name)?;
     let shown = path.display();
-    let text = fs::read_to_string(&path).with_context(|| format!("cannot read {shown}"))?;
+    let text = read_commented(&path, Comments::Trailing).with_context(|| format!("cannot read {shown}"))?;
     let mut context = Context::parse(&text)?;
     if context.managers == managers {
         return Ok(());
@@ -137,7 +146,7 @@ pub(crate) fn follow_managers(name: &str, managers: &[String]) -> Result<()> {
 
 /// The context that `context use` chose, if any.
 pub(crate) fn chosen() -> Option<String> {
-    let name = fs::read_to_string(choice()).ok()?.trim().to_owned();
+    let name = read_text(choice()).ok()?.trim().to_owned();
     Some(name).filter(|name| !name.is_empty())
 }
 

@@ -64,7 +64,7 @@ impl DockerConfig {
     }
 
     fn read(path: PathBuf) -> Result<Self> {
-        let text = match fs::read_to_string(&path) {
+        let text = match crate::input::read_text(&path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
             text => text.with_context(|| format!("cannot read {}", path.display()))?,
         };

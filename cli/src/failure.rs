@@ -3,7 +3,7 @@
 //! 2 for a usage error, 1 for a failure, a program's own code for `exec`. A refusal of a manager keeps its
 //! field, further faults and hint.
 
-use crate::output::note;
+use crate::output::{note, one_line};
 use std::fmt;
 
 /// The exit code of a usage error.
@@ -59,9 +59,10 @@ pub(crate) fn usage(message: impl Into<String>) -> anyhow::Error {
     Usage(message.into()).into()
 }
 
+/// Creates an error of one line, followed by the hint.
 pub(crate) fn hinted(message: impl Into<String>, hint: impl Into<String>) -> anyhow::Error {
     Hinted {
-        message: message.into(),
+        message: one_line(&message.into()),
         hint: hint.into(),
     }
     .into()
@@ -82,7 +83,10 @@ pub(crate) fn report(error: &anyhow::Error) -> (Option<String>, u8) {
         return (None, *code);
     }
     let code = if error.is::<Usage>() { USAGE } else { 1 };
-    let mut causes = error.chain().map(ToString::to_string);
+    let mut causes = error.chain().map(|cause| match cause.is::<Hinted>() {
+        true => cause.to_string(),
+        false => one_line(&cause.to_string()),
+    });
     let mut text = causes.next().unwrap_or_default();
     for cause in causes {
         text.push_str(": ");
@@ -130,6 +134,13 @@ mod tests {
         assert!(Failures::default().end().is_ok());
     }
     use anyhow::Context;
+
+    #[test]
+    fn quoted_text_begins_no_line() {
+        let plain = anyhow::anyhow!("a\nb").context("c\nd");
+        assert_eq!(report(&plain).0.unwrap(), "shoal: c d: a b");
+        assert_eq!(report(&hinted("a\nb", "hint")).0.unwrap(), "shoal: a b\nhint");
+    }
 
     #[test]
     fn codes_and_texts() {

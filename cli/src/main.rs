@@ -13,6 +13,7 @@ mod core_dump;
 mod docker_config;
 mod failure;
 mod filter;
+mod input;
 mod output;
 mod progress;
 mod registry_login;

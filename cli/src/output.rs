@@ -105,6 +105,29 @@ pub(crate) fn visible(text: &str) -> Cow<'_, str> {
     Cow::Owned(out)
 }
 
+/// Returns text for one table cell, field or message: like [`visible`], with spaces for line breaks and tabs, and with
+/// the Unicode controls spelled out that would reverse the rest of the line.
+pub(crate) fn one_line(text: &str) -> String {
+    let mut out = String::with_capacity(text.len());
+    for c in visible(text).chars() {
+        match c {
+            '\n' | '\t' | '\u{2028}' | '\u{2029}' => out.push(' '),
+            '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}' => {
+                out.push_str(&format!("\\u{:04x}", u32::from(c)));
+            }
+            _ => out.push(c),
+        }
+    }
+    out
+}
+
+/// Lays out named values, one per line, and omits empty ones.
+pub(crate) fn fields<'a>(rows: impl IntoIterator<Item = (&'a str, String)>) -> String {
+    let rows = rows.into_iter().filter(|(_, value)| !value.is_empty());
+    let lines = rows.map(|(name, value)| format!("{:<15}{}\n", format!("{name}:"), one_line(&value)));
+    lines.collect()
+}
+
 pub(crate) fn print_bytes(bytes: &[u8]) -> Result<()> {
     let mut out = std::io::stdout().lock();
     match out.write_all(bytes).and_then(|()| out.flush()) {
@@ -118,9 +141,21 @@ pub(crate) fn note(text: &str) {
     drop(writeln!(std::io::stderr().lock(), "{}", visible(text)));
 }
 
+/// Writes exactly one line to standard error, for a message that quotes text from elsewhere.
+pub(crate) fn note_line(text: &str) {
+    note(&one_line(text));
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_field_is_one_line() {
+        let rows = [("Labels", "a=b\nName:\tforged\r\u{2028}\u{202e}"), ("Stack", "")];
+        let shown = fields(rows.map(|(name, value)| (name, value.to_owned())));
+        assert_eq!(shown, "Labels:        a=b Name: forged\\u000d \\u202e\n");
+    }
 
     #[test]
     fn control_characters_are_spelled_out() {

@@ -18,6 +18,7 @@ pub(crate) mod events;
 pub(crate) mod exec;
 pub(crate) mod export;
 pub(crate) mod image;
+pub(crate) mod info;
 pub(crate) mod inspect;
 pub(crate) mod kill;
 pub(crate) mod login;
@@ -92,6 +93,15 @@ impl NodeArg {
     }
 }
 
+// The arguments of a top-level command that acts on one node.
+#[derive(Clone, Debug, clap::Args)]
+pub(crate) struct OnNode<T: clap::Args> {
+    #[command(flatten)]
+    args: T,
+    #[command(flatten)]
+    node: NodeArg,
+}
+
 /// The caller's clock, for "5 minutes ago".
 pub(crate) fn now() -> WallTime {
     let since = SystemTime::now()
@@ -131,6 +141,11 @@ pub(crate) async fn run(arguments: Arguments) -> Result<()> {
         Command::Build(args) => build::run(&client, *args).await,
         Command::Builder(args) => builder::run(&client, args).await,
         Command::Image(images) => image::run(&client, images).await,
+        Command::Images(on) => image::ls::run(&on.node.on(&client), on.args).await,
+        Command::Pull(on) => image::pull::run(&on.node.on(&client), on.args).await,
+        Command::Push(on) => image::push::run(&on.node.on(&client), on.args).await,
+        Command::Tag(on) => image::tag::run(&on.node.on(&client), on.args).await,
+        Command::Rmi(on) => image::rm::run(&on.node.on(&client), on.args).await,
         Command::Login(args) => login::run(&client, args).await,
         Command::Logout(args) => logout::run(args),
         Command::Volume(volumes) => volume::run(&client, volumes).await,
@@ -160,6 +175,7 @@ pub(crate) async fn run(arguments: Arguments) -> Result<()> {
         Command::Port(args) => container::port(&client, args).await,
         Command::Attach(args) => attach::run(&client, args).await,
         Command::Exec(args) => exec::run(&client, args).await,
+        Command::Info(on) => info::run(&on.node.on(&client), on.args).await,
         Command::Version(args) => version::run(&client, args).await,
         Command::Completion(args) => completion::run(&args),
     }

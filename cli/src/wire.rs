@@ -4,6 +4,7 @@
 
 use crate::{
     failure::{Hinted, hinted, innermost},
+    output::one_line,
     progress::Seen,
     view::{self, node::Reachability},
 };
@@ -37,18 +38,22 @@ pub(crate) fn refused(status: tonic::Status) -> Error {
     let details = details_of(&status);
     let mut message = String::new();
     if !details.field.is_empty() {
-        message.push_str(&format!("{}: ", details.field));
+        message.push_str(&format!("{}: ", one_line(&details.field)));
     }
-    message.push_str(&details.message);
+    message.push_str(&one_line(&details.message));
     for fault in details
         .faults
         .iter()
         .filter(|fault| fault.field != details.field || fault.message != details.message)
     {
-        message.push_str(&format!("\n{}: {}", fault.field, fault.message));
+        message.push_str(&format!(
+            "\n{}: {}",
+            one_line(&fault.field),
+            one_line(&fault.message)
+        ));
     }
     let hint = match details.code() {
-        _ if !details.hint.is_empty() => details.hint.clone(),
+        _ if !details.hint.is_empty() => one_line(&details.hint),
         ErrorCode::Stale => "Somebody changed it meanwhile. Run the command again.".to_owned(),
         ErrorCode::OutcomeUnknown => "It may or may not have been carried out. Look, then run the command again.".to_owned(),
         ErrorCode::Unavailable => "The manager went away or is starting. Try again in a moment.".to_owned(),

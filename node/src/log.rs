@@ -3,7 +3,7 @@
 //! Set up once by `main`; nothing else in the daemon chooses where lines go.
 
 use crate::config::NodeConfig;
-use std::io::IsTerminal;
+use std::io::{self, IsTerminal, Write};
 use tracing_subscriber::EnvFilter;
 
 /// A bare level is about Shoal's own parts; what they are built on stays at warnings.
@@ -33,11 +33,11 @@ fn begin(level: &str, json: bool) {
     let filter = EnvFilter::try_new(directives(level)).unwrap_or_else(|_| EnvFilter::new("info"));
     let builder = tracing_subscriber::fmt()
         .with_env_filter(filter)
-        .with_ansi(std::io::stderr().is_terminal())
+        .with_ansi(io::stderr().is_terminal())
         // What cannot be written would be complained of on the same stderr, by `eprintln!`, which then panics: a full
         // disk or a closed terminal is no reason to end.
         .log_internal_errors(false)
-        .with_writer(std::io::stderr);
+        .with_writer(|| OneLine(io::stderr()));
     let set = if json {
         builder.json().try_init()
     } else {
@@ -45,6 +45,25 @@ fn begin(level: &str, json: bool) {
     };
     // A logger is there already in tests, which is as good.
     drop(set);
+}
+
+/// Escapes the line breaks inside an event, which is written in one call. Its fields may quote a container's output.
+struct OneLine<W>(W);
+
+impl<W: Write> Write for OneLine<W> {
+    fn write(&mut self, event: &[u8]) -> io::Result<usize> {
+        let text = String::from_utf8_lossy(event);
+        let text = text
+            .trim_end_matches('\n')
+            .replace('\n', "\\n")
+            .replace('\r', "\\r");
+        self.0.write_all((text + "\n").as_bytes())?;
+        Ok(event.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.0.flush()
+    }
 }
 
 #[cfg(test)]
@@ -55,6 +74,13 @@ mod tests {
 
     /// Set for the process that logs to where nothing can be written.
     const UNWRITABLE: &str = "SHOAL_TEST_LOG_UNWRITABLE";
+
+    #[test]
+    fn an_event_is_one_line() {
+        let mut log = OneLine(Vec::new());
+        log.write_all(b"WARN error=a\r\nINFO forged\n").unwrap();
+        assert_eq!(log.0, b"WARN error=a\\r\\nINFO forged\n");
+    }
 
     #[test]
     fn every_part_that_logs_follows_the_level() {

@@ -75,6 +75,28 @@ fn remove_images(host: &Host) -> Result<()> {
 }
 
 #[test]
+fn an_image_that_run_pulls_keeps_its_tag() -> Result<()> {
+    let host = Host::with_cluster("tagged")?;
+    let registry = Registry::start(&host)?;
+    let run = |image| host.shoal(&["run", "--rm", "--network", "none", image, "about"]);
+    let listed = || host.shoal(&["images", "--format", "{{.Repository}}:{{.Tag}}"]);
+    run(IMAGE)?;
+    ensure!(listed()?.trim() == IMAGE, "{}", listed()?);
+    // Another tag of the same image needs no download.
+    let other = "127.0.0.1:5000/hello:2";
+    host.shoal(&["tag", IMAGE, other])?;
+    host.shoal(&["push", other])?;
+    host.shoal(&["rmi", other])?;
+    run(other)?;
+    ensure!(listed()?.contains(other), "{}", listed()?);
+    host.shoal(&["pull", IMAGE])?;
+    drop(registry);
+    run(IMAGE)?;
+    ensure!(host.shoal(&["info", "--format", "{{.Images}}"])? == "1\n");
+    host.finish()
+}
+
+#[test]
 fn who_is_logged_in_runs_private_images_and_the_password_shows_nowhere() -> Result<()> {
     let host = Host::with_cluster("login")?;
     let registry = Registry::start_private(&host)?;

@@ -2,7 +2,7 @@
 //!
 //! The columns carry Docker's JSON keys and table headers; a template names the keys.
 
-use super::{Format, Template, table::layout, template::show, visible};
+use super::{Format, Template, one_line, table::layout, template::show};
 use anyhow::Result;
 use serde_json::{Map, Value};
 
@@ -66,7 +66,7 @@ impl Listing {
 
     pub(crate) fn render(&self, args: &ListArgs) -> Result<String> {
         if args.quiet {
-            let ids = self.rows.iter().map(|row| format!("{}\n", show(&row[0])));
+            let ids = self.rows.iter().map(|row| one_line(&show(&row[0])) + "\n");
             return Ok(ids.collect());
         }
         match args.format.as_ref().unwrap_or(&Format::Table) {
@@ -79,7 +79,9 @@ impl Listing {
             Format::TableOf(template) => {
                 let headers = self.columns.iter().map(|column| column.header.into()).collect();
                 let mut lines = vec![template.render_row(&self.object_of(headers))?];
-                lines.extend(self.rendered(template)?);
+                for row in &self.rows {
+                    lines.push(template.render_row(&self.object_of(row.iter().map(for_cell).collect()))?);
+                }
                 Ok(layout(&lines))
             }
             Format::Each(template) => {
@@ -113,11 +115,7 @@ impl Listing {
         let mut lines = vec![shown(headers)];
         for row in &self.rows {
             // A tab inside a value would begin a column of its own, and what is spelled out later is wider.
-            lines.push(shown(
-                row.iter()
-                    .map(|cell| visible(&show(cell)).replace(['\t', '\n'], " "))
-                    .collect(),
-            ));
+            lines.push(shown(row.iter().map(|cell| one_line(&show(cell))).collect()));
         }
         layout(&lines)
     }
@@ -129,6 +127,19 @@ impl Listing {
     fn object_of(&self, row: Vec<Value>) -> Value {
         let keys = self.columns.iter().map(|column| column.key.to_owned());
         Value::Object(keys.zip(row).collect::<Map<_, _>>())
+    }
+}
+
+/// Returns the value with every text in it reduced to one line.
+fn for_cell(value: &Value) -> Value {
+    match value {
+        Value::String(text) => one_line(text).into(),
+        Value::Array(items) => items.iter().map(for_cell).collect(),
+        Value::Object(map) => map
+            .iter()
+            .map(|(key, value)| (one_line(key), for_cell(value)))
+            .collect(),
+        Value::Null | Value::Bool(_) | Value::Number(_) => value.clone(),
     }
 }
 
@@ -150,6 +161,30 @@ mod tests {
         listing
             .render(&ListArgs { format, quiet })
             .unwrap_or_else(|error| error.to_string())
+    }
+
+    #[test]
+    fn text_stays_in_its_cell_in_tables_and_exact_elsewhere() {
+        let mut listing = Listing::new(COLUMNS);
+        listing.push(vec![
+            "a\nb\tc".into(),
+            "\u{1b}[2J".into(),
+            serde_json::json!({"k\n": ["v\n"]}),
+        ]);
+        for (format, expect) in [
+            ("table", "ID        NAME\na b c     \\u001b[2J\n"),
+            (
+                "table {{.ID}}\\t{{.Name}}\\t{{.Pid}}",
+                "ID        NAME        PID\na b c     \\u001b[2J   map[k :[v ]]\n",
+            ),
+            ("{{.ID}}", "a\nb\tc\n"),
+        ] {
+            let args = ListArgs {
+                format: Some(format.parse().unwrap()),
+                quiet: false,
+            };
+            assert_eq!(listing.render(&args).unwrap(), expect);
+        }
     }
 
     #[test]

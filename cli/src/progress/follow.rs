@@ -7,7 +7,7 @@ use super::{Outcome, Progress, Watch, screen::Screen};
 use crate::{
     connect::Connection,
     failure::{Exit, hinted},
-    output::note,
+    output::note_line,
     terminal,
 };
 use anyhow::{Context, Result};
@@ -61,7 +61,7 @@ pub(crate) async fn follow(connection: &Connection, follow: Follow) -> Result<()
             () = sleep => continue,
             _ = tokio::signal::ctrl_c() => {
                 display.leave(&progress);
-                note("Interrupted: the cluster goes on with it. `shoal service ps` shows how far it has come.");
+                note_line("Interrupted: the cluster goes on with it. `shoal service ps` shows how far it has come.");
                 return Err(Exit(130).into());
             }
         };
@@ -98,7 +98,7 @@ impl Display {
 
     fn lines(&self, lines: &[String]) {
         if self.screen.is_none() && !self.quiet {
-            lines.iter().for_each(|line| note(line));
+            lines.iter().for_each(|line| note_line(line));
         }
     }
 
@@ -134,12 +134,12 @@ impl Display {
     fn finish(mut self, progress: &Progress, outcome: Outcome) -> Result<()> {
         self.leave(progress);
         if !self.quiet && self.screen.is_none() {
-            progress.summary().iter().for_each(|line| note(line));
+            progress.summary().iter().for_each(|line| note_line(line));
         }
         match outcome {
             Outcome::Converged => {
                 if self.screen.is_some() {
-                    note("Converged.");
+                    note_line("Converged.");
                 }
                 Ok(())
             }

@@ -3,7 +3,7 @@
 //! Called by `service rm` and `stack rm`, which by themselves return as soon as the removal is stored.
 
 use super::{Seen, Watch};
-use crate::{connect::Connection, failure::Exit, output::note, verb::node::list_nodes};
+use crate::{connect::Connection, failure::Exit, output::note_line, verb::node::list_nodes};
 use anyhow::{Context, Result};
 use shoal_api::v1;
 use shoal_core::model::{NodeId, NodeState};
@@ -38,14 +38,14 @@ pub(crate) async fn until_gone(connection: &Connection, services: Vec<String>) -
     tokio::select! {
         ended = follow(tasks, &left) => ended.context("not followed to its end, though the removal goes on"),
         names = only_on_nodes_that_are_down(connection, &left) => {
-            note(&format!(
+            note_line(&format!(
                 "Not waiting for nodes that are down ({}): each ends its containers when it comes back.",
                 names.join(", ")
             ));
             Ok(())
         }
         _ = tokio::signal::ctrl_c() => {
-            note("Interrupted: the cluster goes on removing.");
+            note_line("Interrupted: the cluster goes on removing.");
             Err(Exit(130).into())
         }
     }

@@ -3,7 +3,7 @@
 //! Only what fits is drawn: a line is cut at the right edge and the block at the height of the terminal,
 //! since the cursor cannot go back to what has scrolled away.
 
-use crate::terminal::Size;
+use crate::{output::one_line, terminal::Size};
 
 #[derive(Debug, Default)]
 pub(crate) struct Screen {
@@ -25,7 +25,7 @@ impl Screen {
         let hidden = lines.len().saturating_sub(height);
         let shown = lines.len() - hidden;
         for line in &lines[..shown] {
-            out.extend(line.chars().filter(|c| !c.is_control()).take(width));
+            out.extend(one_line(line).chars().take(width));
             out.push('\n');
         }
         if hidden > 0 {

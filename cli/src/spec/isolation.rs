@@ -15,6 +15,7 @@ use shoal_core::{
     devices::is_device_name,
     model::{ContainerSpec, Device, GpuChoice, GpuRequest, IpcMode, MacAddress},
     seccomp::Seccomp,
+    written::decode,
 };
 use std::{fs::File, io::Read as _};
 
@@ -302,15 +303,16 @@ fn security_option(text: &str) -> Result<SecurityOption, String> {
 }
 
 fn seccomp_profile(path: &str) -> Result<Seccomp, String> {
-    let mut json = String::new();
+    let unreadable = |problem: String| format!("the seccomp profile {path} cannot be read: {problem}");
+    let mut bytes = Vec::new();
     let read =
-        File::open(path).and_then(|file| file.take(MAX_PROFILE_FILE_BYTES + 1).read_to_string(&mut json));
-    let bytes = read.map_err(|error| format!("the seccomp profile {path} cannot be read: {error}"))?;
-    if bytes as u64 > MAX_PROFILE_FILE_BYTES {
+        File::open(path).and_then(|file| file.take(MAX_PROFILE_FILE_BYTES + 1).read_to_end(&mut bytes));
+    if read.map_err(|error| unreadable(error.to_string()))? as u64 > MAX_PROFILE_FILE_BYTES {
         return Err(format!(
             "expected a seccomp profile of at most 64 KiB, found more than 1 MiB in {path}"
         ));
     }
+    let json = decode(&bytes).map_err(unreadable)?;
     Seccomp::from_json(&json).map_err(|error| error.to_string())
 }
 

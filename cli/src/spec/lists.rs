@@ -11,6 +11,7 @@ use super::{
     ports::{PortPattern, Ports, port_pattern, ports},
     values::{Pair, host, pair, preference, ulimit},
 };
+use crate::input::read_commented;
 use crate::{
     complete::{Names, names},
     failure::usage,
@@ -18,7 +19,8 @@ use crate::{
 use anyhow::{Context, Result};
 use clap::Args;
 use shoal_core::model::{DnsSpec, Labels, Mount, Preference, ServiceSpec, Ulimit};
-use std::{collections::BTreeMap, fs, net::IpAddr};
+use shoal_core::written::Comments;
+use std::{collections::BTreeMap, net::IpAddr};
 
 #[derive(Clone, Debug, Default, Args)]
 pub(crate) struct CreateLists {
@@ -88,7 +90,8 @@ impl CreateLists {
         let own = |name: &str| std::env::var(name).ok();
         let mut env = BTreeMap::new();
         for path in &self.env_file {
-            let text = fs::read_to_string(path).with_context(|| format!("cannot read {path}"))?;
+            let text =
+                read_commented(path, Comments::WholeLines).with_context(|| format!("cannot read {path}"))?;
             let values = shoal_compose::parse_env_file(&text, true, &own);
             env.extend(values.map_err(|error| usage(format!("{path}: {error}")))?);
         }

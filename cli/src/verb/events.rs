@@ -203,7 +203,7 @@ fn line(event: &v1::ClusterEvent) -> String {
         .collect();
     let text = format!("{} ({})", words.join(" "), attributes.join(", "));
     // A task's error may have several lines.
-    format!("{}\n", text.replace(['\n', '\t'], " "))
+    format!("{}\n", crate::output::one_line(&text))
 }
 
 /// Docker's message. The last three names differ between its JSON and its templates.

@@ -6,12 +6,13 @@ use super::Client;
 use crate::{
     docker_config::{DockerConfig, Kept, Login, host_of},
     failure::usage,
+    input::{read_line_from, read_text_from},
     output::{note, print},
     registry_login, terminal,
     wire::refused,
 };
 use anyhow::{Context, Result};
-use std::io::{BufRead, Read};
+use std::io::Read;
 
 /// Longer than any password or token.
 const MAX_PASSWORD_BYTES: u64 = 64 << 10;
@@ -72,12 +73,8 @@ fn asked(args: &LoginArgs) -> Result<Login> {
     let password = match &args.password {
         Some(password) => password.clone(),
         None if args.password_stdin => {
-            let mut text = String::new();
-            let input = std::io::stdin().lock();
-            input
-                .take(MAX_PASSWORD_BYTES)
-                .read_to_string(&mut text)
-                .context("cannot read the password from standard input")?;
+            let text = read_text_from(std::io::stdin().lock().take(MAX_PASSWORD_BYTES));
+            let text = text.context("cannot read the password from standard input")?;
             text.trim_end_matches(['\r', '\n']).to_owned()
         }
         None if !is_terminal => {
@@ -102,11 +99,5 @@ fn asked(args: &LoginArgs) -> Result<Login> {
 }
 
 fn line() -> Result<String> {
-    let mut text = String::new();
-    let input = std::io::stdin().lock();
-    input
-        .take(MAX_PASSWORD_BYTES)
-        .read_line(&mut text)
-        .context("cannot read from the terminal")?;
-    Ok(text.trim_end_matches(['\r', '\n']).to_owned())
+    read_line_from(std::io::stdin().lock(), MAX_PASSWORD_BYTES).context("cannot read from the terminal")
 }

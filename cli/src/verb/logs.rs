@@ -6,7 +6,7 @@ use super::{Client, now};
 use crate::{
     complete::{Names, names},
     failure::usage,
-    output::{note, print_bytes, visible},
+    output::{note_line, one_line, print_bytes},
     units::{parse_time, rfc3339},
     view::labels_text,
     wire::refused,
@@ -139,7 +139,7 @@ pub(crate) async fn show(client: &Client, of: Of, options: &LogOptions, origin: 
     while let Some(response) = stream.next().await {
         match response.map_err(refused)?.response {
             Some(Response::Lines(lines)) => writer.lines(&lines)?,
-            Some(Response::Notice(notice)) => note(&format!("shoal: {}", notice.message)),
+            Some(Response::Notice(notice)) => note_line(&format!("shoal: {}", notice.message)),
             None => {}
         }
     }
@@ -203,8 +203,8 @@ impl Writer {
             }
             if !lines.details.is_empty() {
                 // Labels are their service's own words.
-                let details = labels_text(&lines.details).replace('\n', " ");
-                target.extend(format!("{} ", visible(&details)).as_bytes());
+                let details = labels_text(&lines.details);
+                target.extend(format!("{} ", one_line(&details)).as_bytes());
             }
         }
         bytes_of(runs, line.stdio()).extend(&line.data);
@@ -228,7 +228,7 @@ impl Writer {
             &lines.node_name
         };
         // The host's name is the node's own word.
-        visible(&format!("{}.{slot}{task}@{node}", lines.service_name)).into_owned()
+        one_line(&format!("{}.{slot}{task}@{node}", lines.service_name))
     }
 }
 

@@ -108,6 +108,6 @@ impl WaitArgs {
 /// What a manager wants said beside its answer.
 pub(crate) fn warn(warnings: &[String]) {
     for warning in warnings {
-        crate::output::note(&format!("shoal: warning: {warning}"));
+        crate::output::note_line(&format!("shoal: warning: {warning}"));
     }
 }

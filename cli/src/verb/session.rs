@@ -5,7 +5,7 @@
 
 use crate::{
     failure::{Exit, hinted},
-    output::{note, print_bytes},
+    output::{note_line, print_bytes},
     signals::{Endings, ended_by},
     terminal::{self, DetachKeys, Raw},
     wire::refused,
@@ -144,7 +144,7 @@ fn broken_off() -> Error {
 /// The program's exit code as the caller's own.
 pub(crate) fn exited(exit: &v1::ExecExit) -> Result<()> {
     if !exit.message.is_empty() {
-        note(&format!("shoal: {}", exit.message));
+        note_line(&format!("shoal: {}", exit.message));
     }
     match exit.code {
         0 => Ok(()),

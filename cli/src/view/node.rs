@@ -260,11 +260,7 @@ pub(crate) fn json(summary: &Summary) -> Value {
 pub(crate) fn pretty(summary: &Summary, now: WallTime) -> String {
     let node = &summary.node;
     let mut lines = vec![("ID", node.id.to_string())];
-    let mut add = |name, value: String| {
-        if !value.is_empty() {
-            lines.push((name, value));
-        }
-    };
+    let mut add = |name, value: String| lines.push((name, value));
     add("Labels", labels_text(&node.spec.labels));
     add("Role", role_name(node.spec.role).to_owned());
     add(
@@ -322,9 +318,5 @@ pub(crate) fn pretty(summary: &Summary, now: WallTime) -> String {
     }
     add("Tasks", summary.running_tasks.to_string());
     add("Joined", ago(node.meta.created_at, now));
-    let mut out = String::new();
-    for (name, value) in lines {
-        out.push_str(&format!("{:<15}{value}\n", format!("{name}:")));
-    }
-    out
+    crate::output::fields(lines)
 }

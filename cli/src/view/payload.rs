@@ -106,8 +106,7 @@ pub(crate) fn json(summary: &Summary) -> Value {
 pub(crate) fn pretty(summary: &Summary, now: WallTime) -> String {
     let payload = &summary.payload;
     let template = if payload.spec.template { "golang" } else { "" };
-    let mut out = String::new();
-    for (name, value) in [
+    let mut out = crate::output::fields([
         ("ID", payload.id.to_string()),
         ("Name", payload.spec.name.clone()),
         ("Stack", summary.stack.clone()),
@@ -117,11 +116,7 @@ pub(crate) fn pretty(summary: &Summary, now: WallTime) -> String {
         ("Services", summary.services.join(", ")),
         ("Created", ago(payload.meta.created_at, now)),
         ("Updated", ago(payload.meta.updated_at, now)),
-    ] {
-        if !value.is_empty() {
-            out.push_str(&format!("{:<15}{value}\n", format!("{name}:")));
-        }
-    }
+    ]);
     if let Some(content) = &summary.content {
         let text = String::from_utf8_lossy(content);
         let end = if text.ends_with('\n') { "" } else { "\n" };

@@ -2,14 +2,13 @@
 //!
 //! The columns are those of the node's `ps`.
 
-use crate::output::layout;
+use crate::output::{layout, one_line};
 use shoal_api::v1::ContainerTopResponse;
 
 pub(crate) fn table(table: &ContainerTopResponse) -> String {
     let rows = table.processes.iter().map(|process| &process.columns);
     let lines = [&table.titles].into_iter().chain(rows).map(|cells| {
-        // A tab would begin a column of its own.
-        let cells: Vec<String> = cells.iter().map(|cell| cell.replace('\t', " ")).collect();
+        let cells: Vec<String> = cells.iter().map(|cell| one_line(cell)).collect();
         cells.join("\t")
     });
     layout(&lines.collect::<Vec<_>>())
@@ -26,7 +25,7 @@ mod tests {
         let response = ContainerTopResponse {
             titles: words(&["PID", "CMD"]),
             processes: vec![ContainerProcess {
-                columns: words(&["12345678901", "sh -c\tx"]),
+                columns: words(&["12345678901", "sh\n-c\tx"]),
             }],
         };
         assert_eq!(table(&response), "PID           CMD\n12345678901   sh -c x\n");

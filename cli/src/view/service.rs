@@ -168,11 +168,7 @@ pub(crate) fn pretty(summary: &Summary, now: WallTime) -> String {
     let spec = &service.spec;
     let container = &spec.task.container;
     let mut lines = vec![("ID", service.id.to_string()), ("Name", spec.name.clone())];
-    let mut add = |name, value: String| {
-        if !value.is_empty() {
-            lines.push((name, value));
-        }
-    };
+    let mut add = |name, value: String| lines.push((name, value));
     add("Stack", summary.stack.clone());
     add("Labels", labels_text(&spec.labels));
     add("Mode", mode_name(&spec.mode).to_owned());
@@ -225,11 +221,7 @@ pub(crate) fn pretty(summary: &Summary, now: WallTime) -> String {
     add("Addresses", addresses(&service.endpoint.vips).join(", "));
     add("Ports", ports_text(ports(service)));
     add("Created", ago(service.meta.created_at, now));
-    let mut out = String::new();
-    for (name, value) in lines {
-        out.push_str(&format!("{:<15}{value}\n", format!("{name}:")));
-    }
-    out
+    crate::output::fields(lines)
 }
 
 /// `2 gpu, 1 ssd`.

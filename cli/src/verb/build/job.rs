@@ -7,7 +7,7 @@ use super::context::{Context, Files};
 use crate::{
     connect::Connection,
     failure::{hinted, usage},
-    output::{note, visible},
+    output::{note_line, visible},
     registry_login,
     wire::refused,
 };
@@ -232,13 +232,13 @@ async fn show(
         };
         match message.progress {
             Some(Progress::Status(_)) if quiet => hidden.clear(),
-            Some(Progress::Status(status)) => note(&status),
+            Some(Progress::Status(status)) => note_line(&status),
             Some(Progress::Output(output)) if quiet => hidden.extend(output),
             Some(Progress::Output(output)) => show_output(&output),
             Some(Progress::Done(image)) => done = Some(image),
             Some(Progress::FilesWanted(_)) => {
                 if !quiet {
-                    note("sending the files of the build");
+                    note_line("sending the files of the build");
                 }
                 if let Some(want) = want.take() {
                     // Whoever reads them may have failed; that is said at the end.

@@ -4,7 +4,7 @@
 
 use super::{Client, pools, pools_text};
 use crate::{
-    output::{Template, inspected, print},
+    output::{Template, fields, inspected, print},
     units::{ago, human_duration, rfc3339},
     verb::now,
     wire::{is_unserved, refused},
@@ -133,10 +133,7 @@ fn pretty(answer: Option<&v1::GetClusterResponse>, status: Option<&v1::StatusRes
         ]);
         rows.extend(status.problems.iter().map(|problem| ("Problem", problem.clone())));
     }
-    rows.retain(|(_, value)| !value.is_empty());
-    let lines = rows.iter();
-    let lines = lines.map(|(name, value)| format!("{:<15}{value}\n", format!("{name}:")));
-    Ok(lines.collect())
+    Ok(fields(rows))
 }
 
 fn cluster_rows(answer: &v1::GetClusterResponse) -> Result<Vec<(&'static str, String)>> {

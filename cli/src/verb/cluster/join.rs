@@ -55,6 +55,8 @@ pub(crate) async fn run(client: &Client, args: JoinArgs) -> Result<()> {
     // Said before a daemon is asked: a token that was cut while it was copied is the usual fault.
     let token: JoinToken = args
         .token
+        // From `$(cat FILE)`, if Windows saved the file.
+        .trim_start_matches('\u{feff}')
         .parse()
         .map_err(|error| usage(format!("--token: {error}")))?;
     let connection = client.connect().await?;

@@ -2,6 +2,7 @@
 //!
 //! The daemon checks their ranges; a flag that is not given leaves its setting as it is.
 
+use crate::input::read_text_from;
 use crate::units::parse_duration;
 use shoal_api::v1;
 use std::{fs::File, io::Read};
@@ -88,9 +89,8 @@ fn external_ca(text: &str) -> Result<v1::ExternalCa, String> {
 }
 
 fn read_certificate(path: &str) -> Result<String, String> {
-    let mut pem = String::new();
-    let read = File::open(path).and_then(|file| file.take(MAX_CACERT_BYTES).read_to_string(&mut pem));
-    read.map_err(|error| format!("cannot read the cacert {path:?}: {error}"))?;
+    let pem = File::open(path).and_then(|file| read_text_from(file.take(MAX_CACERT_BYTES)));
+    let pem = pem.map_err(|error| format!("cannot read the cacert {path:?}: {error}"))?;
     // Tools such as `openssl x509 -text` write a description before the PEM.
     match pem.find("-----BEGIN") {
         Some(start)
@@ -101,7 +101,7 @@ fn read_certificate(path: &str) -> Result<String, String> {
                 "expected only the CA's certificate in {path:?}, found a key or a request"
             ))
         }
-        Some(start) => Ok(pem.split_off(start)),
+        Some(start) => Ok(pem[start..].to_owned()),
         None => Err(format!("expected a certificate in PEM in {path:?}, found none")),
     }
 }

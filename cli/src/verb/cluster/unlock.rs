@@ -4,13 +4,13 @@
 
 use super::Client;
 use crate::{
+    input::read_line_from,
     output::{note, print},
     terminal,
     wire::refused,
 };
 use anyhow::{Context, Result};
 use shoal_api::v1;
-use std::io::{BufRead, Read};
 
 /// Several times the length of a key.
 const MAX_LINE_BYTES: u64 = 1024;
@@ -36,10 +36,6 @@ fn read_key() -> Result<String> {
     } else {
         None
     };
-    let mut line = Vec::new();
-    let mut input = std::io::stdin().lock().take(MAX_LINE_BYTES);
-    input
-        .read_until(b'\n', &mut line)
-        .context("cannot read the unlock key from standard input")?;
-    Ok(String::from_utf8_lossy(&line).into_owned())
+    read_line_from(std::io::stdin().lock(), MAX_LINE_BYTES)
+        .context("cannot read the unlock key from standard input")
 }

@@ -3,7 +3,13 @@
 //! `cluster init --autolock` and `cluster update --autolock` end with the same instructions.
 
 use super::Client;
-use crate::{connect::Connection, failure::hinted, output::print, verb::request_id, wire::refused};
+use crate::{
+    connect::Connection,
+    failure::{Hinted, hinted},
+    output::print,
+    verb::request_id,
+    wire::refused,
+};
 use anyhow::Result;
 use shoal_api::v1;
 
@@ -29,10 +35,13 @@ pub(crate) async fn run(client: &Client, args: UnlockKeyArgs) -> Result<()> {
 /// Managers use a new key as soon as it is stored, whatever becomes of the command that was to print it.
 pub(super) fn warn_if_unseen(makes_a_key: bool, outcome: Result<()>) -> Result<()> {
     outcome.map_err(|error| match makes_a_key {
-        true => hinted(
-            format!("{error:#}"),
-            "There may be a new unlock key all the same: run `shoal cluster unlock-key` before a manager restarts.",
-        ),
+        true => Hinted {
+            // The cause may end with a hint of its own.
+            message: format!("{error:#}"),
+            hint: "There may be a new unlock key all the same: run `shoal cluster unlock-key` before a manager restarts."
+                .to_owned(),
+        }
+        .into(),
         false => error,
     })
 }

@@ -2,12 +2,13 @@
 //!
 //! What it takes in must be a context; it replaces none.
 
-use crate::{context::Context, output::print};
+use crate::{
+    context::Context,
+    input::{read_commented, read_commented_from},
+    output::print,
+};
 use anyhow::{Context as _, Result};
-use std::{fs, io::Read};
-
-/// A context is three certificates and a line: more is something else.
-const MAX_BYTES: u64 = 1 << 20;
+use shoal_core::written::Comments;
 
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct ImportArgs {
@@ -19,13 +20,11 @@ pub(crate) struct ImportArgs {
 }
 
 pub(crate) fn run(args: &ImportArgs) -> Result<()> {
-    let mut text = String::new();
-    let read = if args.file == "-" {
-        std::io::stdin().lock().take(MAX_BYTES).read_to_string(&mut text)
-    } else {
-        fs::File::open(&args.file).and_then(|file| file.take(MAX_BYTES).read_to_string(&mut text))
+    let text = match args.file.as_str() {
+        "-" => read_commented_from(std::io::stdin().lock(), Comments::Trailing),
+        path => read_commented(path, Comments::Trailing),
     };
-    read.with_context(|| format!("cannot read {}", args.file))?;
+    let text = text.with_context(|| format!("cannot read {}", args.file))?;
     let context = Context::parse(&text).with_context(|| format!("{} is not a context", args.file))?;
     context.save(&args.name)?;
     print(&format!("{}\n", args.name))

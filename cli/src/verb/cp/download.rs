@@ -7,7 +7,7 @@ use super::{
     landing::{Copied, There, landing},
 };
 use crate::{
-    output::{note, print_bytes},
+    output::{note_line, print_bytes},
     terminal::stderr_is_terminal,
     units::human_size,
     verb::{image::save, place::Place},
@@ -71,7 +71,7 @@ pub(super) async fn run(place: &Place, (from, to): (&str, &str), args: &CpArgs) 
     let unpacked = tokio::task::spawn_blocking(move || unpack(archive, &landing.directory, keeps_owners));
     let bytes = unpacked.await.context("writing the files")??;
     if !args.quiet && stderr_is_terminal() {
-        note(&format!("Copied {} to {to}", human_size(bytes)));
+        note_line(&format!("Copied {} to {to}", human_size(bytes)));
     }
     Ok(())
 }
@@ -99,7 +99,7 @@ fn unpack(archive: Incoming, directory: &str, keeps_owners: bool) -> Result<u64>
             EntryType::Directory => directories.push(entry),
             EntryType::Char | EntryType::Block | EntryType::Fifo => {
                 let name = String::from_utf8_lossy(&entry.path_bytes()).into_owned();
-                note(&format!("{name} is left out: it is a device or a pipe"));
+                note_line(&format!("{name} is left out: it is a device or a pipe"));
             }
             _ => {
                 entry.unpack_in(directory)?;

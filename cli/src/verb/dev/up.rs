@@ -89,8 +89,8 @@ impl Up<'_> {
         if let Err(error) = wait_until_ready(self.folders, Some(&mut child)).await {
             let said = log_tail(&log, logged);
             return Err(hinted(
-                format!("{error}\n{said}"),
-                format!("The whole log is {}.", log.display()),
+                error.to_string(),
+                format!("{said}\nThe whole log is {}.", log.display()),
             ));
         }
         self.say().await;

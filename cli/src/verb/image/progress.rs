@@ -2,7 +2,7 @@
 //!
 //! On a terminal every layer has a line that is redrawn; elsewhere a layer is named once, when it is there.
 
-use crate::{output::note, progress::Screen, terminal, units::human_size, wire::refused};
+use crate::{output::note_line, progress::Screen, terminal, units::human_size, wire::refused};
 use anyhow::Result;
 use shoal_api::v1::{ImageDone, ImageProgress, LayerProgress, LayerStep, image_progress::Progress};
 use std::{
@@ -60,7 +60,7 @@ impl Display {
                 self.draw(&self.layers.lines());
             }
         } else if let (Some(line), false) = (there, self.quiet) {
-            note(&line);
+            note_line(&line);
         }
     }
 
@@ -72,7 +72,7 @@ impl Display {
         if self.live {
             self.draw(&[]);
         }
-        note(status);
+        note_line(status);
     }
 
     /// The last state stays on the screen.

@@ -6,7 +6,7 @@ use super::waiting::{Teller, Waiting};
 use crate::{
     connect::Connection,
     failure::{Exit, NOT_RUN},
-    output::note,
+    output::note_line,
     progress::{Seen, Watch},
     signals::Endings,
 };
@@ -128,7 +128,7 @@ impl Found {
 
 /// Says why, and ends with the code that says it to a script.
 fn not_started(task: &Task) -> anyhow::Error {
-    note(&format!("shoal: the container did not start: {}", reason(task)));
+    note_line(&format!("shoal: the container did not start: {}", reason(task)));
     Exit(code(task.status.exit_code)).into()
 }
 

@@ -3,7 +3,7 @@
 //! On a terminal it is one line that is written anew; elsewhere only other words are another line, not other numbers.
 
 use crate::{
-    output::note,
+    output::note_line,
     progress::Screen,
     terminal::{size, stderr_is_terminal},
 };
@@ -66,7 +66,7 @@ impl Teller {
             // Nothing can be done if that fails.
             drop(std::io::stderr().write_all(drawn.as_bytes()));
         } else if words(&self.said) != words(&text) {
-            note(&text);
+            note_line(&text);
             self.said = text;
         }
     }

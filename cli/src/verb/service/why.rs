@@ -5,7 +5,7 @@
 use super::Client;
 use crate::{
     complete::{Names, names},
-    output::{Column, ListArgs, Listing, print},
+    output::{Column, ListArgs, Listing, one_line, print},
     units::human_duration,
     view::short_id,
     wire::refused,
@@ -68,7 +68,10 @@ pub(crate) async fn run(client: &Client, args: WhyArgs) -> Result<()> {
     }
     let mut text = format!(
         "{}: {} of {} running. {}\n",
-        why.name, why.running, why.desired, why.summary
+        why.name,
+        why.running,
+        why.desired,
+        one_line(&why.summary)
     );
     if !why.reasons.is_empty() {
         text.push_str(&listing.render(&args.list)?);

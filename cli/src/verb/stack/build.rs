@@ -6,7 +6,7 @@
 use crate::{
     connect::Connection,
     failure::hinted,
-    output::note,
+    output::note_line,
     verb::{
         build::{Job, secret_file},
         image::pull_image,
@@ -43,7 +43,7 @@ pub(super) async fn images(
         if !all && !build.always && is_there(connection, &build.image, never_pulled).await? {
             continue;
         }
-        note(&format!("Building {} for service {service}", build.image));
+        note_line(&format!("Building {} for service {service}", build.image));
         let built = job(build)?.carry_out(connection, false).await;
         built.with_context(|| format!("the image of service {service} was not built"))?;
     }
@@ -97,7 +97,7 @@ async fn is_there(connection: &Connection, image: &str, never_pulled: &BTreeSet<
     match pull_image(connection, image).await {
         Ok(()) => Ok(true),
         Err(error) => {
-            note(&format!("{image} is built, since it cannot be pulled: {error:#}"));
+            note_line(&format!("{image} is built, since it cannot be pulled: {error:#}"));
             Ok(false)
         }
     }

@@ -126,7 +126,7 @@ fn describe_one(text: &mut String, action: StackAction, plan: bool, (what, detai
     };
     text.push_str(&format!("{verb} {what}\n"));
     for detail in details {
-        text.push_str(&format!("    {detail}\n"));
+        text.push_str(&format!("    {}\n", crate::output::one_line(detail)));
     }
 }
 

@@ -2,6 +2,7 @@
 //!
 //! Pure: the verb asks the nodes and the managers, and ends with the exit code.
 
+use crate::output::one_line;
 use crate::view::{node, task::Summary};
 use shoal_api::v1;
 use shoal_core::model::{NodeId, TaskState};
@@ -90,9 +91,9 @@ pub(crate) fn report(nodes: &[Checked]) -> String {
     let mut text = String::new();
     for node in nodes {
         for fault in &node.faults {
-            text.push_str(&format!("{}: {}\n", node.node, fault.what));
+            text.push_str(&format!("{}: {}\n", one_line(&node.node), one_line(&fault.what)));
             if !fault.remedy.is_empty() {
-                text.push_str(&format!("    {}\n", fault.remedy));
+                text.push_str(&format!("    {}\n", one_line(&fault.remedy)));
             }
         }
     }
