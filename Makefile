@@ -7,7 +7,7 @@ KIND ?= dev
 PROGRAMS ?= target/dist/release
 CARGO ?= $(shell command -v cargo || echo $(HOME)/.cargo/bin/cargo)
 
-.PHONY: setup demo demo-dev test test-vm bench install install-files package
+.PHONY: setup demo demo-dev test test-upgrade test-vm bench install install-files package
 
 # Installs the packages that are missing.
 setup:
@@ -37,6 +37,10 @@ test:
 test-vm:
 	@scripts/setup $(VM_PACKAGES)
 	$(CARGO) xtask vm --dev
+
+# Upgrades three-node clusters from the last release under load. Builds that release too, so `make test` leaves it out.
+test-upgrade: setup
+	$(CARGO) xtask upgrade
 
 # Beside runc, etcd and wireguard-go, which nothing else needs.
 bench:

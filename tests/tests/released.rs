@@ -1,23 +1,23 @@
-//! A data directory of the first release (commit 390188e) opens whole: services, tasks, networks, image and volume.
+//! The data directories of both releases open whole: services, tasks, networks, images, volumes and containers.
 //!
-//! `tests/data/version-1.tar.gz` is that of a one-node cluster. Its image's busybox is left out of the archive, as file and as
-//! blob; this machine's takes its place.
+//! `tests/data/version-1.tar.gz` is that of a one-node cluster of commit 390188e, and `version-11.tar.gz` of commit 78e668e8.
+//! The images' busybox is left out of the archives, as file and as blob; this machine's takes its place.
 
 use anyhow::{Context, Result, ensure};
 use shoal_tests::{Host, HostOptions, PATIENCE, install, until};
 use std::{fs, path::Path};
 
-fn unpack(host: &Host) -> Result<()> {
-    let archive = Path::new(env!("CARGO_MANIFEST_DIR")).join("data/version-1.tar.gz");
+fn unpack(host: &Host, archive: &str) -> Result<()> {
+    let archive = Path::new(env!("CARGO_MANIFEST_DIR")).join("data").join(archive);
     let state = host.state_dir();
     fs::create_dir(&state)?;
     let mut tar = host.command("tar");
     let status = tar.arg("-xzf").arg(archive).arg("-C").arg(&state).status()?;
     ensure!(status.success(), "tar: {status}");
-    let layer = fs::read_dir(state.join("runtime/layers"))?
-        .next()
-        .context("no layer")??;
-    install(Path::new("/bin/busybox"), &layer.path().join("bin/busybox"))
+    let layers = fs::read_dir(state.join("runtime/layers"))?.flatten();
+    let mut folders = layers.map(|layer| layer.path().join("bin"));
+    let bin = folders.find(|folder| folder.exists()).context("no layer")?;
+    install(Path::new("/bin/busybox"), &bin.join("busybox"))
 }
 
 #[test]
@@ -27,7 +27,7 @@ fn a_cluster_of_the_first_release_runs_again_after_its_certificate_has_expired()
         ..HostOptions::default()
     };
     let mut host = Host::new("upgraded", options)?;
-    unpack(&host)?;
+    unpack(&host, "version-1.tar.gz")?;
     host.start_daemon()?;
     for (service, replicas) in [("kept_web", 3), ("kept_store", 1), ("every", 1)] {
         until("the stored tasks to be replaced", PATIENCE, || {
@@ -54,5 +54,38 @@ fn a_cluster_of_the_first_release_runs_again_after_its_certificate_has_expired()
     let spec = host.inspect("service", "every")?["Spec"].to_string();
     ensure!(spec.contains("A=1") && !spec.contains("B=2"), "{spec}");
     host.shoal(&["service", "scale", "kept_web=4"])?;
+    host.finish()
+}
+
+#[test]
+fn a_cluster_of_the_second_release_runs_again_with_its_secrets_history_and_containers() -> Result<()> {
+    let mut host = Host::new("upgraded", HostOptions::default())?;
+    unpack(&host, "version-11.tar.gz")?;
+    host.start_daemon()?;
+    let wait_for = |path: &str, expected: &str| {
+        until(&format!("{path} in all tasks"), PATIENCE, || {
+            for task in host.running("kept_web", 3)? {
+                let found = host.shoal(&["exec", &task, "cat", path])?;
+                ensure!(found.starts_with(expected), "{found}");
+            }
+            Ok(())
+        })
+    };
+    wait_for("/run/secrets/token", "second")?;
+    wait_for("/site", "slot ")?;
+    let page = until("the published port", PATIENCE, || {
+        host.net()?.get("127.0.0.1:18099")
+    })?;
+    ensure!(page == "hello", "{page}");
+    let page = host.shoal(&["exec", "kept_store.1", "busybox", "wget", "-qO-", "http://site/"])?;
+    ensure!(page == "hello\n", "by its alias: {page}");
+    let log = host.shoal(&["exec", "kept_store.1", "cat", "/data/log"])?;
+    ensure!(log == "started\nstarted\n", "{log}");
+
+    // The stopped container appends to its own file and prints it.
+    let output = host.shoal(&["start", "--attach", "stopped"])?;
+    ensure!(output == "written\nwritten\n", "{output}");
+    host.shoal(&["stack", "rollback", "kept"])?;
+    wait_for("/run/secrets/token", "first")?;
     host.finish()
 }

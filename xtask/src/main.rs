@@ -1,4 +1,4 @@
-//! The tree's own tool: `cargo xtask ci | tidy | build | image | sim | clients | firewalls | hosts | soak | vm | bench`.
+//! The tree's own tool: `cargo xtask ci | tidy | build | image | sim | clients | firewalls | hosts | soak | upgrade | vm | bench`.
 //!
 //! `make` and `.ci/run` call it; it calls cargo. It decides nothing about the product and is not
 //! shipped. Each verb is a file of its own.
@@ -23,6 +23,7 @@ mod lints;
 mod sim;
 mod soak;
 mod tidy;
+mod upgrade;
 mod vm;
 
 #[derive(Parser)]
@@ -55,6 +56,8 @@ enum Verb {
     Hosts,
     /// Users read and write while members of their cluster fail, on real hosts.
     Soak(soak::SoakArgs),
+    /// Upgrades clusters of the last release node by node, under load.
+    Upgrade(upgrade::UpgradeArgs),
     /// The demo and a smoke test on a second kernel, in an emulated machine.
     Vm(vm::VmArgs),
     /// The figures of docs/benchmarks.md.
@@ -72,6 +75,7 @@ fn main() -> anyhow::Result<()> {
         Verb::Firewalls => firewalls::run(),
         Verb::Hosts => hosts::run(),
         Verb::Soak(args) => soak::run(&args),
+        Verb::Upgrade(args) => upgrade::run(args),
         Verb::Vm(args) => vm::run(&args),
         Verb::Bench(args) => bench::run(&args),
     }

@@ -131,3 +131,29 @@ fn a_folder_of_entry_version_10_opens_whole_with_the_default_settings() {
     let root = key.open(&cluster.status.sealed_root_key).unwrap();
     assert!(root.starts_with(b"-----BEGIN"));
 }
+
+/// One node with a stack of two revisions and a stopped container, written by the release of commit 78e668e8.
+#[test]
+fn a_folder_of_entry_version_11_opens_whole() {
+    let state = copy_of("version-11");
+    let view = run(state.path());
+    let mut services: Vec<_> = view
+        .services()
+        .map(|service| service.spec.name.as_str())
+        .collect();
+    services.sort_unstable();
+    assert_eq!(services, ["kept_setup", "kept_store", "kept_web", "stopped"]);
+    let mut payloads: Vec<_> = view
+        .payloads()
+        .map(|payload| payload.spec.name.as_str())
+        .collect();
+    payloads.sort_unstable();
+    assert_eq!(payloads, ["kept_site", "kept_token"]);
+    assert!(view.network_by_name("kept_front").unwrap().spec.is_encrypted());
+    assert!(!view.network_by_name("kept_back").unwrap().spec.is_encrypted());
+    let running = view
+        .tasks()
+        .filter(|task| task.status.state == TaskState::Running);
+    assert_eq!(running.count(), 4);
+    assert_eq!(view.version(), ENTRY_VERSION);
+}

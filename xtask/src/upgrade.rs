@@ -1,0 +1,68 @@
+//! `cargo xtask upgrade`: upgrades clusters of the last release node by node, while clients send requests.
+//!
+//! It fails if a container restarts or a request is lost. It is not part of `make test`, since it builds a second commit.
+
+mod scenario;
+
+use crate::{
+    build::{self, BuildArgs},
+    command::{cargo, root, run as run_command},
+    image,
+};
+use anyhow::{Context, Result};
+use clap::Args;
+use std::{fs, path::PathBuf, process::Command};
+
+/// The commit of the last release.
+const RELEASE: &str = "78e668e8";
+
+#[derive(Args)]
+pub(crate) struct UpgradeArgs {
+    /// Folder of the old programs [default: builds the last release]
+    #[arg(long, value_name = "FOLDER")]
+    from: Option<PathBuf>,
+    /// Folder of the new programs [default: builds this tree and the demo's image]
+    #[arg(long, value_name = "FOLDER")]
+    to: Option<PathBuf>,
+}
+
+pub(crate) fn run(args: UpgradeArgs) -> Result<()> {
+    let old = args.from.map_or_else(build_release, Ok)?;
+    let new = args.to.map_or_else(build_tree, Ok)?;
+    // The last node is upgraded first: followers before the leader, and workers before their manager.
+    for managers in [3, 1] {
+        let answered =
+            scenario::run(&old, &new, managers).with_context(|| format!("managers: {managers}"))?;
+        println!(
+            "upgrade: 3 nodes, managers: {managers}: no container restarted, all {answered} requests answered"
+        );
+    }
+    Ok(())
+}
+
+fn build_tree() -> Result<PathBuf> {
+    image::demo()?;
+    build::run(&BuildArgs {
+        dev: true,
+        ..BuildArgs::default()
+    })
+}
+
+/// Builds the release below `target/upgrade`, where later runs reuse the build.
+fn build_release() -> Result<PathBuf> {
+    let tree = root().join("target/upgrade").join(RELEASE);
+    fs::create_dir_all(&tree)?;
+    let archive = tree.with_extension("tar");
+    let mut export = Command::new("git");
+    export.current_dir(root()).args(["archive", "--output"]);
+    export.arg(&archive).arg(RELEASE);
+    run_command(export)
+        .with_context(|| format!("cannot export commit {RELEASE}: fetch it, or pass --from"))?;
+    let mut unpack = Command::new("tar");
+    unpack.arg("-xf").arg(&archive).arg("-C").arg(&tree);
+    run_command(unpack)?;
+    let mut build = cargo(["xtask", "build", "--dev"]);
+    build.current_dir(&tree).env_remove("CARGO_TARGET_DIR");
+    run_command(build)?;
+    Ok(tree.join("target/dist/dev"))
+}
