@@ -24,6 +24,7 @@ pub(crate) mod registry;
 pub mod reopening;
 mod runtime;
 pub mod seccomp;
+pub mod sled_sync;
 pub mod snapshot;
 pub mod stats;
 mod sys;
@@ -64,7 +65,7 @@ pub use runtime::start::{StartError, Started};
 pub use runtime::top::{ProcessTable, TopError};
 pub use runtime::usage::{DiskSpace, LeftLog};
 pub use runtime::wait::WaitError;
-pub use shoal_run_dir::pid::has_ended;
+pub use shoal_run_dir::pid::{has_ended, is_host_root};
 pub use stats::detailed::{BlockCount, DetailedStats, Interface, Throttling};
 pub use stats::{Stats, StatsError};
 

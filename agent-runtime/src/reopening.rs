@@ -24,7 +24,7 @@ pub fn has_room(path: &Path, bytes: usize) -> bool {
     !crate::content::disk::free_bytes(path).is_ok_and(|free| free < needed)
 }
 
-/// Opens a database whose every change is flushed where it is made.
+/// Opens a database without a background flusher. [`crate::sled_sync::SledSync`] makes its changes durable.
 ///
 /// # Errors
 /// Those of sled.

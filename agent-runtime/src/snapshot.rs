@@ -24,10 +24,10 @@ use tokio::sync::Semaphore;
 use tokio_util::task::TaskTracker;
 
 use crate::container::spec::ContainerSpec;
-use crate::content::StageDir;
 use crate::content::disk::{DiskError, DiskResult};
 use crate::content::step::step;
 use crate::content::tree::{clear_directory, open_directory};
+use crate::content::{StageDir, sync_directory};
 use crate::image::records::{ImageRecord, RecordError};
 use crate::image::store::ImageStore;
 use crate::image::{Digest, blocking};
@@ -153,6 +153,7 @@ impl Snapshots {
             Some(layer) => Place {
                 id: layer.to_string(),
                 kept: true,
+                durable: spec.is_durable(),
             },
             None => Place::of_container(spec.id.as_str()),
         };
@@ -237,6 +238,8 @@ struct Place {
     id: String,
     /// They outlive it.
     kept: bool,
+    /// They have to survive a power failure.
+    durable: bool,
 }
 
 impl Place {
@@ -244,6 +247,7 @@ impl Place {
         Self {
             id: id.to_owned(),
             kept: false,
+            durable: false,
         }
     }
 }
@@ -251,7 +255,7 @@ impl Place {
 fn prepare(
     store: &ImageStore,
     (image, mounted): (&Digest, &[Digest]),
-    Place { id, kept }: &Place,
+    Place { id, kept, durable }: &Place,
 ) -> Result<Rootfs, SnapshotError> {
     check_id(id)?;
     // Held until the lease is visible: a removal of the image takes the same lock before it looks for leases.
@@ -284,6 +288,13 @@ fn prepare(
         }
     };
     drop(guard);
+    if *durable {
+        // A directory without a readable lease is discarded, with all files that the container has synced.
+        Lease::sync(&dir)?;
+        for directory in [&dir.join("upper"), &dir, &store.containers_dir()] {
+            sync_directory(directory)?;
+        }
+    }
     open(store, &lease, &dir, id)
 }
 

@@ -119,7 +119,7 @@ impl Context {
     pub(crate) fn save(&self, name: &str) -> Result<PathBuf> {
         let path = path_of(name)?;
         let folder = folder();
-        fs::create_dir_all(&folder).with_context(|| format!("cannot make {}", folder.display()))?;
+        create_private_dir(&folder)?;
         if path.exists() {
             bail!("there is a context {name:?} already; `shoal context rm {name}` removes it");
         }
@@ -194,6 +194,15 @@ pub(crate) fn names() -> Result<Vec<String>> {
     }
     names.sort();
     Ok(names)
+}
+
+/// Creates a folder and its missing parents, which only their owner may enter.
+pub(crate) fn create_private_dir(path: &Path) -> Result<()> {
+    let mut builder = fs::DirBuilder::new();
+    #[cfg(unix)]
+    std::os::unix::fs::DirBuilderExt::mode(&mut builder, 0o700);
+    let created = builder.recursive(true).create(path);
+    created.with_context(|| format!("cannot make {}", path.display()))
 }
 
 /// A new file that only its owner may read.

@@ -200,7 +200,7 @@ impl DockerConfig {
         let path = fs::canonicalize(&self.path).unwrap_or_else(|_absent| self.path.clone());
         let shown = path.display();
         let folder = path.parent().unwrap_or(Path::new("."));
-        fs::create_dir_all(folder).with_context(|| format!("cannot make {}", folder.display()))?;
+        crate::context::create_private_dir(folder)?;
         let mut text = Vec::new();
         let tabs = serde_json::ser::PrettyFormatter::with_indent(b"\t");
         self.json

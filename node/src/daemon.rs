@@ -75,8 +75,8 @@ pub async fn run(config: NodeConfig) -> Result<(), DaemonError> {
     }
     let serving = roles.serve_socket(listener, BootstrapService::new(Arc::clone(&roles)), stop.clone());
     let mut serving = tokio::spawn(serving);
-    if let Some(listener) = metrics {
-        tokio::spawn(metrics::serve(listener, Arc::clone(&roles), stop.clone()));
+    if let Some(address) = config.metrics_address {
+        tokio::spawn(metrics::serve(address, metrics, Arc::clone(&roles), stop.clone()));
     }
     tracing::info!(socket = %config.socket_path().display(), "serving");
     notify::ready();
@@ -156,9 +156,15 @@ async fn listen_for_metrics(address: Option<SocketAddr>) -> Result<Option<TcpLis
     let Some(address) = address else {
         return Ok(None);
     };
-    let listener = TcpListener::bind(address).await;
-    let listener = listener.map_err(|source| DaemonError::Metrics { address, source })?;
-    Ok(Some(listener))
+    match TcpListener::bind(address).await {
+        Ok(listener) => Ok(Some(listener)),
+        // Any user can occupy a port, which must not keep the daemon from starting.
+        Err(error) if error.kind() == std::io::ErrorKind::AddrInUse => {
+            tracing::error!(%address, "the metrics port is in use; retrying in the background");
+            Ok(None)
+        }
+        Err(source) => Err(DaemonError::Metrics { address, source }),
+    }
 }
 
 fn remove_run_files(config: &NodeConfig) {

@@ -8,6 +8,7 @@ use crate::socket::{self, SocketError};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::net::sockopt::socket_acceptconn;
 use rustix::process::{Pid, PidfdFlags, PidfdGetfdFlags, Signal, pidfd_getfd, pidfd_open, pidfd_send_signal};
+use shoal_agent_runtime::is_host_root;
 use std::ffi::OsString;
 use std::fs::{self, OpenOptions};
 use std::io;
@@ -267,7 +268,7 @@ fn processes(tags: &[String]) -> io::Result<Vec<(Pid, OwnedFd)>> {
         let is_ours = || {
             let folder = PathBuf::from(format!("/proc/{}", pid.as_raw_nonzero()));
             let name = fs::read(folder.join("comm")).unwrap_or_default();
-            if name.trim_ascii_end() != NAME {
+            if name.trim_ascii_end() != NAME || !is_host_root(pid.as_raw_nonzero().get().unsigned_abs()) {
                 return false;
             }
             // One that has ended has no command line.

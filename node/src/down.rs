@@ -7,6 +7,7 @@ use crate::docker_api;
 use crate::place::{Place, PlaceError};
 use futures::{StreamExt, stream};
 use shoal_agent_runtime::{ContainerState, ContainerStatus, OpenError, RemoveError, Runtime, Signal};
+use shoal_worker::docker_socket::DockerSocket;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -63,6 +64,8 @@ pub async fn down(config: &NodeConfig, purge: bool) -> Result<(), DownError> {
     // After the containers: their links go with them.
     shoal_overlay_net::purge(place.net(config)).await?;
     docker_api::end_others(place.tag.as_str(), &[]).map_err(DownError::Docker)?;
+    let socket = DockerSocket::new(&config.run_dir);
+    socket.remove_placeholder().map_err(DownError::Docker)?;
     remove_dir(&config.run_dir)?;
     if purge {
         remove_dir(&config.state_dir)?;

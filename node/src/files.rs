@@ -28,10 +28,18 @@ fn fail<'a>(what: &'static str, path: &'a Path) -> impl FnOnce(std::io::Error) -
     }
 }
 
-/// Makes a directory with its parents, for root alone unless the mode says otherwise.
+/// Creates a directory and its missing parents durably. The parents get mode 0755.
 pub fn make_dir(path: &Path, mode: u32) -> Result<(), FileError> {
+    if path.is_dir() {
+        return Ok(());
+    }
+    let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
+    let parent = parent.unwrap_or(Path::new("."));
+    make_dir(parent, 0o755)?;
     let made = DirBuilder::new().recursive(true).mode(mode).create(path);
-    made.map_err(fail("making", path))
+    made.map_err(fail("making", path))?;
+    let synced = File::open(parent).and_then(|parent| parent.sync_all());
+    synced.map_err(fail("syncing", parent))
 }
 
 /// Writes a file for root alone: staged, synced, renamed, and its directory synced.

@@ -1,10 +1,12 @@
 //! One `shoald` per state directory and per run directory: advisory locks, held for the life of the process.
 //!
-//! The file also names its holder, so that a second one can say who is in the way.
+//! The file also names its holder, so that a second one can say who is in the way. Only root may open it, since read access
+//! is enough to lock a file. Earlier releases let everyone read it, so such a file is replaced.
 
-use shoal_agent_runtime::has_ended;
-use std::fs::{File, OpenOptions, TryLockError};
-use std::io::{Read, Seek, Write};
+use shoal_agent_runtime::{has_ended, is_host_root};
+use std::fs::{self, File, OpenOptions, TryLockError};
+use std::io::{self, Read, Seek, Write};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -43,7 +45,7 @@ pub enum LockError {
     Io {
         path: PathBuf,
         #[source]
-        source: std::io::Error,
+        source: io::Error,
     },
 }
 
@@ -56,26 +58,30 @@ impl StateLock {
             path: path.clone(),
             source,
         };
-        let mut file = OpenOptions::new()
-            .read(true)
-            .write(true)
-            .create(true)
-            .truncate(false)
-            .open(&path)
-            .map_err(fail)?;
         let give_up = Instant::now() + PATIENCE;
-        while let Err(error) = file.try_lock() {
-            if let TryLockError::Error(source) = error {
-                return Err(fail(source));
-            }
+        let mut file = loop {
+            let mut file = open(&path).map_err(fail)?;
+            let is_locked = match file.try_lock() {
+                Ok(()) => true,
+                Err(TryLockError::WouldBlock) => false,
+                Err(TryLockError::Error(source)) => return Err(fail(source)),
+            };
             let pid = holder(&mut file);
-            let ended = pid.parse().is_ok_and(has_ended);
-            if !ended || Instant::now() > give_up {
+            let has_no_daemon = is_locked || !is_daemon(&pid);
+            if has_no_daemon && is_at(&file, &path) && is_public(&file) {
+                fs::remove_file(&path).map_err(fail)?;
+                continue;
+            }
+            // Another daemon may have replaced the file since it was opened.
+            if is_locked && is_at(&file, &path) {
+                break file;
+            }
+            if !has_no_daemon || Instant::now() > give_up {
                 let dir = dir.to_owned();
                 return Err(LockError::Held { dir, pid });
             }
             thread::park_timeout(PAUSE);
-        }
+        };
         file.set_len(0).map_err(fail)?;
         file.rewind().map_err(fail)?;
         writeln!(file, "{}", std::process::id()).map_err(fail)?;
@@ -84,11 +90,36 @@ impl StateLock {
 
     /// Does a process hold the directory's lock now? Changes nothing.
     pub fn is_held(dir: &Path) -> bool {
-        let locked = |probe: Self| matches!(probe.file.try_lock(), Err(TryLockError::WouldBlock));
+        let locked = |mut probe: Self| {
+            matches!(probe.file.try_lock(), Err(TryLockError::WouldBlock))
+                && (!is_public(&probe.file) || is_daemon(&holder(&mut probe.file)))
+        };
         File::open(dir.join(LOCK))
             .map(|file| Self { file })
             .is_ok_and(locked)
     }
+}
+
+fn open(path: &Path) -> io::Result<File> {
+    let mut options = OpenOptions::new();
+    options.read(true).write(true).create(true).truncate(false);
+    options.mode(0o600).open(path)
+}
+
+/// Returns whether an earlier daemon left this file readable by other users. An empty file is new, whatever its mode.
+fn is_public(file: &File) -> bool {
+    file.metadata()
+        .is_ok_and(|found| found.mode() & 0o077 != 0 && found.len() > 0)
+}
+
+fn is_at(file: &File, path: &Path) -> bool {
+    let inode = |found: io::Result<fs::Metadata>| found.ok().map(|found| found.ino());
+    inode(file.metadata()) == inode(fs::metadata(path))
+}
+
+/// Returns whether the process that a lock file names can still be a daemon.
+fn is_daemon(pid: &str) -> bool {
+    pid.parse().is_ok_and(|pid| !has_ended(pid) && is_host_root(pid))
 }
 
 fn holder(file: &mut File) -> String {
@@ -105,7 +136,7 @@ fn holder(file: &mut File) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::fs;
+    use std::os::unix::fs::PermissionsExt;
     use std::process::{Command, Stdio};
 
     #[test]
@@ -126,10 +157,28 @@ mod tests {
     }
 
     #[test]
+    fn a_public_lock_file_is_replaced_unless_its_daemon_runs() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join(LOCK);
+        fs::write(&path, std::process::id().to_string()).unwrap();
+        fs::set_permissions(&path, fs::Permissions::from_mode(0o644)).unwrap();
+        let reader = File::open(&path).unwrap();
+        reader.lock().unwrap();
+        assert!(StateLock::is_held(dir.path()));
+        StateLock::take(dir.path()).unwrap_err();
+
+        // No process has this id.
+        fs::write(&path, u32::MAX.to_string()).unwrap();
+        assert!(!StateLock::is_held(dir.path()));
+        let _lock = StateLock::take(dir.path()).unwrap();
+        assert_eq!(fs::metadata(&path).unwrap().mode() & 0o777, 0o600);
+    }
+
+    #[test]
     fn what_a_killed_holder_left_to_its_child_is_waited_for() {
         let dir = tempfile::tempdir().unwrap();
         // The child has a copy of the open file, and with it the lock.
-        let left = File::create(dir.path().join(LOCK)).unwrap();
+        let left = open(&dir.path().join(LOCK)).unwrap();
         left.lock().unwrap();
         let mut child = Command::new("cat")
             .stdin(Stdio::piped())

@@ -3,6 +3,7 @@
 //! It decides nothing else and fits on a screen.
 
 use anyhow::Context;
+use rustix::fs::Mode;
 use shoal_node::args::{NodeArgs, NodeCommand};
 use shoal_node::config::NodeConfig;
 use shoal_node::{core_dump, daemon, down, file_limit, log};
@@ -12,7 +13,11 @@ use std::process::ExitCode;
 /// Threads for the daemon's tasks: it decides and waits, and blocking work has threads of its own.
 const THREADS: usize = 4;
 
+/// Replaces the caller's umask, so that the modes of files do not depend on it. All helper programs inherit it.
+const UMASK: Mode = Mode::WGRP.union(Mode::WOTH);
+
 fn main() -> ExitCode {
+    rustix::process::umask(UMASK);
     shoal_overlay_net::memory::share_heaps();
     match run(NodeArgs::of_process()) {
         Ok(()) => ExitCode::SUCCESS,

@@ -17,6 +17,7 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use page::Page;
 use prometheus_client::encoding::prometheus_text::CONTENT_TYPE;
 use std::convert::Infallible;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::{TcpListener, TcpStream};
@@ -29,8 +30,25 @@ const READERS: usize = 8;
 /// For one request with its answer; Prometheus itself waits ten seconds.
 const PATIENCE: Duration = Duration::from_secs(10);
 
-/// Serves until told to stop.
-pub(crate) async fn serve(listener: TcpListener, roles: Arc<Roles>, stop: CancellationToken) {
+/// Between attempts to bind a port that is in use.
+const BIND_RETRY: Duration = Duration::from_secs(1);
+
+/// Serves until `stop` is cancelled. Without a listener, waits until `address` is free.
+pub(crate) async fn serve(
+    address: SocketAddr,
+    mut listener: Option<TcpListener>,
+    roles: Arc<Roles>,
+    stop: CancellationToken,
+) {
+    let listener = loop {
+        if let Some(listener) = listener {
+            break listener;
+        }
+        tokio::select! {
+            () = stop.cancelled() => return,
+            () = tokio::time::sleep(BIND_RETRY) => listener = TcpListener::bind(address).await.ok(),
+        }
+    };
     let places = Arc::new(Semaphore::new(READERS));
     loop {
         let Ok(place) = Arc::clone(&places).acquire_owned().await else {

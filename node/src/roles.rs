@@ -224,7 +224,13 @@ impl Roles {
         self.follow_advertise_setting(&mut identity)?;
         let membership = &identity.membership;
         let listener = match membership.role {
-            Role::Manager => Some(bind(membership.listen.unwrap_or(self.config.listen)).await?),
+            Role::Manager => match bind(membership.listen.unwrap_or(self.config.listen)).await {
+                // Any user can occupy the port. The worker starts anyway, and the manager is retried.
+                Err(RolesError::Listen { source, .. }) if source.kind() == std::io::ErrorKind::AddrInUse => {
+                    None
+                }
+                bound => Some(bound?),
+            },
             Role::Worker => None,
         };
         self.start(identity, listener).await

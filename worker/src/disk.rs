@@ -1,7 +1,7 @@
 //! What the worker keeps on disk: assignments, network tables, last reports, and logs that wait to be forgotten.
 //!
-//! sled, with one writer thread: writes that arrive together share one flush, and nothing is answered before
-//! the flush that covers it (sled loses what was not flushed when the process is killed). Values are JSON.
+//! sled, with one writer thread: writes that arrive together share one transaction and one sync, and no write is
+//! acknowledged before it would survive a power failure. Values are JSON.
 
 mod writer;
 

@@ -11,7 +11,7 @@ mod clock;
 pub mod crash;
 pub mod dial;
 pub mod disk;
-mod docker_socket;
+pub mod docker_socket;
 pub mod health;
 mod hooks;
 mod keeper;

@@ -34,6 +34,7 @@ pub fn container_spec(
     let wanted = &task.spec.container;
     let mut spec = ContainerSpec::new(id.clone(), pinned(task)?, network(wanted.network));
     spec.layer = task.layer();
+    spec.auto_remove = task.service_labels.contains_key(model::REMOVE_AT_END);
     let shared = shared_container(task)?;
     spec.network_of = shared.clone().filter(|_| wanted.network == NetworkMode::Service);
     spec.pid_of = shared.clone().filter(|_| wanted.pid_service.is_some());

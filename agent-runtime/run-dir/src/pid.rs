@@ -65,6 +65,18 @@ pub fn has_ended(pid: u32) -> bool {
     field(pid, 3).map_or(true, |state| matches!(state.as_str(), "Z" | "X"))
 }
 
+/// Returns whether root started this process outside any container. Any user can choose a process's name and arguments.
+pub fn is_host_root(pid: u32) -> bool {
+    let status = fs::read(format!("/proc/{pid}/status")).unwrap_or_default();
+    let status = String::from_utf8_lossy(&status);
+    let values = |name: &str| {
+        let line = status.lines().find_map(|line| line.strip_prefix(name));
+        line.unwrap_or_default().split_whitespace()
+    };
+    // The real user id comes first. A process has one id for each PID namespace that it is in.
+    values("Uid:").next() == Some("0") && values("NSpid:").count() <= 1
+}
+
 fn start_time(pid: u32) -> io::Result<u64> {
     let ticks = field(pid, 22)?.parse();
     ticks.map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))

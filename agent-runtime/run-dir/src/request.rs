@@ -19,6 +19,9 @@ pub struct CreateRequest {
     pub upper: PathBuf,
     /// The overlay's work directory.
     pub work: PathBuf,
+    /// Whether `upper` outlives the container, so that `fsync` has to reach the disk.
+    #[serde(default)]
+    pub durable: bool,
     /// Where the container's processes go.
     pub cgroup: Cgroup,
     /// Whether secrets and configs come with the request.

@@ -241,6 +241,7 @@ fn stage_image(bind: &Bind, number: usize) -> Result<PathBuf, Failure> {
     let layers = Layers {
         lowers: &bind.layers,
         above: None,
+        volatile: false,
     };
     layers.mount_at(&format!("the image at {}", bind.target.display()), &whole)?;
     let Some(subpath) = &bind.subpath else {

@@ -31,11 +31,17 @@ pub(crate) struct Tree {
 pub(crate) fn follow_links(config: &mut Spec) -> Result<bool, Failure> {
     let mut tree = Tree::of_image()?;
     let mut changed = false;
+    let mut read_only = Vec::new();
     for mount in config.mounts_mut().iter_mut().flatten() {
         let named = mount.destination().clone();
         let target = tree
             .follow(&named)
             .doing(format_args!("following the links to {}", named.display()))?;
+        tree.check_mount_point(&target, &read_only)?;
+        read_only.retain(|place| *place != target);
+        if mount.options().iter().flatten().any(|option| option == "rro") {
+            read_only.push(target.clone());
+        }
         changed |= keep_mode(mount, tree.mode(&target));
         let is_bind = mount.typ().as_deref() == Some("bind");
         let source = mount.source().as_ref().filter(|_| is_bind);
@@ -98,6 +104,23 @@ impl Tree {
             rest.extend(parts_reversed(&link));
         }
         Ok(followed)
+    }
+
+    /// Fails if a mount point is missing and would have to be created in a read-only mount.
+    fn check_mount_point(&self, target: &Path, read_only: &[PathBuf]) -> Result<(), Failure> {
+        let mut newest_first = self.mounted.iter().rev();
+        match newest_first.find(|(place, _)| target.starts_with(place)) {
+            Some((place, Some(_)))
+                if place != target && read_only.contains(place) && self.open(target).is_none() =>
+            {
+                Err(Failure::runtime(format_args!(
+                    "the mount point {} does not exist, and {} is mounted read-only: create it in that mount's source",
+                    target.display(),
+                    place.display()
+                )))
+            }
+            _ => Ok(()),
+        }
     }
 
     /// The permissions of what is there. The path has no links.

@@ -34,6 +34,7 @@ pub(crate) fn mount_root(request: &CreateRequest, cwd: &str) -> Result<(), Failu
     let layers = Layers {
         lowers: &request.lowers,
         above: Some((&request.upper, &request.work)),
+        volatile: !request.durable,
     };
     layers.mount_at("the root file system", Path::new(layout::ROOTFS))?;
     refuse_links()?;
@@ -62,6 +63,8 @@ pub(crate) struct Layers<'a> {
     pub(crate) lowers: &'a [PathBuf],
     /// The upper and the work directory; without them nothing can be written.
     pub(crate) above: Option<(&'a Path, &'a Path)>,
+    /// Whether syncs are skipped. This saves a sync of the whole disk at the unmount of files that are deleted anyway.
+    pub(crate) volatile: bool,
 }
 
 impl Layers<'_> {
@@ -114,8 +117,7 @@ impl Layers<'_> {
     }
 
     fn finish(&self, overlay: &OwnedFd) -> Result<OwnedFd, Errno> {
-        if self.above.is_some() {
-            // The upper directory dies with its container: no sync is worth its time.
+        if self.volatile {
             fsconfig_set_flag(overlay, "volatile")?;
         }
         fsconfig_create(overlay)?;
@@ -138,10 +140,13 @@ impl Layers<'_> {
         if let Some((upper, work)) = self.above {
             let (upper, work) = (name(upper), name(work));
             options += &format!(
-                ",upperdir={},workdir={},volatile",
+                ",upperdir={},workdir={}",
                 upper.doing("opening the upper layer")?,
                 work.doing("opening the upper layer")?
             );
+        }
+        if self.volatile {
+            options += ",volatile";
         }
         let options = std::ffi::CString::new(options).doing("naming the layers")?;
         mount(

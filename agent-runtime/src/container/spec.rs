@@ -28,6 +28,9 @@ pub struct ContainerSpec {
     /// one its files go with it.
     #[serde(default)]
     pub layer: Option<ContainerId>,
+    /// Whether its layer is removed when it ends, so that its files need no syncs.
+    #[serde(default)]
+    pub auto_remove: bool,
     /// The caller's own marks, given back by `list`.
     #[serde(default)]
     pub labels: BTreeMap<String, String>,
@@ -191,12 +194,18 @@ pub struct Dns {
 }
 
 impl ContainerSpec {
+    /// Returns whether the container's own files have to survive a power failure.
+    pub(crate) fn is_durable(&self) -> bool {
+        self.layer.is_some() && !self.auto_remove
+    }
+
     /// A container of this image with nothing else said: the starting point of most callers.
     pub fn new(id: ContainerId, image: PinnedImage, network: Network) -> Self {
         Self {
             id,
             image,
             layer: None,
+            auto_remove: false,
             labels: BTreeMap::new(),
             hostname: None,
             domainname: None,

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::io;
-use std::os::unix::fs::DirBuilderExt;
+use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 use ::oci_spec::runtime::Hooks;
@@ -135,7 +135,11 @@ fn build(parts: &Parts<'_>, directory: &RunDir, place: &Cgroup) -> Result<Built,
         (layout::HOSTS, &files.hosts),
         (layout::RESOLV_CONF, &files.resolv_conf),
     ] {
-        fs::write(beside.join(name), text).map_err(failed(spec, "writing its network files"))?;
+        let path = beside.join(name);
+        // A kept layer may have these files already, with any mode.
+        fs::write(&path, text)
+            .and_then(|()| fs::set_permissions(&path, fs::Permissions::from_mode(0o644)))
+            .map_err(failed(spec, "writing its network files"))?;
     }
     let layers = std::iter::once(&parts.rootfs.upper).chain(&parts.rootfs.lowers);
     let accounts =
@@ -214,6 +218,7 @@ fn write_spawn_files(
         lowers: parts.rootfs.lowers.clone(),
         upper: parts.rootfs.upper.clone(),
         work: parts.rootfs.work.clone(),
+        durable: parts.spec.is_durable(),
         cgroup: place.clone(),
         payloads: !parts.spec.payloads.is_empty(),
         resources: serde_json::to_string(&resources.unwrap_or_default())?,

@@ -140,6 +140,9 @@ fn find_shim(tag: &str, id: &ContainerId) -> io::Result<Option<Process>> {
         else {
             continue;
         };
+        if !shoal_run_dir::pid::is_host_root(pid) {
+            continue;
+        }
         let line = Path::new("/proc").join(pid.to_string()).join("cmdline");
         let line = fs::read(line).unwrap_or_default();
         if String::from_utf8_lossy(&line).ends_with(&wanted) {

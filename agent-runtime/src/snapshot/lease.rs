@@ -80,6 +80,14 @@ impl Lease {
         std::fs::write(&path, bytes).on("write", &path)
     }
 
+    /// Syncs the lease file in a container's directory.
+    pub(super) fn sync(dir: &Path) -> Result<(), DiskError> {
+        let path = dir.join(FILE);
+        File::open(&path)
+            .and_then(|file| file.sync_all())
+            .on("sync", &path)
+    }
+
     /// The lease in a container's directory; none if there is no such directory or its lease is damaged.
     pub(super) fn read(dir: &Path) -> Result<Option<Self>, DiskError> {
         let path = dir.join(FILE);

@@ -16,6 +16,7 @@ use rustix::io::Errno;
 use super::{Shared, VolumeError};
 use crate::content::disk::{DiskError, DiskResult};
 use crate::content::step::step;
+use crate::content::sync_directory;
 use crate::content::tree::{clear_directory, names, open_directory, remove_tree};
 use crate::snapshot::view;
 use crate::unpack::open_in_root;
@@ -71,6 +72,7 @@ impl Shared {
                 step("populate.1-copied");
                 sync(&making)
                     .and_then(|()| std::fs::rename(&making, data).on("fill", data))
+                    .and_then(|()| sync_directory(&self.dir.join(name)))
                     .map_err(disk)?;
                 step("populate.2-visible");
                 Ok(())
@@ -95,7 +97,10 @@ fn fill_mounted(
     if copied.is_err() {
         clear_directory(data).map_err(disk)?;
     }
-    copied.map(|_found| ())
+    match copied? {
+        true => sync(data).map_err(disk),
+        false => Ok(()),
+    }
 }
 
 fn sync(path: &Path) -> Result<(), DiskError> {

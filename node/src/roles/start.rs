@@ -76,6 +76,10 @@ impl Roles {
             }
         } else {
             self.door.send_replace(Door::Worker);
+            // A manager whose port was in use will listen there later.
+            if identity.membership.role == Role::Manager && site.is_prepared() {
+                listen = Some(identity.membership.listen.unwrap_or(self.config.listen));
+            }
         }
         let membership = &identity.membership;
         let role = watch::Sender::new(membership.role);

@@ -101,7 +101,7 @@ fn held(place: &Place, pid: Pid, names: &[&CStr]) -> Option<OwnedFd> {
         let folder = format!("/proc/{}", pid.as_raw_nonzero());
         let name = fs::read(format!("{folder}/comm")).unwrap_or_default();
         let name = name.trim_ascii_end();
-        if !names.iter().any(|known| known.to_bytes() == name) {
+        if !names.iter().any(|known| known.to_bytes() == name) || !is_of_this_user(&folder) {
             return false;
         }
         // One that has ended has no command line. Reading one waits for whoever holds that process's memory.
@@ -113,6 +113,14 @@ fn held(place: &Place, pid: Pid, names: &[&CStr]) -> Option<OwnedFd> {
     }
     let process = pidfd_open(pid, PidfdFlags::empty()).ok()?;
     fits().then_some(process)
+}
+
+/// Returns whether this process's user started the process of a `/proc` folder. Any user can choose a name and arguments.
+fn is_of_this_user(folder: &str) -> bool {
+    let status = fs::read_to_string(format!("{folder}/status")).unwrap_or_default();
+    let ids = status.lines().find_map(|line| line.strip_prefix("Uid:"));
+    let real = ids.and_then(|ids| ids.split_whitespace().next()?.parse().ok());
+    real == Some(rustix::process::getuid().as_raw())
 }
 
 /// Whether it ended in time.

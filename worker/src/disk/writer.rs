@@ -6,8 +6,11 @@
 use super::{DiskError, Op, QUEUE, TREES, Tree, Write};
 use crate::crash;
 use shoal_agent_runtime::reopening::{self, has_room, wait_until_released};
+use shoal_agent_runtime::sled_sync::SledSync;
 use sled::IVec;
+use sled::transaction::{TransactionError, Transactional};
 use std::collections::BTreeMap;
+use std::convert::Infallible;
 use std::io;
 use std::path::{Path, PathBuf};
 use tokio::sync::mpsc;
@@ -15,8 +18,12 @@ use tokio::sync::mpsc;
 /// Pages kept in memory; sled's default is a gigabyte.
 const CACHE_BYTES: u64 = 4 * 1024 * 1024;
 
+/// A tree, a key, and the key's new value.
+type Change<'a> = (Tree, &'a str, Option<&'a [u8]>);
+
 pub(super) struct Open {
     db: sled::Db,
+    sync: SledSync,
     pub(super) trees: Vec<sled::Tree>,
 }
 
@@ -32,16 +39,26 @@ pub(super) fn open(path: &Path) -> sled::Result<Open> {
     let db = reopening::open(path, CACHE_BYTES)?;
     let trees = TREES.iter().map(|name| db.open_tree(name));
     let trees = trees.collect::<sled::Result<_>>()?;
-    Ok(Open { db, trees })
+    let sync = SledSync::new(path)?;
+    Ok(Open { db, sync, trees })
 }
 
 impl Open {
-    fn set(&self, tree: Tree, key: &str, value: Option<&[u8]>) -> sled::Result<()> {
-        let tree = &self.trees[tree as usize];
-        match value {
-            Some(value) => tree.insert(key, value).map(drop),
-            None => tree.remove(key).map(drop),
-        }
+    /// Sets or removes these keys atomically: a crash must not keep a position without the tasks that belong to it.
+    fn apply<'a>(&self, changes: impl Iterator<Item = Change<'a>> + Clone) -> sled::Result<()> {
+        let applied = self.trees.as_slice().transaction(|trees| {
+            for (tree, key, value) in changes.clone() {
+                match value {
+                    Some(value) => trees[tree as usize].insert(key, value)?,
+                    None => trees[tree as usize].remove(key)?,
+                };
+            }
+            Ok(())
+        });
+        applied.map_err(|error: TransactionError<Infallible>| match error {
+            TransactionError::Storage(error) => error,
+            TransactionError::Abort(never) => match never {},
+        })
     }
 }
 
@@ -77,18 +94,18 @@ impl Writer {
         if !has_room(&self.path, bytes) {
             return Err(io::Error::from(io::ErrorKind::StorageFull).into());
         }
-        let open = match self.open.take() {
+        let mut open = match self.open.take() {
             Some(open) => open,
             None => self.reopen()?,
         };
-        for op in ops {
+        for op in ops.clone() {
             let before = open.trees[op.tree as usize].get(&op.key)?;
             self.flushed.entry((op.tree, op.key.clone())).or_insert(before);
-            open.set(op.tree, &op.key, op.value.as_deref())?;
         }
+        open.apply(ops.map(|op| (op.tree, op.key.as_str(), op.value.as_deref())))?;
         crash::reached("worker.disk.1-written");
         if flush {
-            open.db.flush()?;
+            open.sync.flush(&open.db)?;
             self.flushed.clear();
         }
         self.open = Some(open);
@@ -98,9 +115,8 @@ impl Writer {
     fn reopen(&self) -> sled::Result<Open> {
         wait_until_released(&self.path);
         let open = open(&self.path)?;
-        for ((tree, key), value) in &self.flushed {
-            open.set(*tree, key, value.as_deref())?;
-        }
+        let before = self.flushed.iter();
+        open.apply(before.map(|((tree, key), value)| (*tree, key.as_str(), value.as_deref())))?;
         Ok(open)
     }
 }

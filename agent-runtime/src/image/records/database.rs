@@ -14,6 +14,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use super::RecordError;
 use crate::content::disk::{DiskError, DiskResult, free_bytes, is_full};
 use crate::reopening::{self, ROOM_BYTES, wait_until_released};
+use crate::sled_sync::SledSync;
 
 /// sled's default cache is 1 GiB; all records of a node are a few hundred kilobytes.
 const CACHE_BYTES: u64 = 2 << 20;
@@ -48,7 +49,7 @@ pub(super) struct Database {
 #[derive(Debug)]
 struct Open {
     /// None after a failed write, until the next one.
-    db: Option<sled::Db>,
+    db: Option<(sled::Db, SledSync)>,
     /// What is durable in it.
     contents: Contents,
 }
@@ -56,7 +57,7 @@ struct Open {
 impl Database {
     pub(super) fn open(path: &Path) -> Result<Self, RecordError> {
         let db = open(path)?;
-        let contents = read_all(path, &db)?;
+        let contents = read_all(path, &db.0)?;
         let open = Mutex::new(Open {
             db: Some(db),
             contents,
@@ -128,7 +129,7 @@ impl Database {
             wait_until_released(&self.path);
             let db = self::open(&self.path)?;
             // A write that failed may have reached the disk after all.
-            open.contents = read_all(&self.path, &db)?;
+            open.contents = read_all(&self.path, &db.0)?;
             open.db = Some(db);
         }
         let mut changes = sled::Batch::default();
@@ -138,13 +139,9 @@ impl Database {
                 None => changes.remove(key.as_slice()),
             }
         }
-        let written = open.db.as_ref().map_or(Ok(()), |db| {
+        let written = open.db.as_mut().map_or(Ok(()), |(db, sync)| {
             db.apply_batch(changes)?;
-            db.flush()?;
-            // Not sled's own flush: that one starts the writing and does not wait for the disk's cache.
-            File::open(self.path.join("db"))
-                .and_then(|file| file.sync_data())
-                .map_err(sled::Error::Io)
+            sync.flush(db)
         });
         if let Err(source) = written {
             open.db = None;
@@ -181,8 +178,8 @@ fn read_all(path: &Path, db: &sled::Db) -> Result<Contents, RecordError> {
         .map_err(|source| failed(path, source))
 }
 
-fn open(path: &Path) -> Result<sled::Db, RecordError> {
-    let opened = reopening::open(path, CACHE_BYTES);
+fn open(path: &Path) -> Result<(sled::Db, SledSync), RecordError> {
+    let opened = reopening::open(path, CACHE_BYTES).and_then(|db| Ok((db, SledSync::new(path)?)));
     opened.map_err(|source| match source {
         sled::Error::Io(source) if source.to_string().contains("could not acquire lock") => {
             RecordError::Locked {

@@ -44,6 +44,9 @@ pub(super) fn start(folders: &Folders, more: Vec<String>, detach: bool) -> Resul
     run.extend(more.into_iter().map(Into::into));
     let mut command;
     if detach {
+        // The daemon refuses a folder that others can write to, and sets the same umask itself.
+        #[cfg(unix)]
+        rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o022));
         fs::create_dir_all(&folders.state_dir)
             .with_context(|| format!("cannot make {}", folders.state_dir.display()))?;
         let path = folders.log();
