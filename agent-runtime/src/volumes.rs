@@ -31,7 +31,7 @@ use record::Record;
 pub use copy::PopulateError;
 pub use mounting::MountError;
 pub use options::OptionsError;
-pub use spec::VolumeSpec;
+pub use spec::{Seed, VolumeSpec};
 
 /// The longest name: it is one component of a path, and a temporary name is longer.
 const MAX_NAME_BYTES: usize = 200;
@@ -81,6 +81,12 @@ pub enum VolumeError {
         #[source]
         source: MountError,
     },
+    /// Options would hide the files that the volume has on this node.
+    #[error(
+        "volume {name:?} exists without options and has files, which the options would hide; use another name, or remove \
+         it (shoal volume rm {name})"
+    )]
+    HasFiles { name: String },
     /// There is none.
     #[error("no volume {name:?} on this node; \"volume ls\" shows what there is")]
     NotFound { name: String },
@@ -235,6 +241,25 @@ impl Volumes {
             .unwrap_or(Err(PopulateError::Volume(VolumeError::Stopped)))
     }
 
+    /// Creates the volume with the content of `path` in an image. An existing volume is left alone, even an empty one.
+    ///
+    /// # Errors
+    /// When the path is no directory or the disk fails; there is no volume then.
+    pub async fn seed(
+        &self,
+        name: &str,
+        spec: VolumeSpec,
+        lowers: &[PathBuf],
+        path: &Path,
+    ) -> Result<(), PopulateError> {
+        check_name(name)?;
+        let (shared, name) = (Arc::clone(&self.shared), name.to_owned());
+        let (lowers, path) = (lowers.to_vec(), path.to_owned());
+        blocking(move || shared.seed(&name, spec, &lowers, &path))
+            .await
+            .unwrap_or(Err(PopulateError::Volume(VolumeError::Stopped)))
+    }
+
     async fn with<T: Send + 'static>(
         &self,
         name: &str,
@@ -289,34 +314,44 @@ impl Shared {
             name: name.to_owned(),
             source,
         })?;
-        let created = jiff::Timestamp::now().to_string();
-        let record = Record::new(created, spec);
-        self.make(name, &record).map_err(|source| VolumeError::Disk {
+        let disk = |source| VolumeError::Disk {
             name: name.to_owned(),
             source,
-        })?;
-        self.changed.send_replace(());
-        Ok(self.describe(name, record))
+        };
+        self.make(name, spec, disk, |_data| Ok(()))
     }
 
-    /// Makes the volume under another name, so that it appears whole.
-    fn make(&self, name: &str, record: &Record) -> Result<(), DiskError> {
-        let making = self.dir.join(format!("{UNFINISHED}{name}"));
-        remove_tree(&making)?;
-        let made = std::fs::create_dir(&making)
-            .and_then(|()| std::fs::create_dir(making.join("_data")))
+    /// Makes and fills the volume under another name, so that it appears whole. The caller holds the lock.
+    fn make<E>(
+        &self,
+        name: &str,
+        spec: VolumeSpec,
+        disk: impl Fn(DiskError) -> E,
+        fill: impl FnOnce(&Path) -> Result<(), E>,
+    ) -> Result<Volume, E> {
+        let record = Record::new(jiff::Timestamp::now().to_string(), spec);
+        let (making, made) = (self.dir.join(format!("{UNFINISHED}{name}")), self.dir.join(name));
+        let data = making.join("_data");
+        remove_tree(&making).map_err(&disk)?;
+        let publish = || {
+            record.write(&making)?;
+            step("volume.1-made");
+            std::fs::rename(&making, &made).on("create", &made)?;
+            sync_directory(&self.dir)
+        };
+        let outcome = std::fs::create_dir(&making)
+            .and_then(|()| std::fs::create_dir(&data))
             .on("create", &making)
-            .and_then(|()| record.write(&making))
-            .and_then(|()| {
-                step("volume.1-made");
-                std::fs::rename(&making, self.dir.join(name)).on("create", &self.dir.join(name))
-            })
-            .and_then(|()| sync_directory(&self.dir));
+            .map_err(&disk)
+            .and_then(|()| fill(&data))
+            .and_then(|()| publish().map_err(&disk));
         step("volume.2-visible");
-        if made.is_err() {
-            remove_tree(&making)?;
+        if outcome.is_err() {
+            remove_tree(&making).map_err(&disk)?;
         }
-        made
+        outcome?;
+        self.changed.send_replace(());
+        Ok(self.describe(name, record))
     }
 
     fn read(&self, name: &str) -> Result<Volume, VolumeError> {

@@ -29,7 +29,7 @@ const QUIET: [&str; 11] = [
     ".shoal.v1.UpdatePayloadRequest",
 ];
 
-const FILES: [&str; 16] = [
+const FILES: [&str; 17] = [
     "access",
     "bootstrap",
     "ca",
@@ -37,6 +37,7 @@ const FILES: [&str; 16] = [
     "control",
     "dispatcher",
     "errors",
+    "host_paths",
     "images",
     "local",
     "nouns",

@@ -239,6 +239,7 @@ pub(crate) struct Connection {
     channel: Patience,
     /// The node whose own things are meant, if not that of the daemon.
     node: Option<HeaderValue>,
+    is_remote: bool,
 }
 
 impl Connection {
@@ -257,7 +258,13 @@ impl Connection {
         Ok(Self {
             channel: Patient::new(transport, daemon),
             node: None,
+            is_remote: matches!(host, Host::Tcp { .. }),
         })
+    }
+
+    /// Returns whether the daemon may be on another machine than this client.
+    pub(crate) fn is_remote(&self) -> bool {
+        self.is_remote
     }
 
     /// The name of the node whose containers are meant.

@@ -28,6 +28,7 @@ use shoal_core::{
     written::{Comments, decode_with_comments},
 };
 use sources::{Place, Sources};
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The names looked for, in this order, where none is given.
@@ -98,6 +99,10 @@ pub struct Loaded {
     pub builds: BTreeMap<String, Build>,
     /// Images of services with `pull_policy: never`.
     pub never_pulled: BTreeSet<String>,
+    /// The sources of binds that were written as relative paths, made absolute.
+    pub project_binds: BTreeSet<String>,
+    /// `Options::project_dir`.
+    pub project_dir: String,
     pub diagnostics: Vec<Diagnostic>,
     /// The files merged and interpolated, as YAML.
     pub merged: String,
@@ -110,7 +115,10 @@ pub fn load(options: &Options, files: &mut dyn Files) -> Loaded {
     let env_files = (options.env_files.as_deref(), options.project_dir.as_str());
     let environment = variables::environment(&mut reader, files, &options.environment, env_files);
     let merged = merged(options, &environment, (&mut reader, &mut *files));
-    let mut loaded = Loaded::default();
+    let mut loaded = Loaded {
+        project_dir: options.project_dir.clone(),
+        ..Loaded::default()
+    };
     if let Some(tree) = merged {
         loaded.merged = render(&tree, !options.skip_interpolation);
         // With variables left as they stand there is only something to show.
@@ -249,6 +257,7 @@ fn stack(
     let services = fields.get("services").map(|field| reader.named(field));
     let services = services.unwrap_or_default();
     let containers = links::containers(&services);
+    let project_binds = RefCell::default();
     let mut scope = Scope {
         environment,
         project_dir,
@@ -260,6 +269,7 @@ fn stack(
         profiles: &profiles,
         files: &mut *files,
         builds: &mut loaded.builds,
+        project_binds: &project_binds,
     };
     let mut stack = StackSpec {
         name: name.clone(),
@@ -270,6 +280,7 @@ fn stack(
             stack.services.insert((*service_name).to_owned(), spec);
         }
     }
+    loaded.project_binds = project_binds.take();
     loaded.never_pulled = service::pull_policy::settle(reader, &services, &stack, &mut loaded.builds);
     links::own_names(reader, &services, &mut stack);
     links::settle(reader, &services, &mut stack);

@@ -271,7 +271,11 @@ impl Builder {
         } else {
             text
         };
-        let value = Value::Scalar(Scalar { text, plain });
+        let value = Value::Scalar(Scalar {
+            text,
+            plain,
+            was_relative: false,
+        });
         self.value(Node { at, directive, value }, anchor)
     }
 

@@ -42,6 +42,12 @@ pub(crate) fn is_path(source: &str) -> bool {
     source.starts_with(['/', '.', '~'])
 }
 
+/// Returns whether the source of a bind, in the short or the long syntax, was written as a relative path.
+pub(crate) fn is_relative_bind(mount: &Node) -> bool {
+    let source = mount.get("source").unwrap_or(mount);
+    matches!(&source.value, Value::Scalar(scalar) if scalar.was_relative || !scalar.text.starts_with(['/', '~']))
+}
+
 /// Writes out the relative paths of a whole file that stands in `folder`.
 pub(crate) fn rebase(root: &mut Node, folder: &str) {
     for (name, node) in children(root, "services") {
@@ -112,6 +118,7 @@ fn rebase_mount(mount: &mut Node, folder: &str) {
             && source.starts_with('.')
         {
             scalar.text = format!("{}:{rest}", absolute(source, folder, ""));
+            scalar.was_relative = true;
         }
         return;
     }
@@ -119,7 +126,12 @@ fn rebase_mount(mount: &mut Node, folder: &str) {
         .get("type")
         .is_some_and(|kind| matches!(&kind.value, Value::Scalar(kind) if kind.text == "bind"));
     if is_bind {
-        at_key(mount, "source", |source| rebase_text(source, folder));
+        at_key(mount, "source", |source| {
+            if let Value::Scalar(scalar) = &mut source.value {
+                scalar.was_relative |= !scalar.text.starts_with(['/', '~']);
+            }
+            rebase_text(source, folder);
+        });
     }
 }
 

@@ -41,6 +41,7 @@ use shoal_core::{
     model::{Addresses, ContainerSpec, Labels, Mode, RestartCondition, RestartPolicy, ServiceSpec, TaskSpec},
     written::nearest,
 };
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 pub use tmpfs::parse_tmpfs;
 
@@ -58,6 +59,8 @@ pub(crate) struct Scope<'a> {
     pub(crate) files: &'a mut dyn Files,
     /// What comes of `build`, by service.
     pub(crate) builds: &'a mut BTreeMap<String, Build>,
+    /// Collects the sources of binds that were written as relative paths.
+    pub(crate) project_binds: &'a RefCell<BTreeSet<String>>,
 }
 
 /// What the keys of a service said.

@@ -44,6 +44,8 @@ pub(crate) struct Scalar {
     pub(crate) text: String,
     /// Written without quotes, so that `null`, `true` and numbers mean what they say.
     pub(crate) plain: bool,
+    /// The source of a bind that was written as a relative path, and made absolute for an include or `extends`.
+    pub(crate) was_relative: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -58,6 +60,7 @@ impl Node {
         let scalar = Scalar {
             text: text.into(),
             plain,
+            was_relative: false,
         };
         Self {
             at,

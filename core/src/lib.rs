@@ -14,6 +14,7 @@ pub mod differences;
 pub mod dispatcher;
 pub mod events;
 pub mod explain;
+pub mod host_paths;
 pub mod liveness;
 mod log_pattern;
 pub mod model;

@@ -15,6 +15,7 @@ pub mod network;
 pub mod node;
 pub mod own;
 pub mod payload;
+pub mod project;
 pub mod resources;
 pub mod service;
 pub mod stack;
@@ -40,11 +41,16 @@ pub use network::{
     NetworkDriver, NetworkSpec, NetworkStatus, NetworkUse, ResolvedUse, Rest, ServiceEndpoint,
 };
 pub use node::{
-    Availability, MAX_NODE_VOLUMES, ManagerStatus, Node, NodeDescription, NodeEncryption, NodeProblem,
-    NodeSpec, NodeState, NodeStatus, PathFault, Platform, Role, host_of,
+    Availability, HostPath, MAX_HOST_PATH_BYTES, MAX_HOST_PATHS, MAX_NODE_VOLUMES, ManagerStatus, Node,
+    NodeDescription, NodeEncryption, NodeProblem, NodeSpec, NodeState, NodeStatus, PathFault, Platform, Role,
+    host_of,
 };
 pub use own::{LiveLimits, OwnContainer, StopOptions, anonymous_volume, container_id, service_of_container};
 pub use payload::{Content, Payload, PayloadKey, PayloadKind, PayloadSpec, PayloadUse, PayloadVersion};
+pub use project::{
+    PROJECT_CONTENT, PROJECT_FOLDER_LABEL, PROJECT_REPOSITORY, PROJECT_SEED_LABEL, is_project_image,
+    project_digest,
+};
 pub use resources::{CpuNanos, Resources};
 pub use service::{
     Dependency, FailureAction, Mode, Placement, PortMode, Preference, Protocol, PublishedPort, REMOVE_AT_END,

@@ -19,6 +19,7 @@ mod stack;
 #[cfg(test)]
 mod tests;
 mod transaction;
+mod volumes;
 
 use crate::{
     allocator::Dropped,

@@ -5,8 +5,8 @@
 
 use crate::{
     model::{
-        Network, Node, NodeId, Payload, PayloadKind, Service, Slot, Stack, Task, TaskState, container_id,
-        service_of_container,
+        Network, Node, NodeId, NodeState, Payload, PayloadKind, Service, Slot, Stack, Task, TaskState,
+        container_id, service_of_container,
     },
     orchestrator::own::last_task,
     refusal::{Refusal, RefusalCode},
@@ -161,6 +161,11 @@ pub fn node<'a>(view: &'a StoreView, reference: &str) -> Result<&'a Arc<Node>, R
     }
     let named = |node: &&Arc<Node>| node.description.as_ref().is_some_and(|d| d.hostname == reference);
     let id = |node: &Arc<Node>| node.id.to_string();
+    // A machine that has left and joined again is listed twice.
+    let is_current = |node: &&Arc<Node>| named(node) && node.status.state != NodeState::Down;
+    if view.nodes().any(|node| is_current(&node)) {
+        return one("node", reference, view.nodes().filter(is_current), id);
+    }
     if view.nodes().any(|node| named(&node)) {
         return one("node", reference, view.nodes().filter(named), id);
     }

@@ -200,7 +200,7 @@ impl Scheduler {
                 let generic = self.place(&node, &demand);
                 chooser.placed(&self.table, &node, &demand);
                 assign(draft, &task, node, generic);
-            } else if !demand.volumes.is_empty() {
+            } else if demand.has_data {
                 let refused = chooser.refused(&self.table);
                 hold_back(draft, &id, refused.code(), refused.tell(&demand));
                 self.by_volume.add(&task);

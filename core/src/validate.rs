@@ -24,8 +24,8 @@ pub use stack::stack;
 use crate::{
     devices::is_device_name,
     model::{
-        ClusterSpec, ClusterStatus, Content, GenericAmount, Labels, MAX_NODE_VOLUMES, NodeDescription,
-        NodeSpec, PayloadSpec,
+        ClusterSpec, ClusterStatus, Content, GenericAmount, Labels, MAX_HOST_PATH_BYTES, MAX_HOST_PATHS,
+        MAX_NODE_VOLUMES, NodeDescription, NodeSpec, PayloadSpec,
     },
     refusal::FieldFault,
 };
@@ -123,7 +123,19 @@ pub fn description(description: &NodeDescription) -> Vec<FieldFault> {
         }
     }
     named_devices(&mut faults, description);
+    host_paths(&mut faults, description);
     faults.found
+}
+
+fn host_paths(faults: &mut Faults, description: &NodeDescription) {
+    let paths = &description.host_paths;
+    if paths.len() > MAX_HOST_PATHS {
+        faults.expected("host_paths", "at most 500", paths.len());
+    }
+    if let Some(path) = paths.keys().find(|path| path.len() > MAX_HOST_PATH_BYTES) {
+        let found = format!("{} bytes: {path:.64?}", path.len());
+        faults.expected("host_paths", "paths of at most 512 bytes", found);
+    }
 }
 
 /// The CDI devices and generic resources of a node.

@@ -1,23 +1,25 @@
-//! Which node has the data of a replica: named volumes are on the disk of one node, and a task elsewhere would find an
-//! empty one.
+//! Finds the node that has a replica's data, since a task elsewhere would start on an empty volume or folder.
 //!
-//! Every node says which volumes it has. The service remembers, for each replica, the node of its last task that had one of
-//! the replica's volumes (`Service.volume_nodes`). Called by the slot orchestrator, the scheduler and `explain`.
+//! Data is a named volume or a held bind folder; a folder's name is its path. Every node reports the data that it has. A
+//! service also remembers the node of each replica (`Service::volume_nodes`). Used by the slot orchestrator, the scheduler
+//! and `explain`.
+
+mod sharing;
+
+pub(crate) use sharing::sharers;
 
 use crate::{
+    constraint, host_paths,
     model::{
-        ContainerSpec, MAX_NODE_VOLUMES, MountSource, Node, NodeId, Service, ServiceId, Slot, Task, TaskSpec,
-        VolumeNode,
+        ContainerSpec, HostPath, MAX_NODE_VOLUMES, MountSource, Node, NodeId, NodeState,
+        PROJECT_FOLDER_LABEL, Service, ServiceId, Slot, Task, TaskSpec, VolumeNode,
     },
-    orchestrator::{
-        global,
-        tasks::{is_live, is_unassigned, of_slot},
-    },
+    orchestrator::tasks::{is_live, is_unassigned, of_slot},
     placeholders,
     planner::Draft,
     store::StoreView,
 };
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, sync::Arc};
 
 /// The entry format since which services remember the nodes of their volumes.
 const VOLUME_NODES: u32 = 5;
@@ -25,27 +27,72 @@ const VOLUME_NODES: u32 = 5;
 /// Replicas of a service whose node is remembered: all of them are written again with the service.
 const MAX_REPLICAS: u32 = 1000;
 
-/// Where a task has to run for the sake of a volume.
+/// A node on which a task has to run for the sake of its data.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Bound {
+pub(crate) struct Home {
     pub(crate) node: NodeId,
+    /// The volume's name or the folder's path.
     pub(crate) volume: String,
-    /// Another service of the stack that has the volume there, where the replica itself never had it.
+    /// Another service of the stack that has the data there, if the replica itself never had it.
     pub(crate) with: Option<String>,
-    /// The node has said that the volume is there. Otherwise only a task that uses it is on its way.
+    /// The node has reported the data. Otherwise a task that is about to create it is assigned there.
     pub(crate) is_there: bool,
 }
 
-/// The names of the volumes on the node's own disk that a container mounts, as they are written.
+impl Home {
+    fn at(node: &Node, volume: String) -> Self {
+        Self {
+            node: node.id.clone(),
+            volume,
+            with: None,
+            is_there: true,
+        }
+    }
+}
+
+/// Returns whether a name of data is the path of a folder. Names of volumes have no slash.
+pub(crate) fn is_path(name: &str) -> bool {
+    name.starts_with('/')
+}
+
+/// Returns whether placing a task of this spec has to consider data.
+pub(crate) fn has_data(view: &StoreView, spec: &ContainerSpec) -> bool {
+    written_names(spec).any(|name| !is_path(name) || name.contains("{{") || host_paths::is_data(view, name))
+}
+
+/// Returns the names of a container's local volumes and bind sources, with placeholders as written.
 ///
-/// Options of a volume name another place: a server, or a folder that may be on one.
-pub(crate) fn on_disk(spec: &ContainerSpec) -> impl Iterator<Item = &String> {
+/// A volume with options is left out: they name another place, such as a server.
+fn written_names(spec: &ContainerSpec) -> impl Iterator<Item = &String> {
     spec.mounts.iter().filter_map(|mount| match &mount.source {
         MountSource::Volume {
             name: Some(name),
             driver,
             ..
         } if matches!(driver.name.as_str(), "" | "local") && driver.options.is_empty() => Some(name),
+        MountSource::Bind { path, .. } => Some(path),
+        MountSource::Volume { .. } | MountSource::Tmpfs { .. } | MountSource::Image { .. } => None,
+    })
+}
+
+/// Returns those names as they are for tasks of the slot on this node.
+pub(crate) fn names(
+    view: &StoreView,
+    (service, slot): (&ServiceId, &Slot),
+    node: Option<&NodeId>,
+    spec: &TaskSpec,
+) -> BTreeSet<String> {
+    written_names(&spec.container)
+        .filter_map(|name| placeholders::volume_name(view, (service, slot), node, name))
+        .collect()
+}
+
+/// Returns the names of the volumes that stand for project folders.
+fn project_volumes(spec: &ContainerSpec) -> impl Iterator<Item = &String> {
+    spec.mounts.iter().filter_map(|mount| match &mount.source {
+        MountSource::Volume { name, labels, .. } if labels.contains_key(PROJECT_FOLDER_LABEL) => {
+            name.as_ref()
+        }
         MountSource::Volume { .. }
         | MountSource::Bind { .. }
         | MountSource::Tmpfs { .. }
@@ -53,26 +100,14 @@ pub(crate) fn on_disk(spec: &ContainerSpec) -> impl Iterator<Item = &String> {
     })
 }
 
-/// The names that these volumes have for tasks of the slot on this node.
-pub(crate) fn names(
-    view: &StoreView,
-    (service, slot): (&ServiceId, &Slot),
-    node: Option<&NodeId>,
-    spec: &TaskSpec,
-) -> BTreeSet<String> {
-    on_disk(&spec.container)
-        .filter_map(|name| placeholders::volume_name(view, (service, slot), node, name))
-        .collect()
-}
-
-/// Remembers the node of the replica's newest task, if that node has a volume of the task's.
+/// Remembers the node of the replica's newest task, if that node has data of the task's.
 pub(crate) fn remember(draft: &mut Draft<'_>, service: &Service, slot: &Slot) {
     let Slot::Replica(number) = *slot else {
         return;
     };
     let view = draft.view();
-    let has_volumes = on_disk(&service.spec.task.container).next().is_some();
-    if !has_volumes || number > MAX_REPLICAS || view.version() < VOLUME_NODES {
+    let has_names = written_names(&service.spec.task.container).next().is_some();
+    if !has_names || number > MAX_REPLICAS || view.version() < VOLUME_NODES {
         return;
     }
     let tasks = of_slot(view, service, slot);
@@ -82,7 +117,7 @@ pub(crate) fn remember(draft: &mut Draft<'_>, service: &Service, slot: &Slot) {
     let Some(found) = found_at(view, newest) else {
         return;
     };
-    // What the planner was given may be older.
+    // The planner's copy of the service may be older.
     let stored = view.service(&service.id);
     if let Some(stored) = stored.filter(|stored| stored.volume_nodes.get(&number) != Some(&found)) {
         let mut next = Service::clone(stored);
@@ -91,98 +126,144 @@ pub(crate) fn remember(draft: &mut Draft<'_>, service: &Service, slot: &Slot) {
     }
 }
 
-/// The volumes of a task that its node has.
+/// Returns the data of a task that its node has.
 fn found_at(view: &StoreView, task: &Task) -> Option<VolumeNode> {
     let revision = view.revision(&task.revision_key())?;
-    on_disk(&revision.task.container).next()?;
     let node = view.node(task.node.as_ref()?)?;
     let mut volumes = names(view, (&task.service, &task.slot), Some(&node.id), &revision.task);
-    volumes.retain(|name| has(node, name));
+    volumes.retain(|name| may_have(node, name));
     (!volumes.is_empty()).then(|| VolumeNode {
         node: node.id.clone(),
         volumes,
     })
 }
 
-/// Where a new task must run: where the replica's volumes are, else where those are that other services of its stack
-/// share with it. `None` if any node will do.
-pub(crate) fn bound(view: &StoreView, task: &Task) -> Option<Bound> {
-    let revision = view.revision(&task.revision_key())?;
-    on_disk(&revision.task.container).next()?;
-    let service = view.service(&task.service)?;
-    own(view, service, &task.slot, &revision.task)
-        .or_else(|| shared(view, service, &task.slot, &revision.task))
+/// Returns the nodes of which a task has to take one. Empty if any node will do.
+///
+/// The first that applies counts: the replica's own data, a project folder, data that the replica shares with other services
+/// of its stack, and data of its name that no other replica uses, as after `stack rm`.
+pub(crate) fn homes(view: &StoreView, task: &Task) -> Vec<Home> {
+    let (Some(service), Some(revision)) = (view.service(&task.service), view.revision(&task.revision_key()))
+    else {
+        return Vec::new();
+    };
+    let (slot, spec) = (&task.slot, &revision.task);
+    let home = settled(view, service, slot, spec).or_else(|| sharing::home(view, service, slot, spec));
+    home.map_or_else(|| unclaimed(view, service, slot, spec), |home| vec![home])
 }
 
-/// A node that was removed, or whose user removed the volume, holds nothing any more.
-fn own(view: &StoreView, service: &Service, slot: &Slot, spec: &TaskSpec) -> Option<Bound> {
+/// Returns the node that has the replica's own data or one of its project folders.
+fn settled(view: &StoreView, service: &Service, slot: &Slot, spec: &TaskSpec) -> Option<Home> {
+    remembered(view, service, slot, spec).or_else(|| project_folder(view, spec))
+}
+
+/// A node that was removed, or whose user removed the data, holds nothing any more.
+fn remembered(view: &StoreView, service: &Service, slot: &Slot, spec: &TaskSpec) -> Option<Home> {
     let Slot::Replica(number) = slot else {
         return None;
     };
     let found = service.volume_nodes.get(number)?;
     let node = view.node(&found.node)?;
     let mut names = names(view, (&service.id, slot), Some(&node.id), spec).into_iter();
-    let volume = names.find(|name| found.volumes.contains(name) && has(node, name))?;
-    Some(Bound {
-        node: node.id.clone(),
-        volume,
-        with: None,
-        is_there: true,
+    let volume = names.find(|name| found.volumes.contains(name) && may_have(node, name))?;
+    let node = successor(view, node, &volume).unwrap_or(node);
+    Some(Home::at(node, volume))
+}
+
+/// A project folder exists once, and all replicas run there. A path further down only counts where the constraints allow.
+fn project_folder(view: &StoreView, spec: &TaskSpec) -> Option<Home> {
+    let at = |name: &String, is_there: &dyn Fn(&Node) -> bool| {
+        let node = view.nodes().find(|node| is_there(node))?;
+        Some(Home::at(
+            successor(view, node, name).unwrap_or(node),
+            name.clone(),
+        ))
+    };
+    let volume = project_volumes(&spec.container).find_map(|name| at(name, &|node| has(node, name)));
+    volume.or_else(|| {
+        host_paths::binds(&spec.container).find_map(|(path, _)| {
+            at(path, &|node| {
+                host_paths::state(node, path) == Some(HostPath::Project)
+                    || (host_paths::in_project_folder(node, path) && is_allowed(node, spec))
+            })
+        })
     })
 }
 
-/// Replicas of the same number meet where services of a stack share a volume, be it through a third service.
-fn shared(view: &StoreView, service: &Service, slot: &Slot, spec: &TaskSpec) -> Option<Bound> {
-    if view.version() < VOLUME_NODES {
+/// Returns the nodes with data of the replica's name that no other replica of the service uses.
+///
+/// Nodes that the constraints exclude are left out: services that are pinned to different nodes often use one name.
+fn unclaimed(view: &StoreView, service: &Service, slot: &Slot, spec: &TaskSpec) -> Vec<Home> {
+    let written: BTreeSet<&String> = written_names(&spec.container).collect();
+    let has_placeholder = written.iter().any(|name| name.contains("{{"));
+    let names_on = |node: Option<&NodeId>| names(view, (&service.id, slot), node, spec);
+    let everywhere = names_on(None);
+    let is_free = |node: &Node, name: &String| {
+        // A name with a placeholder is the replica's own.
+        let is_taken = || written.contains(name) && is_claimed(view, (service, slot), node, name);
+        has(node, name)
+            && !is_taken()
+            && successor(view, node, name).is_none()
+            && (!is_path(name) || host_paths::is_data(view, name))
+    };
+    let home = |node: &Arc<Node>| {
+        let here = has_placeholder.then(|| names_on(Some(&node.id)));
+        let mut names = here.as_ref().unwrap_or(&everywhere).iter();
+        let name = names.find(|name| is_free(node, name))?;
+        is_allowed(node, spec).then(|| Home::at(node, name.clone()))
+    };
+    view.nodes().filter_map(home).collect()
+}
+
+/// Returns whether another replica of the service uses the data on this node.
+fn is_claimed(view: &StoreView, (service, slot): (&Service, &Slot), node: &Node, name: &String) -> bool {
+    let runs_there = |task: &Arc<Task>| task.service == service.id && task.slot != *slot && is_live(task);
+    let remembers = |(number, found): (&u32, &VolumeNode)| {
+        let now = || successor(view, view.node(&found.node)?, name);
+        Slot::Replica(*number) != *slot
+            && found.volumes.contains(name)
+            && (found.node == node.id || now().is_some_and(|now| now.id == node.id))
+    };
+    view.tasks_on_node(&node.id).any(runs_there) || service.volume_nodes.iter().any(remembers)
+}
+
+/// Returns the node as which a machine has joined again: it has the host name and the data of the node that is down.
+fn successor<'a>(view: &'a StoreView, node: &Node, name: &String) -> Option<&'a Arc<Node>> {
+    if node.status.state != NodeState::Down {
         return None;
     }
-    let names_of = |other: &Service| names(view, (&other.id, slot), None, &other.spec.task);
-    let mut others: Vec<_> = view
-        .services_of_stack(service.stack.as_ref()?)
-        .filter(|other| other.id != service.id && !global::is_global(other))
-        .map(|other| (other, names_of(other)))
-        .filter(|(_, names)| !names.is_empty())
-        .collect();
-    let mut reached = names(view, (&service.id, slot), None, spec);
-    while !others.is_empty() {
-        let (joined, apart): (Vec<_>, Vec<_>) = others
-            .into_iter()
-            .partition(|(_, names)| !names.is_disjoint(&reached));
-        if let Some(bound) = joined.iter().find_map(|(other, names)| {
-            let found = own(view, other, slot, &other.spec.task);
-            let (node, is_there) = match found {
-                Some(found) => (found.node, true),
-                None => (live_node(view, other, slot)?, false),
-            };
-            Some(Bound {
-                node,
-                volume: names.intersection(&reached).next()?.clone(),
-                with: Some(other.spec.name.clone()),
-                is_there,
-            })
-        }) {
-            return Some(bound);
-        }
-        if joined.is_empty() {
-            return None;
-        }
-        reached.extend(joined.into_iter().flat_map(|(_, names)| names));
-        others = apart;
-    }
-    None
+    let hostname = &node.description.as_ref()?.hostname;
+    view.nodes().find(|other| {
+        let described = other.description.as_ref();
+        other.status.state != NodeState::Down
+            && described.is_some_and(|described| described.hostname == *hostname)
+            && has(other, name)
+    })
 }
 
-/// Where a task of the slot is, if it shall run there.
-fn live_node(view: &StoreView, service: &Service, slot: &Slot) -> Option<NodeId> {
-    let mut tasks = view.tasks_of_slot(&service.id, slot);
-    let task = tasks.find(|task| is_live(task) && !is_unassigned(task))?;
-    task.node.clone().filter(|node| view.node(node).is_some())
+fn is_allowed(node: &Node, spec: &TaskSpec) -> bool {
+    let constraints = constraint::parse_all(&spec.placement.constraints);
+    constraints.iter().all(|constraint| constraint.matches(node))
 }
 
-/// Does the node say that it has the volume? One that has more than it tells may have those behind its last.
+/// Returns whether the node reports the data.
 fn has(node: &Node, name: &String) -> bool {
-    let Some(told) = node.description.as_ref().map(|described| &described.volumes) else {
-        return false;
+    if is_path(name) {
+        return host_paths::state(node, name) >= Some(HostPath::Held);
+    }
+    let described = node.description.as_ref();
+    described.is_some_and(|described| described.volumes.contains(name))
+}
+
+/// Like `has`, but a node with more volumes than it reports may have any that sorts after its last.
+fn may_have(node: &Node, name: &String) -> bool {
+    let is_cut_off = |reported: &BTreeSet<String>| {
+        reported.len() >= MAX_NODE_VOLUMES && reported.last().is_some_and(|last| last < name)
     };
-    told.contains(name) || (told.len() >= MAX_NODE_VOLUMES && told.last().is_some_and(|last| last < name))
+    has(node, name)
+        || (!is_path(name)
+            && node
+                .description
+                .as_ref()
+                .is_some_and(|it| is_cut_off(&it.volumes)))
 }

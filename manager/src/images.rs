@@ -4,10 +4,12 @@
 //! need an image.
 
 mod finder;
+mod project_files;
 #[cfg(test)]
 mod tests;
 
 pub(crate) use finder::{ImageFinder, NamedImage, Whereabouts};
+pub(crate) use project_files::retain_project_files;
 
 use shoal_core::{
     model::{DesiredState, NodeId, NodeState, Revision, Task, TaskId, TaskState},

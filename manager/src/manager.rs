@@ -16,6 +16,7 @@ use crate::{
     authority::Authority,
     driver::{self, DriverConfig, Ended, Handle},
     found::{self, FoundConfig, FoundError, Founded},
+    images::retain_project_files,
     membership::{Announcer, Membership},
     resolver::ImageResolver,
     routing::{Leader, Nodes, Router, Taker},
@@ -207,6 +208,7 @@ impl Manager {
         tasks.spawn(parts.membership.clone().run());
         tasks.spawn(keep_roster(parts.handle.clone(), roster));
         tasks.spawn(announcer.run());
+        tasks.spawn(retain_project_files(parts.handle.clone(), parts.nodes.clone()));
         Ok(Self {
             parts,
             routes,

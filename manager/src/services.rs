@@ -8,6 +8,7 @@ pub(crate) mod containers;
 pub mod control;
 pub mod dispatcher;
 mod events;
+pub(crate) mod host_paths;
 pub(crate) mod images;
 pub mod members;
 pub(crate) mod payloads;

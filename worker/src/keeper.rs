@@ -10,6 +10,7 @@ use crate::clock;
 use crate::crash;
 use crate::disk::Disk;
 use crate::hooks;
+use crate::host_paths;
 use crate::name::container_of;
 use crate::network::{NetworkHub, PortsTaken};
 use crate::pauses::Pauses;
@@ -430,6 +431,7 @@ async fn fetch<R: TaskRuntime>(
     news: &mpsc::Sender<Input>,
     (task, id): (&AssignedTask, &ContainerId),
 ) -> Result<ImageFacts, Failure> {
+    host_paths::await_paths(runtime, news, task).await;
     let (progress, events) = Progress::channel();
     let image = tokio::select! {
         biased;

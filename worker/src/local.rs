@@ -11,6 +11,7 @@ mod info;
 mod network;
 mod operations;
 mod progress;
+mod project;
 mod stats;
 mod target;
 mod tidying;
@@ -22,6 +23,7 @@ use crate::board::Board;
 use crate::network::{NetworkCare, StepPlaces};
 use crate::pauses::Pauses;
 use crate::session::Contact;
+use crate::storage::Storage;
 use crate::streams::{TaskStreams, direct};
 use context::KnownContexts;
 use futures::stream::BoxStream;
@@ -69,6 +71,7 @@ pub struct WorkerView {
     pub(crate) steps: StepPlaces,
     pub(crate) care: NetworkCare,
     pub(crate) pauses: Arc<Pauses>,
+    pub(crate) storage: Storage,
     /// What is wrong with its disk.
     pub(crate) disk: watch::Receiver<Option<NodeProblem>>,
 }
@@ -156,6 +159,32 @@ impl Local for LocalService {
     ) -> Result<Response<direct::LogOutput>, Status> {
         let output = self.task_streams().logs_directly(request.into_inner());
         output.map(Response::new)
+    }
+
+    async fn project_files_fetch(
+        &self,
+        request: Request<v1::ProjectFilesFetchRequest>,
+    ) -> Result<Response<v1::ProjectFilesFetchResponse>, Status> {
+        self.fetch_project_files(&request.get_ref().image)
+            .await
+            .map(Response::new)
+    }
+
+    async fn project_files_retain(
+        &self,
+        request: Request<v1::ProjectFilesRetainRequest>,
+    ) -> Result<Response<v1::ProjectFilesRetainResponse>, Status> {
+        self.retain_project_files(request.into_inner().images)
+            .map(Response::new)
+    }
+
+    async fn host_paths_inspect(
+        &self,
+        request: Request<v1::HostPathsInspectRequest>,
+    ) -> Result<Response<v1::HostPathsInspectResponse>, Status> {
+        self.inspect_host_paths(request.into_inner())
+            .await
+            .map(Response::new)
     }
 
     async fn image_load(

@@ -12,6 +12,7 @@ use crate::other_nodes::OtherNodes;
 use crate::payloads::{self, NotGathered, Payloads};
 use crate::ports;
 use crate::runtime::TaskRuntime;
+use crate::storage::Storage;
 use crate::task::{Failure, Found, ImageFacts, StartedFacts};
 use crate::translate;
 use futures::StreamExt;
@@ -20,7 +21,7 @@ use shoal_agent_runtime::{
     ContainerId, ContainerState, CreateError, ExecError, ExecOutput, ExecSpec, Exit, KillError, PauseError,
     Runtime, Signal, StartError,
 };
-use shoal_core::model::{Hook, NetworkMode, TaskId};
+use shoal_core::model::{Hook, NetworkMode, TaskId, is_project_image};
 use std::borrow::Cow;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -41,6 +42,7 @@ pub struct NodeRuntime {
     others: OtherNodes,
     payloads: Payloads,
     docker: DockerSocket,
+    storage: Storage,
 }
 
 impl NodeRuntime {
@@ -50,6 +52,7 @@ impl NodeRuntime {
         others: OtherNodes,
         payloads: Payloads,
         docker: DockerSocket,
+        storage: Storage,
     ) -> Self {
         Self {
             runtime,
@@ -57,6 +60,7 @@ impl NodeRuntime {
             others,
             payloads,
             docker,
+            storage,
         }
     }
 
@@ -117,6 +121,14 @@ impl NodeRuntime {
         let is_here = self.config(digest).await.is_some();
         if is_here && !keep_tag {
             return Ok(());
+        }
+        if is_project_image(image) {
+            return self
+                .storage
+                .project_files
+                .fetch(image, progress)
+                .await
+                .map_err(Failure::new);
         }
         let reference: Reference = image.parse().map_err(|error| failed(&error))?;
         let parsed: Digest = digest.parse().map_err(|error| failed(&error))?;
@@ -202,6 +214,10 @@ impl TaskRuntime for NodeRuntime {
                 .await?;
         }
         Ok(self.facts_of(&task).await.unwrap_or_default())
+    }
+
+    async fn prepare_paths(&self, task: &AssignedTask) -> Result<(), String> {
+        self.storage.host_paths.prepare(task).await
     }
 
     async fn gather_payloads(&self, id: &ContainerId, task: &AssignedTask) -> Result<(), NotGathered> {

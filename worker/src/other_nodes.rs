@@ -51,6 +51,24 @@ impl OtherNodes {
         (reference, digest): (&Reference, &Digest),
         progress: &Progress,
     ) -> Result<bool, PullError> {
+        let Some(found) = self.copy(images, (reference, digest), progress).await? else {
+            return Ok(false);
+        };
+        // In memory for this pull alone.
+        let login = found.login.map(|login| Credential::from_json(&login.credential));
+        images
+            .pull_as(reference, login.as_ref(), progress)
+            .await
+            .map(|_| true)
+    }
+
+    /// Copies the image from other nodes. If none provides it, returns the manager's last answer.
+    pub(crate) async fn copy(
+        &self,
+        images: &Images,
+        (reference, digest): (&Reference, &Digest),
+        progress: &Progress,
+    ) -> Result<Option<v1::ImageFindResponse>, PullError> {
         let mut failed = Vec::new();
         loop {
             let found = match self.find(digest, &failed, "").await {
@@ -67,12 +85,7 @@ impl OtherNodes {
                 continue;
             }
             if found.nodes.is_empty() {
-                // In memory for this pull alone.
-                let login = found.login.map(|login| Credential::from_json(&login.credential));
-                return images
-                    .pull_as(reference, login.as_ref(), progress)
-                    .await
-                    .map(|_| true);
+                return Ok(Some(found));
             }
             let holders = Arc::new(Holders {
                 dial: Arc::clone(&self.0),
@@ -84,7 +97,7 @@ impl OtherNodes {
                 .copy(reference, Arc::<Holders>::clone(&holders), progress)
                 .await;
             match copied {
-                Ok(_) => return Ok(false),
+                Ok(_) => return Ok(None),
                 Err(error) if is_own(&error) => return Err(error),
                 Err(error) => {
                     tracing::warn!(%reference, nodes = ?holders.nodes, error = %chain(&error), "an image could not be copied from other nodes");

@@ -23,6 +23,8 @@ pub trait TaskRuntime: Send + Sync + 'static {
         task: &AssignedTask,
         progress: &Progress,
     ) -> impl Future<Output = Result<ImageFacts, Failure>> + Send;
+    /// Creates the task's missing folders unless it belongs on another node. The error is the reason to wait.
+    fn prepare_paths(&self, task: &AssignedTask) -> impl Future<Output = Result<(), String>> + Send;
     /// Has the contents of the task's secrets and configs ready for one container of it.
     fn gather_payloads(
         &self,

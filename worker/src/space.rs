@@ -6,6 +6,7 @@
 
 use crate::board::Board;
 use crate::keeper::chain;
+use crate::project_files::ProjectFiles;
 use crate::wanted::wanted_images;
 use shoal_agent_runtime::image::{Digest, ImageUsage};
 use shoal_agent_runtime::{DiskSpace, Runtime};
@@ -80,7 +81,12 @@ fn removable(images: &[ImageUsage], before: SystemTime) -> Vec<(Digest, SystemTi
 pub(crate) type Told = watch::Sender<Option<NodeProblem>>;
 
 /// Looks at the disk until it is dropped.
-pub(crate) async fn watch_space(runtime: Runtime, board: Arc<Board>, limits: ImageLimits, told: Told) {
+pub(crate) async fn watch_space(
+    runtime: Runtime,
+    (board, files): (Arc<Board>, ProjectFiles),
+    limits: ImageLimits,
+    told: Told,
+) {
     let mut look = interval(LOOK);
     look.set_missed_tick_behavior(MissedTickBehavior::Delay);
     // Until the second look the tasks of an earlier daemon are taken up.
@@ -100,7 +106,7 @@ pub(crate) async fn watch_space(runtime: Runtime, board: Arc<Board>, limits: Ima
                 continue;
             }
         }
-        let tidied = tidy(&runtime, &board, limits).await;
+        let tidied = tidy(&runtime, &board, &files, limits).await;
         let is_passed = tidied.unwrap_or_else(|error| {
             tracing::warn!(error, "the disk is too full, and unused images cannot be removed");
             true
@@ -121,9 +127,14 @@ fn is_passed(runtime: &Runtime, limits: ImageLimits) -> Result<bool, String> {
 }
 
 /// Removes images until the disk has room again; whether it is too full all the same.
-async fn tidy(runtime: &Runtime, board: &Board, limits: ImageLimits) -> Result<bool, String> {
+async fn tidy(
+    runtime: &Runtime,
+    board: &Board,
+    files: &ProjectFiles,
+    limits: ImageLimits,
+) -> Result<bool, String> {
     let images = runtime.images();
-    let wanted = wanted_images(images, board)
+    let wanted = wanted_images(images, board, files)
         .await
         .map_err(|error| chain(&error))?;
     let usage = images.usage(wanted).await.map_err(|error| chain(&error))?;

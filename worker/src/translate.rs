@@ -7,7 +7,7 @@ use crate::assignment::AssignedTask;
 use crate::network::has_links;
 use crate::task::{Failure, ImageFacts};
 use shoal_agent_runtime::image::{ImageConfig, ImageHealthcheck};
-use shoal_agent_runtime::volumes::VolumeSpec;
+use shoal_agent_runtime::volumes::{Seed, VolumeSpec};
 use shoal_agent_runtime::{
     BlockIo, ContainerId, ContainerSpec, Device, DeviceIo, Dns, Limits, LogLimits, Mount, MountKind, Network,
     PinnedImage, Signal, Ulimit,
@@ -329,16 +329,21 @@ fn volumes(files: &ContainerId, task: &AssignedTask) -> BTreeMap<String, VolumeS
             name, driver, labels, ..
         } => {
             let name = name.clone().unwrap_or_else(|| anonymous_name(files, place));
-            Some((name, driver, labels))
+            Some((name, driver, labels, mount.source.seed()))
         }
         MountSource::Bind { .. } | MountSource::Tmpfs { .. } | MountSource::Image { .. } => None,
     });
-    let said = named.filter(|(_, driver, labels)| **driver != VolumeDriver::default() || !labels.is_empty());
-    said.map(|(name, driver, labels)| {
+    let said =
+        named.filter(|(_, driver, labels, _)| **driver != VolumeDriver::default() || !labels.is_empty());
+    said.map(|(name, driver, labels, seed)| {
         let spec = VolumeSpec {
             driver: driver.name.clone(),
             options: driver.options.clone(),
             labels: labels.clone(),
+            seed: seed.and_then(model::project_digest).map(|image| Seed {
+                image: image.to_owned(),
+                path: model::PROJECT_CONTENT.into(),
+            }),
         };
         (name, spec)
     })

@@ -6,7 +6,7 @@ use crate::keeper::chain;
 use crate::local::is_anonymous;
 use shoal_agent_runtime::Runtime;
 use shoal_agent_runtime::volumes::{Volume, VolumeError};
-use shoal_core::model::MAX_NODE_VOLUMES;
+use shoal_core::model::{MAX_NODE_VOLUMES, NodeDescription};
 use std::collections::BTreeSet;
 use tokio::sync::watch;
 
@@ -23,16 +23,16 @@ fn named(volumes: Vec<Volume>) -> BTreeSet<String> {
     kept.map(|volume| volume.name).take(MAX_NODE_VOLUMES).collect()
 }
 
-/// Keeps the names up to date.
-pub(crate) async fn watch_volumes(runtime: Runtime, told: watch::Sender<BTreeSet<String>>) {
+/// Keeps the names in the description up to date. A new volume is reported at once: until then it holds no task.
+pub(crate) async fn watch_volumes(runtime: Runtime, description: watch::Sender<NodeDescription>) {
     let mut changes = runtime.volumes().changes();
     loop {
         changes.mark_unchanged();
         match on_disk(&runtime).await {
             Ok(names) => {
-                told.send_if_modified(|told| {
-                    let differs = *told != names;
-                    *told = names;
+                description.send_if_modified(|description| {
+                    let differs = description.volumes != names;
+                    description.volumes = names;
                     differs
                 });
             }

@@ -21,20 +21,19 @@ use crate::pauses::Pauses;
 use crate::payloads::Payloads;
 use crate::runtime::TaskRuntime;
 use crate::session::{Contact, Leaving, SessionParts, keep_open};
-use crate::space::{ImageLimits, watch_space};
+use crate::space::ImageLimits;
+use crate::storage::{Storage, Tidying};
 use crate::streams::Streams;
 use crate::supervisor::{Parts, Supervisor};
-use crate::task::{Found, Link};
+use crate::task::{Failure, Found, Link};
 use crate::volumes;
 use futures::future::BoxFuture;
 use shoal_agent_runtime::volumes::VolumeError;
 use shoal_agent_runtime::{ContainerId, Runtime};
-use shoal_core::model::{
-    Bytes, CpuNanos, GenericResources, NodeDescription, NodeId, NodeProblem, Platform, Resources,
-};
+use shoal_core::model::{Bytes, CpuNanos, GenericResources, NodeDescription, NodeId, Platform, Resources};
 use shoal_overlay_net::wireguard::{KeyError, Keys};
 use shoal_overlay_net::{Net, NetConfig};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -84,8 +83,16 @@ pub enum WorkerError {
     Key(#[from] KeyError),
     #[error("reading the volumes of this node")]
     Volumes(#[from] VolumeError),
+    #[error("reading the list of held folders")]
+    HostPaths(#[source] std::io::Error),
     #[error("the worker is stopping")]
     Stopped,
+}
+
+impl WorkerError {
+    fn containers(failure: Failure) -> Self {
+        Self::Containers(failure.message)
+    }
 }
 
 /// A running worker. Dropping it stops the worker at once; containers go on in either case.
@@ -112,18 +119,17 @@ impl Worker {
         let boot = boot_id().await?;
         let (disk, kept) = open_disk(config.state_dir.clone()).await?;
         crash::reached("worker.open.1-disk-read");
-        let volumes = volumes::on_disk(&runtime).await?;
-        let (description, described) = watch::channel(describe(&runtime, &config, volumes).await);
-        let node_runtime = Arc::new(node_runtime(&config, &runtime, &dial));
-        let found = node_runtime.list().await;
-        let found = found.map_err(|failure| WorkerError::Containers(failure.message))?;
+        let (description, described) = watch::channel(describe(&runtime, &config).await?);
+        let storage = Storage::open(&config, &runtime, &dial, &description).await?;
+        let node_runtime = Arc::new(node_runtime(&config, &runtime, &dial, &storage));
+        let found = node_runtime.list().await.map_err(WorkerError::containers)?;
         crash::reached("worker.open.2-containers-listed");
         let network = Arc::new(open_network(&config, &kept, &found, &node_runtime).await?);
         description.send_modify(|described| described.encryption = encryption(&network.status().borrow()));
         crash::reached("worker.open.3-network-open");
         let (board, clients) = (Arc::new(Board::default()), Arc::new(Clients::default()));
         let pauses = paused(&runtime, &found);
-        let (room, tidying) = keep_room(&runtime, &board, config.images);
+        let (room, tidying) = storage.maintain(&runtime, &board, &kept, config.images);
         let (ports, describing) = describe_changes(&runtime, &network, (room.clone(), tidying), description);
         let (link, linked) = watch::channel(Link::Lost);
         let (contact, contacted) = watch::channel(Contact::Lost("it has only just started".to_owned()));
@@ -152,6 +158,7 @@ impl Worker {
             steps: network.steps(),
             care: network.care(),
             pauses,
+            storage,
             disk: room,
         };
         let local = LocalService::new(runtime.clone(), watch::channel(Some(view.clone())).1);
@@ -236,13 +243,19 @@ async fn open_disk(path: PathBuf) -> Result<(Disk, Kept), WorkerError> {
     Ok(opened.map_err(|_stopping| WorkerError::Stopped)??)
 }
 
-fn node_runtime(config: &WorkerConfig, runtime: &Runtime, dial: &Arc<dyn Dial>) -> NodeRuntime {
+fn node_runtime(
+    config: &WorkerConfig,
+    runtime: &Runtime,
+    dial: &Arc<dyn Dial>,
+    storage: &Storage,
+) -> NodeRuntime {
     NodeRuntime::new(
         runtime.clone(),
         config.side.host_v4().into(),
         OtherNodes::new(Arc::clone(dial)),
         Payloads::new(Arc::clone(dial)),
         DockerSocket::new(&config.facts.run_dir),
+        storage.clone(),
     )
 }
 
@@ -293,16 +306,6 @@ async fn open_network(
     Ok(NetworkHub::open(opening, open).await?)
 }
 
-/// What is wrong with the node's disk, and what sees to it.
-type Tidying = (watch::Receiver<Option<NodeProblem>>, BoxFuture<'static, ()>);
-
-/// Has unused images removed before the disk is full.
-fn keep_room(runtime: &Runtime, board: &Arc<Board>, limits: ImageLimits) -> Tidying {
-    let (told, problem) = watch::channel(None);
-    let tidying = watch_space(runtime.clone(), Arc::clone(board), limits, told);
-    (problem, Box::pin(tidying))
-}
-
 /// Keeps the node's description as its host and its network are; gives the ports that others have taken.
 fn describe_changes(
     runtime: &Runtime,
@@ -317,9 +320,8 @@ fn describe_changes(
         devices: description.borrow().devices.clone(),
     });
     let watching = watch_host(runtime.clone(), of_disk, host);
-    let (volumes, on_disk) = watch::channel(description.borrow().volumes.clone());
-    let watching_volumes = volumes::watch_volumes(runtime.clone(), volumes);
-    let keeping = keep_described(network.status(), of_host, on_disk, description, ports);
+    let watching_volumes = volumes::watch_volumes(runtime.clone(), description.clone());
+    let keeping = keep_described(network.status(), of_host, description, ports);
     let describing = tokio::spawn(async move {
         tokio::select! {
             () = keeping => {}
@@ -331,9 +333,9 @@ fn describe_changes(
     (taken, AbortOnDropHandle::new(describing))
 }
 
-async fn describe(runtime: &Runtime, config: &WorkerConfig, volumes: BTreeSet<String>) -> NodeDescription {
+async fn describe(runtime: &Runtime, config: &WorkerConfig) -> Result<NodeDescription, WorkerError> {
     let facts = runtime.facts();
-    NodeDescription {
+    Ok(NodeDescription {
         hostname: facts.hostname.clone(),
         platform: Platform {
             os: facts.os.clone(),
@@ -350,9 +352,10 @@ async fn describe(runtime: &Runtime, config: &WorkerConfig, volumes: BTreeSet<St
         address: config.address.clone(),
         routes: Vec::new(),
         problems: Vec::new(),
-        volumes,
+        volumes: volumes::on_disk(runtime).await?,
         encryption: None,
         paths: BTreeMap::new(),
+        host_paths: BTreeMap::new(),
         model_version: shoal_core::store::ENTRY_VERSION,
-    }
+    })
 }

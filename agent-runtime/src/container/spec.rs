@@ -259,11 +259,13 @@ impl ContainerSpec {
             .map(|m| m.source.as_str())
     }
 
-    /// The digests of the images that it mounts.
+    /// The digests of the images that it mounts, and of those that seed its volumes.
     pub fn mounted_images(&self) -> impl Iterator<Item = &str> {
         let mounts = self.mounts.iter();
+        let seeds = self.volumes.values().filter_map(|volume| volume.seed.as_ref());
         mounts
             .filter(|mount| mount.kind == super::mount::MountKind::Image)
             .map(|mount| mount.source.as_str())
+            .chain(seeds.map(|seed| seed.image.as_str()))
     }
 }

@@ -13,6 +13,8 @@ use crate::container::id::ContainerId;
 use crate::container::mount::MountKind;
 use crate::container::spec::ContainerSpec;
 use crate::container::status::ContainerState;
+use crate::image::Digest;
+use crate::snapshot::Rootfs;
 
 use super::create::{CreateError, chain};
 use super::list::ListError;
@@ -41,7 +43,7 @@ impl Runtime {
 pub(super) async fn ensure(
     inner: &Inner,
     spec: &ContainerSpec,
-    lowers: &[PathBuf],
+    rootfs: &Rootfs,
 ) -> Result<BTreeMap<String, PathBuf>, CreateError> {
     let mut directories = BTreeMap::new();
     for (index, mount) in spec
@@ -56,10 +58,18 @@ pub(super) async fn ensure(
         };
         let name = &mount.source;
         let wanted = spec.volumes.get(name).cloned().unwrap_or_default();
+        if let Some(seed) = &wanted.seed {
+            let image: Digest = seed.image.parse().map_err(|error| failed(&error))?;
+            let lowers = rootfs.mounted.get(&image).map_or(&[][..], Vec::as_slice);
+            let seeded = inner.volumes.seed(name, wanted.clone(), lowers, &seed.path).await;
+            seeded.map_err(|error| failed(&error))?;
+        }
         let volume = inner.volumes.ensure(name, wanted.clone()).await;
         let volume = volume.map_err(|error| failed(&error))?;
-        for difference in wanted.differences(&volume) {
-            tracing::warn!(volume = name, difference, "an existing volume is used as it is");
+        // A mount without options uses the volume as it is.
+        if !wanted.options.is_empty() && wanted.options != volume.options {
+            let changed = inner.volumes.set_options(name, wanted).await;
+            changed.map_err(|error| failed(&error))?;
         }
         inner.volumes.mount(name).await.map_err(|error| failed(&error))?;
         let options = &mount.options;
@@ -70,7 +80,7 @@ pub(super) async fn ensure(
         {
             inner
                 .volumes
-                .populate(name, lowers, &mount.target)
+                .populate(name, &rootfs.lowers, &mount.target)
                 .await
                 .map_err(|error| failed(&error))?;
         }

@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use rustix::fs::{AtFlags, FileType, Gid, Mode, OFlags, Stat, Timespec, Timestamps, Uid, XattrFlags};
 use rustix::io::Errno;
 
-use super::{Shared, VolumeError};
+use super::{Shared, VolumeError, VolumeSpec};
 use crate::content::disk::{DiskError, DiskResult};
 use crate::content::step::step;
 use crate::content::sync_directory;
@@ -49,6 +49,28 @@ pub enum PopulateError {
 }
 
 impl Shared {
+    pub(super) fn seed(
+        &self,
+        name: &str,
+        spec: VolumeSpec,
+        lowers: &[PathBuf],
+        path: &Path,
+    ) -> Result<(), PopulateError> {
+        let _guard = self.lock();
+        if !matches!(self.read(name), Err(VolumeError::NotFound { .. })) {
+            return Ok(());
+        }
+        let disk = |source| PopulateError::Disk {
+            name: name.to_owned(),
+            source,
+        };
+        let fill = |data: &Path| {
+            copy_from_image(lowers, path, data, &disk)?;
+            sync(data).map_err(disk)
+        };
+        self.make(name, spec, disk, fill).map(drop)
+    }
+
     pub(super) fn populate(&self, name: &str, lowers: &[PathBuf], path: &Path) -> Result<(), PopulateError> {
         let _guard = self.lock();
         let volume = self.read(name)?;

@@ -15,7 +15,8 @@ use rustix::fs::{MemfdFlags, memfd_create};
 use rustix::mount::{UnmountFlags, unmount as unmount_one};
 
 use super::options::{self, MountCall};
-use super::{Shared, Volume, VolumeError, Volumes};
+use super::record::Record;
+use super::{Shared, Volume, VolumeError, VolumeSpec, Volumes};
 use crate::image::blocking;
 
 /// A server that is there answers in less; the kernel alone would go on for minutes.
@@ -77,6 +78,17 @@ impl Volumes {
         })
     }
 
+    /// Gives an existing volume the options of `spec`. Running containers keep the file system that they have.
+    ///
+    /// # Errors
+    /// When the options are not valid, or would hide files on this node's disk.
+    pub async fn set_options(&self, name: &str, spec: VolumeSpec) -> Result<(), VolumeError> {
+        let turn = self.shared.turn(name);
+        let _guard = turn.lock().await;
+        self.with(name, move |shared, name| shared.set_options(name, spec))
+            .await
+    }
+
     /// Takes away what is mounted for a volume, unless `is_used` says that a container still needs it.
     ///
     /// # Errors
@@ -107,6 +119,30 @@ impl Volumes {
 }
 
 impl Shared {
+    fn set_options(&self, name: &str, spec: VolumeSpec) -> Result<(), VolumeError> {
+        let _guard = self.lock();
+        let (directory, name) = (self.dir.join(name), name.to_owned());
+        let mut record = Record::read(&directory, &name)?;
+        if record.options == spec.options {
+            return Ok(());
+        }
+        if let Err(source) = options::check(&spec) {
+            return Err(VolumeError::Options { name, source });
+        }
+        let data = directory.join("_data");
+        let is_empty = || std::fs::read_dir(&data).is_ok_and(|mut files| files.next().is_none());
+        if record.options.is_empty() && !is_empty() {
+            return Err(VolumeError::HasFiles { name });
+        }
+        if let Err(source) = unmount(&data) {
+            return Err(VolumeError::Mount { name, source });
+        }
+        record.options = spec.options;
+        let written = record.write(&directory);
+        self.changed.send_replace(());
+        written.map_err(|source| VolumeError::Disk { name, source })
+    }
+
     fn turn(&self, name: &str) -> Arc<tokio::sync::Mutex<()>> {
         let mut turns = self.mounting.lock().unwrap_or_else(PoisonError::into_inner);
         turns.retain(|_, turn| Arc::strong_count(turn) > 1);

@@ -1,8 +1,9 @@
 //! What a volume is made with, if it is not there yet.
 //!
-//! Kept in the specs of containers and in the record of the volume; an existing volume keeps what it was made with.
+//! Kept in the specs of containers and in the record of the volume; an existing volume keeps its labels.
 
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
@@ -20,6 +21,17 @@ pub struct VolumeSpec {
     /// The user's own.
     #[serde(default)]
     pub labels: BTreeMap<String, String>,
+    /// The content with which the volume is created.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub seed: Option<Seed>,
+}
+
+/// A folder in an image of this node.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Seed {
+    /// The image's digest.
+    pub image: String,
+    pub path: PathBuf,
 }
 
 impl VolumeSpec {

@@ -9,14 +9,16 @@ use super::{
 };
 use crate::v1;
 use shoal_core::model::{
-    Availability, Bytes, CpuNanos, ManagerStatus, Node, NodeDescription, NodeEncryption, NodeProblem,
-    NodeSpec, NodeState, NodeStatus, PathFault, Platform, PublicKey, Resources, Role, Timestamp, WallTime,
+    Availability, Bytes, CpuNanos, HostPath, ManagerStatus, Node, NodeDescription, NodeEncryption,
+    NodeProblem, NodeSpec, NodeState, NodeStatus, PathFault, Platform, PublicKey, Resources, Role, Timestamp,
+    WallTime,
 };
 use std::{collections::BTreeMap, net::IpAddr};
 
 same_variants!(Role, v1::Role, Worker, Manager);
 same_variants!(Availability, v1::Availability, Active, Pause, Drain);
 same_variants!(NodeState, v1::NodeState, Unknown, Ready, Down);
+same_variants!(HostPath, v1::HostPath, Missing, Present, Held, Project);
 same_variants!(PathFault, v1::PathFault, Blocked, Lossy, Slow);
 
 impl From<Resources> for v1::Resources {
@@ -136,6 +138,7 @@ impl From<NodeDescription> for v1::NodeDescription {
             encryption: description.encryption.map(Into::into),
             paths: description.paths.into_iter().map(path).collect(),
             model_version: description.model_version,
+            host_paths: description.host_paths.into_iter().map(host_path).collect(),
         }
     }
 }
@@ -162,8 +165,18 @@ impl TryFrom<v1::NodeDescription> for NodeDescription {
             encryption: optional(description.encryption, "encryption")?,
             paths: paths(&description.paths)?,
             model_version: description.model_version,
+            host_paths: host_paths(description.host_paths)?,
         })
     }
+}
+
+fn host_path((path, state): (String, HostPath)) -> (String, i32) {
+    (path, v1::HostPath::from(state).into())
+}
+
+fn host_paths(paths: BTreeMap<String, i32>) -> Result<BTreeMap<String, HostPath>, Malformed> {
+    let one = |(path, state)| Ok((path, enumerated::<v1::HostPath, _>(state, "host_paths")?));
+    paths.into_iter().map(one).collect()
 }
 
 fn path((address, fault): (IpAddr, PathFault)) -> v1::NodePath {

@@ -63,13 +63,13 @@ pub(super) fn add(
 }
 
 #[cfg(unix)]
-fn owner(metadata: &Metadata) -> (u64, u64) {
+pub(super) fn owner(metadata: &Metadata) -> (u64, u64) {
     use std::os::unix::fs::MetadataExt;
     (metadata.uid().into(), metadata.gid().into())
 }
 
 #[cfg(not(unix))]
-fn owner(_metadata: &Metadata) -> (u64, u64) {
+pub(super) fn owner(_metadata: &Metadata) -> (u64, u64) {
     (0, 0)
 }
 

@@ -8,6 +8,7 @@ mod deploy;
 mod history;
 mod ls;
 mod pause;
+mod project;
 mod ps;
 mod rm;
 mod rollback;

@@ -227,6 +227,7 @@ pub(crate) fn json(summary: &Summary) -> Value {
             "Routes": routes,
             "Problems": problems.collect::<Vec<_>>(),
             "Volumes": description.volumes,
+            "HostPaths": description.host_paths,
             "Encryption": description.encryption.map(|encryption| json!({
                 "PublicKey": encryption.key.to_string(),
                 "WireGuard": wireguard(encryption),

@@ -42,6 +42,11 @@ pub(super) fn take(
             );
             continue;
         }
+        if let MountSource::Bind { path, .. } = &mount.source
+            && paths::is_relative_bind(item.node)
+        {
+            scope.project_binds.borrow_mut().insert(path.clone());
+        }
         let target = paths::absolute(&mount.target, "", "");
         // Other spellings stay as written: a changed target would replace the tasks of a deployed stack.
         if mount.target.split('/').any(|part| part == "..") {

@@ -3,7 +3,9 @@
 //! The worker translates this for the runtime. A field at its default means "what the image says" or
 //! "what Docker does"; nothing here is resolved but the image's digest.
 
-use super::{Bytes, CdiDevices, CpuNanos, Labels, MacAddress, PayloadUse};
+use super::{
+    Bytes, CdiDevices, CpuNanos, Labels, MacAddress, PROJECT_SEED_LABEL, PayloadUse, project_digest,
+};
 use crate::seccomp::Seccomp;
 use serde::{Deserialize, Serialize};
 use std::{collections::BTreeMap, net::IpAddr, time::Duration};
@@ -128,12 +130,13 @@ impl ContainerSpec {
     }
 
     /// The images that a node needs for it, each with its digest where that is known: its own first, then those that it
-    /// mounts.
+    /// mounts or that seed its volumes.
     pub fn images(&self) -> impl Iterator<Item = (&str, Option<&str>)> {
         let own = (self.image.as_str(), self.image_digest.as_deref());
         let mounts = self.mounts.iter().filter_map(|mount| match &mount.source {
             MountSource::Image { image, digest, .. } => Some((image.as_str(), digest.as_deref())),
-            MountSource::Bind { .. } | MountSource::Volume { .. } | MountSource::Tmpfs { .. } => None,
+            MountSource::Volume { .. } => mount.source.seed().map(|seed| (seed, project_digest(seed))),
+            MountSource::Bind { .. } | MountSource::Tmpfs { .. } => None,
         });
         std::iter::once(own).chain(mounts)
     }
@@ -257,6 +260,15 @@ impl MountSource {
             propagation: Propagation::default(),
             recursive: BindRecursive::default(),
         }
+    }
+
+    /// Returns the project image that fills this volume when it is created.
+    pub fn seed(&self) -> Option<&str> {
+        let Self::Volume { labels, .. } = self else {
+            return None;
+        };
+        let seed = labels.get(PROJECT_SEED_LABEL)?;
+        project_digest(seed).map(|_| seed.as_str())
     }
 
     /// The whole of a local volume.

@@ -54,6 +54,22 @@ pub enum Availability {
 /// Names of volumes that a node tells. Its description is replicated, so that it must stay small.
 pub const MAX_NODE_VOLUMES: usize = 500;
 
+/// Bind sources that a node reports, and the length of each. Descriptions are replicated and must stay small.
+pub const MAX_HOST_PATHS: usize = 500;
+pub const MAX_HOST_PATH_BYTES: usize = 512;
+
+/// The state of a bind source on one node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub enum HostPath {
+    Missing,
+    /// Exists and holds no task: it was there before, or is on a network file system.
+    Present,
+    /// A folder with a replica's data. It holds that replica as a named volume does.
+    Held,
+    /// A data folder of a compose project. It holds every task that binds it.
+    Project,
+}
+
 /// What a node says of itself when its session opens.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeDescription {
@@ -81,6 +97,8 @@ pub struct NodeDescription {
     pub paths: BTreeMap<IpAddr, PathFault>,
     /// The newest entry format whose task specs its worker knows; 0 for workers of format 10 and older.
     pub model_version: u32,
+    /// The bind sources that tasks of services have asked for.
+    pub host_paths: BTreeMap<String, HostPath>,
 }
 
 /// What is wrong with the way from one node to another.

@@ -16,7 +16,7 @@ use super::{
 };
 use crate::{
     allocator::{Lack, reserved},
-    constraint,
+    constraint, host_paths,
     model::{
         Availability, DesiredState, RestartCondition, RestartPolicy, Restarts, Service, Slot, Task,
         TaskState, Timestamp, UpdateState, WaitCode,
@@ -243,6 +243,9 @@ pub(crate) fn must_leave(view: &StoreView, task: &Task) -> Option<&'static str> 
     }
     if reserved::is_claimed(view, &task.service, held_by_task(task)) {
         return Some("its address was chosen for a task of another service");
+    }
+    if host_paths::misplaced(view, task).is_some() {
+        return Some("its node lacks a bound path that another node has");
     }
     let revision = view.revision(&task.revision_key())?;
     let met = constraint::parse_all(&revision.task.placement.constraints)

@@ -28,6 +28,9 @@ const KEYS: u32 = 9;
 /// And that since which they have the key that a node uses next, and the ways to other nodes that are bad.
 const NEXT_KEYS: u32 = 10;
 
+/// The entry format since which descriptions of nodes have bind sources.
+const HOST_PATHS: u32 = 12;
+
 /// What a worker's session says.
 #[derive(Clone, Debug)]
 pub enum PlannerInput {
@@ -277,6 +280,9 @@ fn turn_node(draft: &mut Draft<'_>, id: &NodeId, turned: Turned) -> bool {
     };
     if draft.view().version() < MODEL_VERSIONS {
         description.model_version = 0;
+    }
+    if draft.view().version() < HOST_PATHS {
+        description.host_paths.clear();
     }
     if draft.view().version() < VOLUMES {
         description.volumes.clear();

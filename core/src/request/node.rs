@@ -44,7 +44,10 @@ pub(super) fn update(
 }
 
 pub(super) fn remove(tx: &mut Transaction<'_>, reference: &str, force: bool) -> Planned<Response> {
-    let node = resolve::node(tx.base(), reference)?;
+    let node = match former_entry(tx.base(), reference) {
+        Some(former) => former,
+        None => resolve::node(tx.base(), reference)?,
+    };
     keep_a_manager(tx.base(), node, reference)?;
     let in_use = |message: String, hint: &str| Err(Refusal::new(RefusalCode::InUse, message).with_hint(hint));
     if !force && (node.spec.role == Role::Manager || node.manager.is_some()) {
@@ -67,6 +70,15 @@ pub(super) fn remove(tx: &mut Transaction<'_>, reference: &str, force: bool) -> 
     tx.delete(ObjectKey::Node(id.clone()));
     refuse_from_now_on(tx, &id);
     Ok(Response::Node { id })
+}
+
+/// Returns the node of this host name that has been down the longest. A machine that has joined again leaves such an entry.
+fn former_entry<'v>(view: &'v StoreView, hostname: &str) -> Option<&'v Arc<Node>> {
+    let is_former = |node: &&Arc<Node>| {
+        let described = node.description.as_ref();
+        node.status.state == NodeState::Down && described.is_some_and(|it| it.hostname == hostname)
+    };
+    view.nodes().filter(is_former).min_by_key(|node| node.status.at)
 }
 
 /// The removed node's certificate may be valid for long. Managers that do not know all nodes yet refuse it by this.

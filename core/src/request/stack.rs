@@ -6,6 +6,7 @@
 use super::{
     Response, StackAction, StackChange, StackNetworkChange, endpoint, formats, network, payload, service,
     transaction::{Planned, Transaction},
+    volumes,
 };
 use crate::{
     dependencies, differences,
@@ -451,6 +452,7 @@ impl Deploy<'_> {
             return Err(at(Refusal::new(RefusalCode::Conflict, message)
                 .with_hint("rename the stack, or remove that service")));
         }
+        volumes::check_options(&current.spec.task.container, &spec.task.container).map_err(at)?;
         tx.going.remove(&current.id);
         let mut details = self.drift(name, current);
         let wanted = service::Wanted { spec, force: false };

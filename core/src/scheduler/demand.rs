@@ -4,7 +4,11 @@
 use super::generic::Reserved;
 use crate::{
     constraint::{self, Constraint},
-    model::{CdiDevices, Platform, PortMode, Preference, PublishedPort, Resources, Revision, RevisionKey},
+    host_paths,
+    model::{
+        CdiDevices, ContainerSpec, Platform, PortMode, Preference, PublishedPort, Resources, Revision,
+        RevisionKey,
+    },
     store::StoreView,
     volumes,
 };
@@ -22,8 +26,10 @@ pub(crate) struct Demand {
     /// 0 is no limit.
     pub(crate) max_replicas: u32,
     pub(crate) preferences: Vec<Preference>,
-    /// Named volumes on the node's own disk, as the spec has their names.
-    pub(crate) volumes: Vec<String>,
+    /// Volumes or bound paths restrict the choice of a node.
+    pub(crate) has_data: bool,
+    /// Bound paths that some node has. Nodes that lack one are passed over.
+    pub(crate) host_paths: Vec<String>,
     /// The encrypted networks that they join, by name.
     pub(crate) encrypted: Vec<String>,
     /// The least `NodeDescription::model_version` of a worker that carries out all of the spec.
@@ -38,24 +44,38 @@ impl Demand {
             .filter_map(|used| view.network(&used.network));
         let encrypted = networks.filter(|network| network.spec.is_encrypted());
         let placement = &revision.task.placement;
+        let container = &revision.task.container;
+        let constraints = constraint::parse_all(&placement.constraints);
+        let service = view.service(&revision.key.service);
+        let host_paths = match service.is_some_and(|service| host_paths::is_movable(service)) {
+            true => host_paths::required(view, container, &constraints),
+            false => Vec::new(),
+        };
         Self {
             key: revision.key.clone(),
             resources: revision.task.reservations,
             generic: revision.task.generic_reservations.clone(),
             devices: revision.task.container.cdi.clone(),
-            constraints: constraint::parse_all(&placement.constraints),
+            constraints,
             platforms: placement.platforms.clone(),
             ports: host_ports(revision).collect(),
             max_replicas: placement.max_replicas_per_node,
             preferences: placement.preferences.clone(),
-            volumes: volumes::on_disk(&revision.task.container).cloned().collect(),
+            has_data: !host_paths.is_empty() || volumes::has_data(view, container),
+            host_paths,
             encrypted: encrypted.map(|network| network.spec.name.clone()).collect(),
-            model_version: if revision.task.container.needs_format_11() {
-                11
-            } else {
-                0
-            },
+            model_version: model_version(container),
         }
+    }
+}
+
+fn model_version(container: &ContainerSpec) -> u32 {
+    if container.mounts.iter().any(|mount| mount.source.seed().is_some()) {
+        12
+    } else if container.needs_format_11() {
+        11
+    } else {
+        0
     }
 }
 

@@ -7,8 +7,8 @@
 use super::{Demand, generic, table::Entry};
 use crate::{
     constraint::normal_arch,
-    devices,
-    model::{CpuNanos, NodeId, Platform, Resources, WaitCode},
+    devices, host_paths,
+    model::{CpuNanos, HostPath, NodeId, Platform, Resources, WaitCode},
 };
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,6 +24,8 @@ pub(crate) enum Filter {
     Resources,
     HostPort,
     MaxReplicas,
+    /// Last, so that a node which fails it has passed all others.
+    HostPath,
 }
 
 /// May a task with this demand go to the node now?
@@ -70,6 +72,10 @@ pub(crate) fn check(entry: &Entry, demand: &Demand) -> Result<(), Filter> {
     }
     if demand.max_replicas != 0 && entry.tasks_of(&demand.key.service) >= demand.max_replicas {
         return Err(Filter::MaxReplicas);
+    }
+    let lacks = |path: &String| host_paths::state(node, path) == Some(HostPath::Missing);
+    if demand.host_paths.iter().any(lacks) {
+        return Err(Filter::HostPath);
     }
     Ok(())
 }
@@ -133,7 +139,12 @@ impl Refused {
         match self.furthest() {
             None | Some(Filter::Ready) => WaitCode::NoReadyNode,
             Some(
-                Filter::Platform | Filter::Constraint | Filter::Device | Filter::Encryption | Filter::Version,
+                Filter::Platform
+                | Filter::Constraint
+                | Filter::Device
+                | Filter::Encryption
+                | Filter::Version
+                | Filter::HostPath,
             ) => WaitCode::ConstraintUnmet,
             Some(Filter::Resources) => WaitCode::InsufficientResources,
             Some(Filter::HostPort) => WaitCode::HostPortTaken,
@@ -185,7 +196,9 @@ pub(super) fn what(filter: Filter, demand: &Demand) -> String {
             "no key for encrypted networks ({}): the node's version of Shoal is too old for them",
             listed(demand.encrypted.iter().cloned())
         ),
-        Filter::Version => "Shoal must be upgraded for a seccomp profile or bind-recursive".to_owned(),
+        Filter::Version => {
+            "Shoal must be upgraded for a seccomp profile, bind-recursive or project data".to_owned()
+        }
         Filter::Resources => {
             let Resources { cpu, memory } = demand.resources;
             let cpu = (cpu.0 > 0).then(|| format!("{} cpus", cores(cpu)));
@@ -206,6 +219,10 @@ pub(super) fn what(filter: Filter, demand: &Demand) -> String {
                 .map(|port| format!("{}/{}", port.published, port.protocol.name()));
             format!("host port already in use ({})", listed(ports))
         }
+        Filter::HostPath => format!(
+            "a bound path that another node has is missing ({})",
+            listed(demand.host_paths.iter().cloned())
+        ),
         Filter::MaxReplicas => format!("maximum of {} replicas per node reached", demand.max_replicas),
     }
 }

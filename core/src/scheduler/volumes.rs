@@ -1,7 +1,6 @@
-//! Tasks with named volumes: they go where their data is, and wait for that node if it does not take them.
+//! Places tasks where their data is, and holds them back while that node does not take them.
 //!
-//! What binds a task to a node is said by `crate::volumes`. Nodes that merely have a volume of that name, as after a stack
-//! was removed and deployed again, are preferred.
+//! `crate::volumes` decides which nodes have a task's data.
 
 use super::{
     Demand, Scheduler, assign, filter,
@@ -10,12 +9,13 @@ use super::{
     table::{Entry, NodeTable},
 };
 use crate::{
+    constraint,
     model::{
         Availability, Node, NodeId, NodeState, RevisionKey, Task, TaskId, Timestamp, UpdateOrder, WaitCode,
     },
     planner::Draft,
     store::StoreView,
-    volumes::{self, Bound},
+    volumes::{self, Home},
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -66,7 +66,7 @@ enum Choice {
 impl Scheduler {
     /// Places a task where its volumes are, or lets it wait for that node. False if any node will do.
     pub(super) fn run_by_volumes(&mut self, draft: &mut Draft<'_>, task: &Task, demand: &Demand) -> bool {
-        if demand.volumes.is_empty() {
+        if !demand.has_data {
             return false;
         }
         match choose(&self.table, draft.view(), task, (demand, draft.now)) {
@@ -90,7 +90,9 @@ pub(crate) fn verdict(table: &NodeTable, view: &StoreView, task: &Task, now: Tim
     let revision = view
         .revision(&task.revision_key())
         .filter(|_| task.node.is_none())?;
-    volumes::on_disk(&revision.task.container).next()?;
+    if !volumes::has_data(view, &revision.task.container) {
+        return None;
+    }
     match choose(table, view, task, (&Demand::of(view, revision), now)) {
         Choice::Wait(detail) => Some(detail),
         Choice::Node(_) | Choice::Any => None,
@@ -98,22 +100,33 @@ pub(crate) fn verdict(table: &NodeTable, view: &StoreView, task: &Task, now: Tim
 }
 
 fn choose(table: &NodeTable, view: &StoreView, task: &Task, (demand, now): (&Demand, Timestamp)) -> Choice {
-    if let Some(bound) = volumes::bound(view, task)
-        && let Some(entry) = table.get(&bound.node)
-        // Where nothing is stored yet, a node that always fails is no place to meet.
-        && (bound.is_there || entry.faults(&demand.key) == 0)
-    {
-        return match filter::check(entry, demand) {
-            Ok(()) => Choice::Node(bound.node),
-            Err(filter) if is_in_its_own_way(view, task, entry, filter) => Choice::Wait(format!(
+    let homes = volumes::homes(view, task);
+    let mut homes: Vec<(&Home, &Entry)> = homes
+        .iter()
+        .filter_map(|home| Some((home, table.get(&home.node)?)))
+        // While nothing is stored yet, a node that always fails is no place to meet.
+        .filter(|(home, entry)| home.is_there || entry.faults(&demand.key) == 0)
+        .collect();
+    homes.sort_by_key(|(_, entry)| entry.load());
+    let mut refusal = None;
+    for (home, entry) in homes {
+        match filter::check(entry, demand) {
+            // The data counts for more than another bound path.
+            Ok(()) | Err(Filter::HostPath) => return Choice::Node(home.node.clone()),
+            Err(filter) => refusal = refusal.or(Some((home, entry, filter))),
+        }
+    }
+    match refusal {
+        Some((bound, entry, filter)) if is_in_its_own_way(view, task, entry, filter) => {
+            Choice::Wait(format!(
                 "volume {} is on a node that has no room for another task of this service, and its update starts the new one \
                  first: update it with --update-order stop-first",
                 bound.volume
-            )),
-            Err(filter) => Choice::Wait(told(&bound, &entry.node, filter, demand)),
-        };
+            ))
+        }
+        Some((home, entry, filter)) => Choice::Wait(told(home, &entry.node, filter, demand)),
+        None => preferred(table, view, task, (demand, now)).map_or(Choice::Any, Choice::Node),
     }
-    preferred(table, view, task, (demand, now)).map_or(Choice::Any, Choice::Node)
 }
 
 /// Would the node take the task if the one that it replaces were gone?
@@ -130,7 +143,7 @@ fn is_in_its_own_way(view: &StoreView, task: &Task, entry: &Entry, filter: Filte
     is_full && starts_first() && others.any(is_there)
 }
 
-/// The least loaded node that has a volume of the task's and takes it.
+/// Chooses a node for data that none has reported yet: that of the slot's last task, else one that suits all sharers.
 fn preferred(
     table: &NodeTable,
     view: &StoreView,
@@ -149,53 +162,45 @@ fn preferred(
         return Some(node.clone());
     }
     let revision = view.revision(&task.revision_key())?;
-    let is_same = |name: &String| !name.contains("{{");
-    // Replicas whose volumes have the same name have one each, on nodes of their own.
-    let alone = demand.volumes.iter().all(is_same);
-    let has_volume = |entry: &Entry| {
-        let Some(described) = entry
-            .node
-            .description
-            .as_ref()
-            .filter(|it| !it.volumes.is_empty())
-        else {
-            return false;
-        };
-        if alone {
-            return entry.tasks_of(&demand.key.service) == 0
-                && demand.volumes.iter().any(|name| described.volumes.contains(name));
-        }
-        let slot = (&task.service, &task.slot);
-        let names = volumes::names(view, slot, Some(&entry.node.id), &revision.task);
-        !names.is_disjoint(&described.volumes)
-    };
-    let mut nodes = table.by_load().iter().map(|(_, id)| id);
-    nodes
-        .find(|id| {
-            table
-                .get(id)
-                .is_some_and(|entry| has_volume(entry) && takes(entry))
-        })
-        .cloned()
+    let sharers = volumes::sharers(view, view.service(&task.service)?, &task.slot, &revision.task);
+    let constraints: Vec<_> = sharers
+        .iter()
+        .flat_map(|sharer| constraint::parse_all(&sharer.service.spec.task.placement.constraints))
+        .collect();
+    if constraints.is_empty() {
+        return None;
+    }
+    let suits = |entry: &&Entry| takes(entry) && constraints.iter().all(|it| it.matches(&entry.node));
+    let entries = table.by_load().iter().filter_map(|(_, id)| table.get(id));
+    let best = entries
+        .filter(suits)
+        .min_by_key(|entry| entry.tasks_of(&task.service))?;
+    Some(best.node.id.clone())
 }
 
-/// Which volume is where, why that node does not take the task, and what a user can do.
-fn told(bound: &Bound, node: &Node, filter: Filter, demand: &Demand) -> String {
+/// Explains which data is where, why that node does not take the task, and the user's choices.
+fn told(home: &Home, node: &Node, filter: Filter, demand: &Demand) -> String {
     let host = node
         .description
         .as_ref()
         .map_or(node.id.as_str(), |described| described.hostname.as_str());
-    let volume = &bound.volume;
-    let subject = match &bound.with {
-        Some(other) => format!("volume {volume} is shared with {other} on node {host}"),
-        None => format!("volume {volume} is on node {host}"),
+    let volume = &home.volume;
+    let (noun, remove) = match volumes::is_path(volume) {
+        true => ("folder", "move the folder away there".to_owned()),
+        false => (
+            "volume",
+            format!("remove the volume there (shoal volume --node {host} rm {volume})"),
+        ),
     };
-    let remove = format!("remove the volume there (shoal volume --node {host} rm {volume})");
+    let subject = match &home.with {
+        Some(other) => format!("{noun} {volume} is shared with {other} on node {host}"),
+        None => format!("{noun} {volume} is on node {host}"),
+    };
     let why = match (filter, node.status.state, node.spec.availability) {
         (Filter::Ready, NodeState::Down | NodeState::Unknown, _) => {
             return format!(
                 "{subject}, which is not reachable: bring the node back, or remove it for good (shoal node rm {host}) to \
-                 start with an empty volume elsewhere"
+                 start with an empty {noun} elsewhere"
             );
         }
         (Filter::Ready, NodeState::Ready, Availability::Drain) => "which is drained".to_owned(),

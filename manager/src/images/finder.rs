@@ -126,6 +126,13 @@ impl ImageFinder {
         self.take_turn(asker, task, image)
     }
 
+    /// Returns the nodes that have an image now, for a manager that keeps a copy without running it.
+    pub(crate) async fn sources(&self, asker: &NodeId, image: &str, failed: &[NodeId]) -> Vec<NodeId> {
+        let found = self.ask(image, asker, super::MOST_HOLDERS).await;
+        let nodes = found.into_iter().map(|(node, _)| node);
+        nodes.filter(|node| !failed.contains(node)).collect()
+    }
+
     /// What a reference stands for on other nodes than this manager's own: what most of them say, loaded images before pulled ones.
     pub(crate) async fn named(&self, reference: &str) -> Option<NamedImage> {
         let mut votes: BTreeMap<(bool, String), (usize, Platform)> = BTreeMap::new();

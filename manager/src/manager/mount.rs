@@ -13,6 +13,7 @@ use crate::{
         containers::ContainersService,
         control::{ControlService, Facts, Resolver},
         dispatcher::{DispatcherService, Roster},
+        host_paths::HostPathsService,
         images::ImagesService,
         members::MembersService,
         payloads::PayloadsService,
@@ -25,9 +26,10 @@ use shoal_api::{
     limits::MAX_MESSAGE_BYTES,
     v1::{
         ca_server::CaServer, containers_server::ContainersServer, control_server::ControlServer,
-        dispatcher_server::DispatcherServer, exec_server::ExecServer, images_server::ImagesServer,
-        logs_server::LogsServer, members_server::MembersServer, payloads_server::PayloadsServer,
-        raft_server::RaftServer, streams_server::StreamsServer, watch_server::WatchServer,
+        dispatcher_server::DispatcherServer, exec_server::ExecServer, host_paths_server::HostPathsServer,
+        images_server::ImagesServer, logs_server::LogsServer, members_server::MembersServer,
+        payloads_server::PayloadsServer, raft_server::RaftServer, streams_server::StreamsServer,
+        watch_server::WatchServer,
     },
 };
 use shoal_core::model::IdGen;
@@ -65,6 +67,7 @@ pub(super) fn services(parts: &Parts, guard: &Guard, mounted: Mounted) -> Routes
     } = mounted;
     let finder = ImageFinder::new(handle(), parts.nodes.clone());
     let images = ImagesService::new(handle(), parts.nodes.clone(), finder.clone());
+    let host_paths = HostPathsService::new(handle(), parts.nodes.clone());
     let resolver = Arc::new(Resolver::new(resolver, finder));
     let containers = ContainersService::new(handle(), Arc::clone(&resolver), facts.node.clone());
     let ca = CaService::new(
@@ -89,6 +92,7 @@ pub(super) fn services(parts: &Parts, guard: &Guard, mounted: Mounted) -> Routes
         .add_service(bounded!(WatchServer::new(watch)))
         .add_service(bounded!(DispatcherServer::new(dispatcher)))
         .add_service(bounded!(ImagesServer::new(images)))
+        .add_service(bounded!(HostPathsServer::new(host_paths)))
         .add_service(bounded!(PayloadsServer::new(PayloadsService::new(handle()))))
         // Anyone may ask it, without a certificate.
         .add_service(

@@ -17,7 +17,7 @@ use shoal_api::{
 };
 use shoal_core::{
     dispatcher::Position,
-    model::{NodeId, TaskId},
+    model::{NodeId, Role, TaskId},
     registry::{keep_login, login_for, registry_of},
 };
 use tonic::{Request, Response, Status, Streaming};
@@ -38,8 +38,8 @@ impl ImagesService {
         }
     }
 
-    /// The node that asks, and its task that needs the image.
-    fn asker<T>(&self, request: &Request<T>, image: &str) -> Result<(NodeId, TaskId), Status> {
+    /// Returns the calling node, and its task that needs the image. A manager needs none: it keeps all project files.
+    fn asker<T>(&self, request: &Request<T>, image: &str) -> Result<(NodeId, Option<TaskId>), Status> {
         let refusal = |code, message: String, hint: &str| status(Details::of(code, message).with_hint(hint));
         let Some(node) = caller_node(request.extensions()) else {
             let message = "images are given to nodes only".to_owned();
@@ -49,11 +49,19 @@ impl ImagesService {
                 "`shoal image ls --node` shows what a node has",
             ));
         };
-        let task = needed_by(&self.handle.view(), &node, image);
-        let task = task.ok_or_else(|| {
+        let view = self.handle.view();
+        let task = needed_by(&view, &node, image);
+        let is_manager = view
+            .node(&node)
+            .is_some_and(|node| node.spec.role == Role::Manager);
+        if task.is_none() && !is_manager {
             let message = format!("no task on node {node} runs image {image}, so the node is not given it");
-            refusal(ErrorCode::NotFound, message, "load or pull the image there")
-        })?;
+            return Err(refusal(
+                ErrorCode::NotFound,
+                message,
+                "load or pull the image there",
+            ));
+        }
         Ok((node, task))
     }
 }
@@ -70,6 +78,13 @@ impl Images for ImagesService {
         let message = request.into_inner();
         let failed: Result<Vec<NodeId>, _> = message.failed.iter().map(|id| id.parse()).collect();
         let failed = failed.map_err(|error| Malformed::new("failed", error))?;
+        let Some(task) = task else {
+            let nodes = self.finder.sources(&node, &message.image, &failed).await;
+            return Ok(Response::new(v1::ImageFindResponse {
+                nodes: nodes.iter().map(ToString::to_string).collect(),
+                ..v1::ImageFindResponse::default()
+            }));
+        };
         let (found, tag_is_from_registry) = tokio::join!(
             self.finder.find((&node, task.clone()), &message.image, &failed),
             async { !message.tag.is_empty() && !self.finder.is_loaded(&message.tag, &node).await },

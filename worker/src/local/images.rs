@@ -5,6 +5,7 @@
 use super::{Blob, LocalService, Progress, progress, refuse};
 use crate::clock;
 use crate::keeper::chain;
+use crate::project_files::is_project_files;
 use futures::{Stream, StreamExt};
 use shoal_agent_runtime::image::{
     Credential, Digest, ImageDetails, ImageRemoveError, ImageSummary, ImportSpec, LoadedImage, LookupError,
@@ -138,7 +139,7 @@ impl LocalService {
         let listed = self.runtime.images().list().await;
         let listed = listed.map_err(|error| refuse(ErrorCode::Internal, &error))?;
         let wanted = |image: &ImageSummary| {
-            request.reference.is_empty() && !image.is_step
+            request.reference.is_empty() && !image.is_step && !is_project_files(image)
                 || image.repo_tags.iter().any(|tag| {
                     *tag == request.reference
                         || tag

@@ -77,10 +77,15 @@ impl LocalService {
     }
 
     async fn wanted(&self) -> Result<BTreeSet<Digest>, Status> {
-        let Some(board) = self.board() else {
+        let Some(worker) = self.worker.borrow().clone() else {
             return Ok(BTreeSet::new());
         };
-        let wanted = wanted_images(self.runtime.images(), &board).await;
+        let wanted = wanted_images(
+            self.runtime.images(),
+            &worker.board,
+            &worker.storage.project_files,
+        )
+        .await;
         wanted.map_err(|error| refuse(ErrorCode::Internal, &error))
     }
 

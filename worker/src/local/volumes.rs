@@ -24,6 +24,7 @@ impl LocalService {
             driver: request.driver,
             options: request.options.into_iter().collect(),
             labels: request.labels.into_iter().collect(),
+            seed: None,
         };
         let mut name = request.name;
         if name.is_empty() {

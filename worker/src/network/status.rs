@@ -113,7 +113,6 @@ pub(crate) async fn host_problems(runtime: &Runtime) -> Vec<NodeProblem> {
 pub(crate) async fn keep_described(
     mut status: watch::Receiver<NetStatus>,
     mut host: watch::Receiver<HostState>,
-    mut volumes: watch::Receiver<BTreeSet<String>>,
     description: watch::Sender<NodeDescription>,
     ports: watch::Sender<PortsTaken>,
 ) {
@@ -133,12 +132,10 @@ pub(crate) async fn keep_described(
             )
         };
         ports.send_if_modified(|told| replace(told, taken));
-        let volumes_now = volumes.borrow_and_update().clone();
         let told = description.send_if_modified(|description| {
             replace(&mut description.routes, routes)
                 | replace(&mut description.problems, problems)
                 | replace(&mut description.devices, devices)
-                | replace(&mut description.volumes, volumes_now)
                 | replace(&mut description.encryption, end)
                 | replace(&mut description.paths, paths)
         });
@@ -150,7 +147,6 @@ pub(crate) async fn keep_described(
                 return;
             },
             Ok(()) = host.changed() => {}
-            Ok(()) = volumes.changed() => {}
         }
     }
 }
@@ -331,8 +327,7 @@ mod tests {
         let (description, mut described) = watch::channel(NodeDescription::default());
         let (ports, mut taken) = watch::channel(PortsTaken::default());
         let (host, of_host) = watch::channel(HostState::default());
-        let (on_disk, volumes) = watch::channel(BTreeSet::new());
-        let keeping = tokio::spawn(keep_described(told, of_host, volumes, description, ports));
+        let keeping = tokio::spawn(keep_described(told, of_host, description, ports));
         described.changed().await.unwrap();
         assert_eq!(described.borrow_and_update().routes.len(), 2);
         network.send_modify(|status| {
@@ -354,9 +349,6 @@ mod tests {
         assert_eq!(described.borrow().devices, ["vendor.com/gpu=0"]);
         let problems = described.borrow().problems.clone();
         assert_eq!((problems.len(), &problems[0]), (3, &unconfined()));
-        on_disk.send_replace(["data".to_owned()].into());
-        described.changed().await.unwrap();
-        assert!(described.borrow().volumes.contains("data"));
         drop(network);
         keeping.await.unwrap();
     }

@@ -80,6 +80,10 @@ impl TaskRuntime for Fake {
             _ => Ok(ImageFacts::default()),
         }
     }
+    async fn prepare_paths(&self, _: &AssignedTask) -> Result<(), String> {
+        Ok(())
+    }
+
     async fn gather_payloads(&self, id: &ContainerId, _: &AssignedTask) -> Result<(), NotGathered> {
         let mut state = self.state.lock().unwrap();
         if state.has_contents {

@@ -12,7 +12,7 @@ use shoal_core::{
         AddressPools, Availability, BlockIo, Bytes, CdiDevices, Cluster, ClusterId, ClusterSpec,
         ClusterStatus, ContainerSpec, CpuNanos, Dependency, DesiredState, Device, DeviceIo, DnsSpec,
         EndpointMode, FailureAction, GenericAmount, GpuChoice, GpuRequest, HealthCheck, HealthTest, Hook,
-        IdGen, IpcMode, JoinTokens, Limits, LogSpec, ManagerStatus, Meta, Mode, Mount, MountSource,
+        HostPath, IdGen, IpcMode, JoinTokens, Limits, LogSpec, ManagerStatus, Meta, Mode, Mount, MountSource,
         NetworkMode, NetworkUse, Node, NodeDescription, NodeEncryption, NodeId, NodeProblem, NodeSpec,
         NodeState, NodeStatus, OwnContainer, PathFault, Placement, Platform, PortMode, Preference,
         Propagation, Protocol, PublishedPort, Removal, RequestId, Resources, RestartCondition, RestartPolicy,
@@ -206,6 +206,14 @@ impl Draw {
                 devices: d.list(Self::text),
                 engine_version: d.text(),
                 model_version: d.small(),
+                host_paths: d.map(|d| {
+                    d.pick(&[
+                        HostPath::Missing,
+                        HostPath::Present,
+                        HostPath::Held,
+                        HostPath::Project,
+                    ])
+                }),
                 engine_labels: d.labels(),
                 address: d.text(),
                 routes: d.list(Self::range),

@@ -2,7 +2,10 @@
 //!
 //! The manager makes the difference; `--plan` shows it and changes nothing. A network is never changed.
 
-use super::Client;
+use super::{
+    Client,
+    project::{self, Policy},
+};
 use crate::{
     complete::{Names, names},
     compose_files::{ComposeArgs, Name},
@@ -17,6 +20,7 @@ use crate::{
 };
 use anyhow::{Context, Result};
 use shoal_api::v1::{self, StackAction};
+use shoal_core::model::is_project_image;
 
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct DeployArgs {
@@ -37,6 +41,12 @@ pub(crate) struct DeployArgs {
     /// Let the nodes use your logins for the images' registries
     #[arg(long)]
     with_registry_auth: bool,
+    /// Treat relative binds as paths of the nodes, and send no project files
+    #[arg(long)]
+    host_paths: bool,
+    /// Also ship the files and read-only folders that the running stack has as host paths
+    #[arg(long, conflicts_with = "host_paths")]
+    ship_files: bool,
     #[command(flatten)]
     wait: WaitArgs,
     /// The stack's name (the file's `name` if not given)
@@ -55,11 +65,25 @@ pub(crate) async fn run(client: &Client, args: DeployArgs) -> Result<()> {
     // For a plan too: whether a service would change is known once its image is.
     super::build::images(&connection, loaded.builds, &loaded.never_pulled, args.build).await?;
     super::build::pin_never_pulled(&connection, &mut spec, &loaded.never_pulled).await?;
+    let binds = project::Request {
+        folder: &loaded.project_dir,
+        relative: &loaded.project_binds,
+        policy: match (args.host_paths, args.ship_files) {
+            (true, _) => Policy::Host,
+            (_, true) => Policy::Ship,
+            _ => Policy::Auto,
+        },
+        plan: args.plan,
+    };
+    let binds = project::prepare(&connection, &mut spec, binds).await?;
     // A plan changes nothing, what the cluster keeps of logins neither.
     if args.with_registry_auth && !args.plan {
         let services = spec.services.values();
         let images = services.flat_map(|service| service.task.container.images());
-        registry_login::give(&connection, images.map(|(image, _)| image)).await?;
+        let images = images
+            .map(|(image, _)| image)
+            .filter(|image| !is_project_image(image));
+        registry_login::give(&connection, images).await?;
     }
     let request = v1::DeployStackRequest {
         spec: Some(spec.into()),
@@ -75,6 +99,7 @@ pub(crate) async fn run(client: &Client, args: DeployArgs) -> Result<()> {
         .await
         .map_err(refused)?
         .into_inner();
+    print(&binds)?;
     report(&connection, done, args.plan, args.wait).await
 }
 

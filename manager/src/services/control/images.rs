@@ -13,7 +13,7 @@ use shoal_api::{
     v1::ErrorCode,
 };
 use shoal_core::{
-    model::{Content, ServiceSpec, StackSpec, TaskSpec},
+    model::{Content, ServiceSpec, StackSpec, TaskSpec, project_digest},
     store::StoreView,
 };
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
@@ -141,6 +141,12 @@ impl Images {
     }
 
     async fn find(&self, reference: &str, field: &str) -> Result<Found, Status> {
+        if let Some(digest) = project_digest(reference) {
+            return Ok(Found {
+                digest: digest.to_owned(),
+                platforms: Vec::new(),
+            });
+        }
         let failed = |message: String, hint: String| {
             status(
                 Details::of(ErrorCode::Image, message)

@@ -1,0 +1,199 @@
+//! Sends project files to the cluster as images, unless it has them, and copies them to every manager.
+//!
+//! An image's tag is the hash of its content, so an unchanged file is found again and keeps its digest.
+
+use super::{
+    binds::{Cluster, Fate, Kind, Project, below},
+    mounts::{Image, Images, inner_data, inside, per_node_volumes},
+    tree::{Budget, Tree},
+};
+use crate::{connect::Connection, output::note, verb::archive::Chunks, wire::refused};
+use anyhow::{Context, Result};
+use futures::future::join_all;
+use shoal_api::{
+    limits::STREAM_CHUNKS,
+    v1::{self, image_import_request::Request, image_progress::Progress},
+};
+use shoal_core::model::{MountSource, NodeState, PROJECT_REPOSITORY, Role, StackSpec};
+use std::collections::{BTreeMap, BTreeSet};
+use tokio::{sync::mpsc, task::spawn_blocking};
+use tokio_stream::wrappers::ReceiverStream;
+
+pub(super) struct Shipper<'a> {
+    connection: &'a Connection,
+    cluster: &'a Cluster,
+    plan: bool,
+}
+
+impl<'a> Shipper<'a> {
+    pub(super) fn new(connection: &'a Connection, cluster: &'a Cluster, plan: bool) -> Self {
+        Self {
+            connection,
+            cluster,
+            plan,
+        }
+    }
+
+    /// Returns the images of the shipped paths and of the seeds. The size limit is checked before anything is sent.
+    pub(super) async fn send(
+        &self,
+        stack: &StackSpec,
+        project: &Project,
+        fates: &BTreeMap<String, Fate>,
+    ) -> Result<Images> {
+        let (mut images, mut trees) = (Images::new(), Vec::new());
+        let mut budget = Budget::default();
+        let mut scan = |path: &str, folders: &[&str]| -> Result<()> {
+            let apart: Vec<&str> = inner_data(fates, path)
+                .into_iter()
+                .map(|data| inside(data, path))
+                .collect();
+            let tree = Tree::scan(path, (&apart, folders), &mut budget);
+            let tree = tree.with_context(|| format!("cannot ship {}", project.relative(path)))?;
+            trees.push((path.to_owned(), tree));
+            Ok(())
+        };
+        let mut roots = BTreeSet::new();
+        for (path, fate) in fates {
+            match fate {
+                Fate::Shipped => scan(path, &[])?,
+                Fate::Volume { root } => drop(roots.insert(root)),
+                Fate::Host(_) | Fate::Kept { .. } | Fate::LocalData => {}
+            }
+        }
+        let per_node = per_node_volumes(stack, fates);
+        for root in roots {
+            let name = project.volume_name(&stack.name, root);
+            // A different seed would replace the running tasks for nothing.
+            let running = self.cluster.mount_of_volume(&name).and_then(MountSource::seed);
+            if let Some(seed) = self.available(running).await {
+                images.insert(root.clone(), seed);
+            } else if per_node.contains(root) || self.cluster.node_with_volume(&name).is_none() {
+                let parts = below(fates, root).filter(|(_, fate)| matches!(fate, Fate::Volume { .. }));
+                let parts: Vec<&str> = parts.map(|(path, _)| inside(path, root)).collect();
+                if !parts.is_empty() || Kind::of(root) == Kind::Folder {
+                    scan(root, &parts)?;
+                }
+            }
+        }
+        for (path, tree) in trees {
+            let image = self.image_of(tree).await;
+            let image = image.with_context(|| format!("cannot ship {}", project.relative(&path)))?;
+            images.insert(path, image);
+        }
+        if !self.plan {
+            self.replicate(&images).await;
+        }
+        Ok(images)
+    }
+
+    async fn image_of(&self, tree: Tree) -> Result<Image> {
+        let (tree, hash) = spawn_blocking(move || tree.hash().map(|hash| (tree, hash))).await??;
+        let name = format!("{PROJECT_REPOSITORY}:{hash}");
+        let mut running = self
+            .cluster
+            .running
+            .values()
+            .flat_map(|container| container.images());
+        let running = running.find(|(image, _)| image.starts_with(&name));
+        if let Some(image) = self.available(running.map(|(image, _)| image)).await {
+            return Ok(image);
+        }
+        let request = v1::ImageResolveRequest {
+            reference: name.clone(),
+        };
+        let stored = self.connection.local().image_resolve(request).await;
+        let (digest, sent) = match stored.map_err(refused)?.into_inner().digest {
+            digest if !digest.is_empty() => (digest, None),
+            // A plan only needs a digest that differs from the running one.
+            _ if self.plan => (format!("sha256:{hash}"), Some(tree.bytes)),
+            _ => {
+                let bytes = tree.bytes;
+                (self.upload(&name, tree).await?, Some(bytes))
+            }
+        };
+        Ok(Image {
+            reference: format!("{name}@{digest}"),
+            sent,
+        })
+    }
+
+    /// Returns an image of the running stack if the cluster still has it.
+    async fn available(&self, reference: Option<&str>) -> Option<Image> {
+        let reference = reference?.to_owned();
+        let is_there = self.plan || fetch(self.connection, &reference).await.is_ok();
+        is_there.then_some(Image {
+            reference,
+            sent: None,
+        })
+    }
+
+    /// Imports the tree on the node that answers, and returns the image's digest.
+    async fn upload(&self, name: &str, tree: Tree) -> Result<String> {
+        let message = |request| v1::ImageImportRequest {
+            request: Some(request),
+        };
+        let (sender, receiver) = mpsc::channel(STREAM_CHUNKS);
+        let options = v1::ImageImportOptions {
+            reference: name.to_owned(),
+            message: "project files".to_owned(),
+            ..v1::ImageImportOptions::default()
+        };
+        sender.send(message(Request::Options(options))).await?;
+        let writer = spawn_blocking(move || {
+            let mut chunks = Chunks::new(sender, |data| message(Request::Data(data)));
+            let written = tree.write(&mut chunks);
+            chunks.finish(written)
+        });
+        let imported = async {
+            let answer = self
+                .connection
+                .local()
+                .image_import(ReceiverStream::new(receiver))
+                .await;
+            let mut progress = answer.map_err(refused)?.into_inner();
+            while let Some(step) = progress.message().await.map_err(refused)? {
+                if let Some(Progress::Done(image)) = step.progress {
+                    return Ok(image.digest);
+                }
+            }
+            anyhow::bail!("the manager did not store the files")
+        }
+        .await;
+        // A file that could not be read explains why the archive ended early.
+        writer.await??;
+        imported
+    }
+
+    /// Copies the images to the other managers. One that fails catches up by itself.
+    async fn replicate(&self, images: &Images) {
+        let others = self.cluster.nodes.iter().filter(|node| {
+            let is_own = self.cluster.own.as_ref() == Some(&node.id);
+            node.spec.role == Role::Manager && node.status.state == NodeState::Ready && !is_own
+        });
+        let copies = others.map(|node| async move {
+            let copy = async {
+                let connection = self.connection.clone().for_node(node.id.as_str())?;
+                for image in images.values() {
+                    fetch(&connection, &image.reference).await?;
+                }
+                anyhow::Ok(())
+            };
+            if let Err(error) = copy.await {
+                let name = self.cluster.name_of(&node.id);
+                note(&format!(
+                    "warning: manager {name} has no copy of the project files yet: {error:#}"
+                ));
+            }
+        });
+        join_all(copies).await;
+    }
+}
+
+async fn fetch(connection: &Connection, image: &str) -> Result<()> {
+    let request = v1::ProjectFilesFetchRequest {
+        image: image.to_owned(),
+    };
+    let fetched = connection.local().project_files_fetch(request).await;
+    fetched.map(drop).map_err(refused)
+}

@@ -1,0 +1,30 @@
+//! How the files and data folders of a compose project appear in a spec.
+//!
+//! Shipped files are an image that exists only on the cluster's nodes and is mounted like any other. A data folder of a
+//! remote client is a named volume with two labels. Neither needs a field of its own, so both survive a round trip through
+//! Docker's API.
+
+/// Repository of the images that hold project files. The tag is a hash of the content. No registry has this name.
+pub const PROJECT_REPOSITORY: &str = "shoal.invalid/project-files";
+
+/// Path of the shipped file or folder inside its image.
+pub const PROJECT_CONTENT: &str = "content";
+
+/// Volume label with the project folder that the volume stands for. The cluster keeps a single copy of such a volume.
+pub const PROJECT_FOLDER_LABEL: &str = "shoal.project.folder";
+
+/// Volume label with the project image that fills the volume when it is created.
+pub const PROJECT_SEED_LABEL: &str = "shoal.project.seed";
+
+/// Returns whether the reference names an image of project files.
+pub fn is_project_image(reference: &str) -> bool {
+    reference
+        .strip_prefix(PROJECT_REPOSITORY)
+        .is_some_and(|rest| rest.starts_with([':', '@']))
+}
+
+/// Returns the digest in a reference to project files.
+pub fn project_digest(reference: &str) -> Option<&str> {
+    let (_, digest) = reference.split_once('@')?;
+    is_project_image(reference).then_some(digest)
+}

@@ -1,0 +1,47 @@
+//! Looks at one path of the host: whether it exists, and whether other machines may share its file system.
+//!
+//! Blocks for as long as a file server takes to answer.
+
+use std::path::Path;
+
+/// `f_type` of file systems that several machines can mount at once, from statfs(2) and the file systems' sources.
+const NETWORK_FILE_SYSTEMS: [u32; 14] = [
+    0x6969,      // NFS
+    0x517b,      // SMB
+    0xff53_4d42, // CIFS
+    0xfe53_4d42, // SMB2
+    0x00c3_6400, // Ceph
+    0x6573_5546, // FUSE: GlusterFS, sshfs, s3fs, virtiofs and others
+    0x0102_1997, // 9P
+    0x0116_1970, // GFS2
+    0x7461_636f, // OCFS2
+    0x0bd0_0bd0, // Lustre
+    0x4750_4653, // GPFS
+    0x1983_0326, // BeeGFS
+    0x5346_414f, // OpenAFS
+    0x6b41_4653, // the kernel's AFS
+];
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Probe {
+    pub(super) exists: bool,
+    pub(super) is_folder: bool,
+    /// For a missing path, this describes its nearest existing parent.
+    pub(super) on_network: bool,
+}
+
+impl Probe {
+    pub(super) fn of(path: &Path) -> Self {
+        let found = std::fs::metadata(path);
+        let file_system = path.ancestors().find_map(|path| rustix::fs::statfs(path).ok());
+        let kind = file_system.and_then(|found| u32::try_from(found.f_type).ok());
+        Self {
+            // Any other error, such as a stale file handle, is no reason to create a folder or to move a task.
+            exists: found
+                .as_ref()
+                .map_or_else(|error| error.kind() != std::io::ErrorKind::NotFound, |_| true),
+            is_folder: found.is_ok_and(|found| found.is_dir()),
+            on_network: kind.is_some_and(|kind| NETWORK_FILE_SYSTEMS.contains(&kind)),
+        }
+    }
+}

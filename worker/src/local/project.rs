@@ -1,0 +1,67 @@
+//! Local calls for a compose project: its shipped files and the sources of its binds.
+//!
+//! Called by a client that deploys a stack, and by managers.
+
+use super::{LocalService, refuse};
+use crate::host_paths::Action;
+use crate::storage::Storage;
+use shoal_agent_runtime::image::Progress;
+use shoal_api::convert::{Details, HINT_RETRY, status};
+use shoal_api::v1::{self, ErrorCode, HostPathAction};
+use shoal_core::model::MAX_HOST_PATHS;
+use tonic::Status;
+
+impl LocalService {
+    pub(super) async fn fetch_project_files(
+        &self,
+        image: &str,
+    ) -> Result<v1::ProjectFilesFetchResponse, Status> {
+        let files = self.storage()?.project_files;
+        let fetched = files.fetch(image, &Progress::none()).await;
+        fetched.map_err(|message| status(Details::of(ErrorCode::Image, message)))?;
+        Ok(v1::ProjectFilesFetchResponse {})
+    }
+
+    pub(super) fn retain_project_files(
+        &self,
+        images: Vec<String>,
+    ) -> Result<v1::ProjectFilesRetainResponse, Status> {
+        self.storage()?.project_files.retain(images.into_iter().collect());
+        Ok(v1::ProjectFilesRetainResponse {})
+    }
+
+    pub(super) async fn inspect_host_paths(
+        &self,
+        request: v1::HostPathsInspectRequest,
+    ) -> Result<v1::HostPathsInspectResponse, Status> {
+        if request.paths.len() > MAX_HOST_PATHS || !request.paths.iter().all(|path| path.starts_with('/')) {
+            let message = format!("expected at most {MAX_HOST_PATHS} absolute paths");
+            return Err(status(
+                Details::of(ErrorCode::Invalid, message).with_field("paths"),
+            ));
+        }
+        let action = match request.action() {
+            HostPathAction::Unspecified => Action::Look,
+            HostPathAction::Report => Action::Report,
+            HostPathAction::Hold => Action::Hold,
+            HostPathAction::Claim => Action::Claim,
+        };
+        let statuses = self.storage()?.host_paths.inspect(request.paths, action).await;
+        let statuses = statuses.map_err(|error| refuse(ErrorCode::Internal, &error))?;
+        let paths = statuses.into_iter().map(|found| v1::HostPathStatus {
+            state: v1::HostPath::from(found.state).into(),
+            on_network: found.on_network,
+        });
+        Ok(v1::HostPathsInspectResponse {
+            paths: paths.collect(),
+        })
+    }
+
+    fn storage(&self) -> Result<Storage, Status> {
+        let storage = self.worker.borrow().as_ref().map(|worker| worker.storage.clone());
+        storage.ok_or_else(|| {
+            let message = "this node runs no tasks: it is starting, locked or in no cluster";
+            status(Details::of(ErrorCode::Unavailable, message).with_hint(HINT_RETRY))
+        })
+    }
+}

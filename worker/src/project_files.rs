@@ -1,0 +1,138 @@
+//! Fetches, retains and collects the images that hold shipped project files.
+//!
+//! A manager's node keeps all that the cluster refers to. Any other copy is a cache and is removed once no task needs it.
+
+use crate::board::Board;
+use crate::keeper::chain;
+use crate::other_nodes::OtherNodes;
+use crate::wanted::wanted_images;
+use shoal_agent_runtime::image::{Digest, ImageSummary, Images, LookupError, Progress, Reference};
+use shoal_core::model::{Role, is_project_image, project_digest};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
+
+/// Pause before retained files that no node provided are looked for again.
+const RETRY: Duration = Duration::from_secs(10);
+
+/// Interval of the garbage collection.
+const COLLECT_EVERY: Duration = Duration::from_secs(600);
+
+/// Unreferenced files are kept this long, since a deploy uploads them before it refers to them.
+const GRACE_PERIOD: Duration = Duration::from_secs(3600);
+
+/// Cheap to clone.
+#[derive(Clone, Debug)]
+pub(crate) struct ProjectFiles {
+    images: Images,
+    others: OtherNodes,
+    role: watch::Receiver<Role>,
+    /// `None` until this node's manager has sent the set.
+    retained: watch::Sender<Option<BTreeSet<String>>>,
+}
+
+/// Returns whether a stored image holds project files.
+pub(crate) fn is_project_files(image: &ImageSummary) -> bool {
+    let mut names = image.repo_tags.iter().chain(&image.repo_digests).peekable();
+    names.peek().is_some() && names.all(|name| is_project_image(name))
+}
+
+impl ProjectFiles {
+    pub(crate) fn new(images: Images, others: OtherNodes, role: watch::Receiver<Role>) -> Self {
+        Self {
+            images,
+            others,
+            role,
+            retained: watch::Sender::new(None),
+        }
+    }
+
+    /// Copies the image from another node unless it is here.
+    pub(crate) async fn fetch(&self, image: &str, progress: &Progress) -> Result<(), String> {
+        let reference: Reference = image.parse().map_err(|error| chain(&error))?;
+        let digest = project_digest(image).ok_or_else(|| format!("{image} is no image of project files"))?;
+        let digest: Digest = digest.parse().map_err(|error| chain(&error))?;
+        if self.images.config(&digest).await.is_ok() {
+            return Ok(());
+        }
+        let copied = self
+            .others
+            .copy(&self.images, (&reference, &digest), progress)
+            .await;
+        match copied.map_err(|error| chain(&error))? {
+            None => Ok(()),
+            Some(_no_holder) => Err(format!(
+                "no reachable node has the shipped project files {digest}: deploy the stack again to send them"
+            )),
+        }
+    }
+
+    /// Replaces the set of images that this node keeps as a manager.
+    pub(crate) fn retain(&self, images: BTreeSet<String>) {
+        self.retained.send_replace(Some(images));
+    }
+
+    /// Returns the digests of the images that must not be removed.
+    pub(crate) async fn protected(&self) -> Result<BTreeSet<Digest>, LookupError> {
+        if *self.role.borrow() != Role::Manager {
+            return Ok(BTreeSet::new());
+        }
+        let retained = self.retained.borrow().clone();
+        let Some(retained) = retained else {
+            let all = self.images.list().await?.into_iter().filter(is_project_files);
+            return Ok(all.map(|image| image.digest).collect());
+        };
+        let digests = retained
+            .iter()
+            .filter_map(|image| project_digest(image)?.parse().ok());
+        Ok(digests.collect())
+    }
+
+    /// Fetches retained images and removes unused ones. Runs until it is dropped.
+    pub(crate) async fn maintain(self, board: Arc<Board>) {
+        let collecting = async {
+            loop {
+                sleep(COLLECT_EVERY).await;
+                if let Err(error) = self.collect(&board).await {
+                    tracing::warn!(error, "cannot remove unused project files");
+                }
+            }
+        };
+        tokio::select! {
+            () = self.replicate() => {}
+            () = collecting => {}
+        }
+    }
+
+    async fn replicate(&self) {
+        let mut retained = self.retained.subscribe();
+        loop {
+            let is_manager = *self.role.borrow() == Role::Manager;
+            let images = retained.borrow_and_update().clone().filter(|_| is_manager);
+            let mut pause = COLLECT_EVERY;
+            for image in images.into_iter().flatten() {
+                if let Err(error) = self.fetch(&image, &Progress::none()).await {
+                    tracing::debug!(image, error, "cannot copy project files");
+                    pause = RETRY;
+                }
+            }
+            // Either outcome starts the next round.
+            drop(timeout(pause, retained.changed()).await);
+        }
+    }
+
+    async fn collect(&self, board: &Board) -> Result<(), String> {
+        let wanted = wanted_images(&self.images, board, self).await;
+        let wanted = wanted.map_err(|error| chain(&error))?;
+        let listed = self.images.list().await.map_err(|error| chain(&error))?;
+        let unused = listed.into_iter().filter(|image| {
+            let is_old = image.last_use.elapsed().is_ok_and(|age| age > GRACE_PERIOD);
+            is_project_files(image) && is_old && !wanted.contains(&image.digest)
+        });
+        let unused = unused.map(|image| (image.digest, image.last_use)).collect();
+        let removed = self.images.remove_unused(unused).await;
+        removed.map(drop).map_err(|error| chain(&error))
+    }
+}
