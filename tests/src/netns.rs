@@ -23,7 +23,7 @@ pub const ANSWER: Duration = Duration::from_secs(2);
 const MOST: u64 = 64 * 1024;
 
 /// After this libc asks again.
-const PATIENT_ANSWER: Duration = Duration::from_secs(5);
+const PATIENT_ANSWER: Duration = Duration::from_secs(15);
 
 /// Where a container asks for names.
 pub const RESOLVER: &str = "127.0.0.11:53";
@@ -158,7 +158,7 @@ impl Netns {
         Ok(found)
     }
 
-    /// The answer's code for one question, whatever it is; waits for as long as libc does.
+    /// The answer's code for one question, whatever it is; waits longer than the forwarder does.
     pub fn lookup_code(&self, name: &str) -> Result<u8> {
         let answer = self.datagram(RESOLVER, &dns::question(name, dns::A)?, PATIENT_ANSWER)?;
         Ok(dns::answer(&answer)?.code)

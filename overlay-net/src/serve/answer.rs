@@ -90,9 +90,17 @@ pub(super) fn answer_to(
     }
 }
 
-/// Whether an answer from outside is one to this question: the same number, and the same question in it.
+/// Whether an answer from outside is one to this question: the same number, and the same question in it. An error or a
+/// truncated answer may omit the question.
 pub fn answers(answer: &[u8], question: &[u8], number: u16) -> bool {
     const RESPONSE: u8 = 0x80;
+    const TRUNCATED: u8 = 0x02;
+    /// FORMERR, SERVFAIL, NOTIMP and REFUSED.
+    const ERRORS: [u8; 4] = [1, 2, 4, 5];
+    if let Some(&[high, low, flags, code, 0, 0, 0, 0, ..]) = answer.first_chunk::<HEADER>() {
+        let is_incomplete = flags & TRUNCATED != 0 || ERRORS.contains(&(code & 0xf));
+        return [high, low] == number.to_be_bytes() && flags & RESPONSE != 0 && is_incomplete;
+    }
     let Some(end) = question_end(question) else {
         return false;
     };

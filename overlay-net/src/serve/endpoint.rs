@@ -11,10 +11,13 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rustix::net::sockopt::socket_acceptconn;
+use rustix::net::sockopt::{
+    set_socket_recv_buffer_size, set_socket_recv_buffer_size_force, socket_acceptconn,
+};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::{Mutex, Semaphore, watch};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
@@ -28,8 +31,15 @@ use crate::message::Asker;
 const BURST: usize = 16;
 /// No question is longer, but with options that no libc sends.
 const QUESTION_MOST: usize = 4096;
-/// Streams of one container at once.
-const STREAMS_MOST: usize = 16;
+/// TCP connections that every container can have, whatever the others do.
+const RESERVED_STREAMS: usize = 16;
+/// TCP connections of one container, and the length of its listen queue.
+pub(super) const MAX_STREAMS: u16 = 2048;
+/// TCP connections of all containers beyond their reserved ones.
+const MAX_SHARED_STREAMS: usize = 4096;
+/// Bytes of queries that may wait to be read. The kernel doubles this and charges under 1 KiB for each, so a burst of
+/// 4,096 is not dropped.
+const RECEIVE_BUFFER: usize = 2 << 20;
 /// How long a stream may say nothing, or take nothing.
 const STREAM_IDLE: Duration = Duration::from_secs(10);
 /// After a failure to accept: this process has too much open.
@@ -41,6 +51,7 @@ pub(super) struct Shared {
     pub(super) names: RefCell<Names>,
     pub(super) forwarder: SharedForwarder,
     pub(super) stop: watch::Receiver<bool>,
+    streams: Arc<Semaphore>,
     scratch: RefCell<Box<[u8]>>,
     turn: Cell<usize>,
 }
@@ -69,6 +80,7 @@ impl Shared {
             names: RefCell::default(),
             forwarder,
             stop,
+            streams: Arc::new(Semaphore::new(MAX_SHARED_STREAMS)),
             scratch: RefCell::new(vec![0; QUESTION_MOST].into()),
             turn: Cell::new(0),
         }
@@ -93,6 +105,9 @@ impl Endpoint {
     /// Begins to answer.
     pub(super) fn serve(shared: &Rc<Shared>, asker: Asker, sockets: Sockets) -> io::Result<Self> {
         let port = sockets.udp.local_addr()?.port();
+        // Without the privilege to force it, the host's limit applies.
+        set_socket_recv_buffer_size_force(&sockets.udp, RECEIVE_BUFFER)
+            .or_else(|_| set_socket_recv_buffer_size(&sockets.udp, RECEIVE_BUFFER))?;
         let udp = Rc::new(UdpSocket::from_std(sockets.udp)?);
         let tcp = Rc::new(TcpListener::from_std(sockets.tcp)?);
         let asker = Rc::new(Who {
@@ -244,11 +259,17 @@ async fn streams(shared: Rc<Shared>, who: Rc<Who>, listener: Rc<TcpListener>) {
             accepted = listener.accept() => accepted,
         };
         match accepted {
-            Ok((stream, _)) if open.len() < STREAMS_MOST => {
-                open.spawn_local(conversation(Rc::clone(&shared), Rc::clone(&who), stream));
+            Ok((stream, _)) => {
+                let permit = Arc::clone(&shared.streams).try_acquire_owned().ok();
+                // Otherwise it is closed at once.
+                if open.len() < RESERVED_STREAMS || (permit.is_some() && open.len() < MAX_STREAMS.into()) {
+                    let conversation = conversation(Rc::clone(&shared), Rc::clone(&who), stream);
+                    open.spawn_local(async move {
+                        conversation.await;
+                        drop(permit);
+                    });
+                }
             }
-            // Closed at once.
-            Ok(_) => {}
             // It does not listen any more.
             Err(error) if error.kind() == io::ErrorKind::InvalidInput => {
                 tracing::warn!(%error, "a container's streams cannot be accepted");
@@ -263,14 +284,21 @@ async fn streams(shared: Rc<Shared>, who: Rc<Who>, listener: Rc<TcpListener>) {
     while open.join_next().await.is_some() {}
 }
 
-async fn conversation(shared: Rc<Shared>, who: Rc<Who>, mut stream: TcpStream) {
+/// Serves one TCP connection. Forwarded queries run concurrently and are answered in any order (RFC 7766).
+async fn conversation(shared: Rc<Shared>, who: Rc<Who>, stream: TcpStream) {
+    let (mut reader, writer) = stream.into_split();
+    let writer = Rc::new(Mutex::new(writer));
+    let mut forwarded = JoinSet::new();
     loop {
         let question = tokio::select! {
             biased;
-            read = timeout(STREAM_IDLE, read(&mut stream)) => read,
-            () = shared.stopped() => return,
+            read = timeout(STREAM_IDLE, read(&mut reader)) => read,
+            () = shared.stopped() => break,
         };
-        let Ok(Ok(question)) = question else { return };
+        let Ok(Ok(question)) = question else { break };
+        while forwarded.try_join_next().is_some() {}
+        // The lock is fair, so a client that reads no answers cannot queue up more of them.
+        drop(writer.lock().await);
         let answer = match shared.answer(&who, &question, Transport::Tcp) {
             Outcome::Answer(answer) => Some(answer),
             Outcome::Ignore => None,
@@ -282,24 +310,32 @@ async fn conversation(shared: Rc<Shared>, who: Rc<Who>, mut stream: TcpStream) {
                         servers,
                         permit,
                     };
-                    asked.answer(&shared, Transport::Tcp).await
+                    let (shared, writer) = (Rc::clone(&shared), Rc::clone(&writer));
+                    forwarded.spawn_local(async move {
+                        write(&writer, asked.answer(&shared, Transport::Tcp).await).await
+                    });
+                    continue;
                 }
                 None => failed(&question),
             },
         };
-        let Some(answer) = answer else { return };
-        let Ok(length) = u16::try_from(answer.len()) else {
-            return;
-        };
-        let mut message = length.to_be_bytes().to_vec();
-        message.extend_from_slice(&answer);
-        if !matches!(timeout(STREAM_IDLE, stream.write_all(&message)).await, Ok(Ok(()))) {
+        if write(&writer, answer).await.is_none() {
             return;
         }
     }
+    while let Some(Ok(Some(()))) = forwarded.join_next().await {}
 }
 
-async fn read(stream: &mut TcpStream) -> io::Result<Vec<u8>> {
+/// Writes an answer. Returns `None` if there is none or the connection has failed.
+async fn write(writer: &Mutex<OwnedWriteHalf>, answer: Option<Vec<u8>>) -> Option<()> {
+    let answer = answer?;
+    let length = u16::try_from(answer.len()).ok()?;
+    let message = [&length.to_be_bytes(), answer.as_slice()].concat();
+    let written = async { writer.lock().await.write_all(&message).await };
+    timeout(STREAM_IDLE, written).await.ok()?.ok()
+}
+
+async fn read(stream: &mut OwnedReadHalf) -> io::Result<Vec<u8>> {
     let length = usize::from(stream.read_u16().await?);
     if length > QUESTION_MOST {
         return Err(io::ErrorKind::InvalidData.into());

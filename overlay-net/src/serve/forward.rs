@@ -1,10 +1,12 @@
-//! Questions that others answer: passed on as they came, under a number and from a port of our own.
+//! Forwards queries to upstream resolvers, unchanged except for a random id and source port.
 //!
-//! A resolver that does not answer holds up nobody but who asked, and not for long: questions under way are bounded
-//! for each asker and in all, and one that was silent of late is asked last.
+//! Queries in flight are bounded for each container and in total, so a resolver that does not answer delays only the
+//! containers that use it. `race` decides which resolver is asked when.
+
+mod race;
 
 use std::cell::RefCell;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::Path;
@@ -12,25 +14,26 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, Interest};
 use tokio::net::{TcpStream, UdpSocket};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tokio::time::timeout;
+use tokio::task::JoinSet;
+use tokio::time::{timeout, timeout_at};
 
+use self::race::{Lag, Race, Step};
 use super::answer::{Transport, answers};
-use super::resolvers::{HostResolvers, PORT};
+use super::resolvers::{HostResolvers, MOST as MAX_RESOLVERS, PORT};
 
-/// Under way for one container: a program that looks up a hundred names at once is served, a flood is not.
-pub(super) const ASKER_MOST: usize = 100;
-/// Under way in all. Each holds a socket and some 2 KiB.
-const ALL_MOST: usize = 2000;
-/// For one attempt. Three are made before libc, which waits 5 s, asks again.
-const ATTEMPT: Duration = Duration::from_millis(1500);
-const ATTEMPTS: usize = 3;
-/// How long a server that was silent is asked last.
-const SILENCE: Duration = Duration::from_secs(10);
-/// Servers that are remembered as silent: more than any host has.
-const SILENT_MOST: usize = 64;
+/// Queries in flight for one container: 1,024 parallel lookups of both address families, each retried once by libc.
+const MAX_QUERIES_PER_CONTAINER: usize = 4096;
+/// Queries in flight on the node. Each holds a few KiB, and a socket for each resolver that it has asked.
+const MAX_QUERIES: usize = 8192;
+/// Until a datagram is sent again.
+const RETRANSMIT: Duration = Duration::from_millis(1500);
+/// How long a resolver's lag is remembered, unless it answers earlier.
+const LAG_MEMORY: Duration = Duration::from_secs(30);
+/// Resolvers whose lag is remembered: more than any host has.
+const MAX_LAGGING: usize = 64;
 /// Longer than any datagram.
 const ANSWER_MOST: usize = 65_535;
 
@@ -39,7 +42,8 @@ const ANSWER_MOST: usize = 65_535;
 pub(super) struct Forwarder {
     host: HostResolvers,
     all: Arc<Semaphore>,
-    silent: RefCell<BTreeMap<SocketAddr, Instant>>,
+    /// Resolvers that lagged, and since when.
+    lagging: RefCell<BTreeMap<SocketAddr, (Lag, Instant)>>,
     scratch: RefCell<Box<[u8]>>,
 }
 
@@ -54,8 +58,8 @@ impl Forwarder {
     pub(super) fn new(resolv_conf: &Path) -> Self {
         Self {
             host: HostResolvers::of(resolv_conf),
-            all: Arc::new(Semaphore::new(ALL_MOST)),
-            silent: RefCell::default(),
+            all: Arc::new(Semaphore::new(MAX_QUERIES)),
+            lagging: RefCell::default(),
             scratch: RefCell::new(vec![0; ANSWER_MOST].into()),
         }
     }
@@ -68,72 +72,74 @@ impl Forwarder {
         })
     }
 
-    /// What these servers, or else the host's, say to a question; none if nobody says anything in time.
+    /// Returns the answer of these resolvers, or else of the host's, or `None` if none answers in time.
     pub(super) async fn ask(
-        &self,
-        servers: &[IpAddr],
+        self: &Rc<Self>,
+        own: &[IpAddr],
         question: &[u8],
         transport: Transport,
     ) -> Option<Vec<u8>> {
-        let mut last = None;
-        let mut refused = BTreeSet::new();
-        for server in self.order(servers) {
-            if refused.contains(&server) {
-                continue;
+        let servers = self.servers(own);
+        let lags = servers.iter().map(|server| self.lag(*server));
+        let mut race = Race::new(lags.collect(), Instant::now());
+        let mut attempts = JoinSet::new();
+        let answer = loop {
+            match race.next(Instant::now()) {
+                Step::Ask(index) => {
+                    let (forwarder, server, question) = (Rc::clone(self), servers[index], question.to_vec());
+                    attempts.spawn_local(async move {
+                        (index, forwarder.attempt(server, &question, transport).await)
+                    });
+                }
+                Step::Wait(until) => match timeout_at(until.into(), attempts.join_next()).await {
+                    Ok(Some(Ok((index, answer)))) => race.record(index, answer),
+                    Ok(Some(Err(_)) | None) => break None,
+                    Err(_elapsed) => {}
+                },
+                Step::Finish(answer) => break answer,
             }
-            let asked = async {
-                match transport {
-                    Transport::Udp => self.datagram(server, question).await,
-                    Transport::Tcp => stream(server, question).await,
-                }
-            };
-            match timeout(ATTEMPT, asked).await {
-                Ok(Ok(answer)) if is_refusal(&answer) => {
-                    refused.insert(server);
-                    last = Some(answer);
-                }
-                Ok(Ok(answer)) => {
-                    self.silent.borrow_mut().remove(&server);
-                    return Some(answer);
-                }
-                Ok(Err(error)) => {
-                    tracing::debug!(%server, %error, "a resolver cannot be asked");
-                    self.was_silent(server);
-                }
-                Err(_elapsed) => self.was_silent(server),
-            }
-        }
-        last
-    }
-
-    /// Whom to ask, one after the other: again from the first when there are few.
-    fn order(&self, servers: &[IpAddr]) -> Vec<SocketAddr> {
-        let now = Instant::now();
-        let mut all: Vec<SocketAddr> = match servers {
-            [] => self.host.now(now).to_vec(),
-            own => own
-                .iter()
-                .map(|address| SocketAddr::new(*address, PORT))
-                .collect(),
         };
-        let silent = self.silent.borrow();
-        all.sort_by_key(|server| {
-            let of_late = |then: &Instant| now.saturating_duration_since(*then) < SILENCE;
-            silent.get(server).is_some_and(of_late)
-        });
-        all.iter()
-            .copied()
-            .cycle()
-            .take(ATTEMPTS.min(all.len() * ATTEMPTS))
-            .collect()
+        for (index, lag) in race.lagging(Instant::now()) {
+            self.remember(servers[index], lag);
+        }
+        answer
     }
 
-    fn was_silent(&self, server: SocketAddr) {
-        let mut silent = self.silent.borrow_mut();
-        if silent.len() >= SILENT_MOST {
-            silent.clear();
+    fn servers(&self, own: &[IpAddr]) -> Vec<SocketAddr> {
+        if own.is_empty() {
+            return self.host.now(Instant::now()).to_vec();
         }
-        silent.insert(server, Instant::now());
+        let own = own.iter().take(MAX_RESOLVERS);
+        own.map(|address| SocketAddr::new(*address, PORT)).collect()
+    }
+
+    fn lag(&self, server: SocketAddr) -> Option<Lag> {
+        let (lag, since) = *self.lagging.borrow().get(&server)?;
+        (since.elapsed() < LAG_MEMORY).then_some(lag)
+    }
+
+    fn remember(&self, server: SocketAddr, lag: Lag) {
+        if self.lag(server) >= Some(lag) {
+            return;
+        }
+        let mut lagging = self.lagging.borrow_mut();
+        if lagging.len() >= MAX_LAGGING {
+            lagging.clear();
+        }
+        lagging.insert(server, (lag, Instant::now()));
+    }
+
+    /// Asks one resolver and waits for its answer without a limit. Returns `None` if it cannot be reached.
+    async fn attempt(&self, server: SocketAddr, question: &[u8], transport: Transport) -> Option<Vec<u8>> {
+        let answer = match transport {
+            Transport::Udp => self.datagram(server, question).await,
+            Transport::Tcp => stream(server, question).await,
+        };
+        match &answer {
+            Ok(_) => drop(self.lagging.borrow_mut().remove(&server)),
+            Err(error) => tracing::debug!(%server, %error, "a resolver cannot be reached"),
+        }
+        answer.ok()
     }
 
     async fn datagram(&self, server: SocketAddr, question: &[u8]) -> io::Result<Vec<u8>> {
@@ -144,9 +150,26 @@ impl Forwarder {
         let socket = UdpSocket::bind(any).await?;
         socket.connect(server).await?;
         let (number, renumbered) = renumber(question)?;
-        socket.send(&renumbered).await?;
         loop {
-            socket.readable().await?;
+            // With the same socket and id, a late answer to an earlier datagram still counts.
+            socket.send(&renumbered).await?;
+            if let Ok(answer) = timeout(RETRANSMIT, self.receive(&socket, question, number)).await {
+                return answer;
+            }
+        }
+    }
+
+    async fn receive(&self, socket: &UdpSocket, question: &[u8], number: u16) -> io::Result<Vec<u8>> {
+        loop {
+            if socket
+                .ready(Interest::READABLE | Interest::ERROR)
+                .await?
+                .is_error()
+            {
+                return Err(socket
+                    .take_error()?
+                    .unwrap_or_else(|| io::ErrorKind::ConnectionRefused.into()));
+            }
             let mut scratch = self.scratch.borrow_mut();
             match socket.try_recv(&mut scratch) {
                 Ok(length) if answers(&scratch[..length], question, number) => {
@@ -197,18 +220,9 @@ fn numbered(message: &[u8], number: [u8; 2]) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// Whether another server may know more: it could not find out, or does not speak to us.
-fn is_refusal(answer: &[u8]) -> bool {
-    const FAILED: u8 = 2;
-    const REFUSED: u8 = 5;
-    answer
-        .get(3)
-        .is_some_and(|flags| matches!(flags & 0xf, FAILED | REFUSED))
-}
-
 /// Bounds for one asker.
 pub(super) fn bounds() -> Arc<Semaphore> {
-    Arc::new(Semaphore::new(ASKER_MOST))
+    Arc::new(Semaphore::new(MAX_QUERIES_PER_CONTAINER))
 }
 
 /// What all askers share.

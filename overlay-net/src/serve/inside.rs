@@ -84,6 +84,7 @@ fn listen_on(port: u16) -> io::Result<Sockets> {
         ADDRESS,
         udp.local_addr()?.port(),
     )))?;
+    rustix::net::listen(&tcp, super::endpoint::MAX_STREAMS.into())?;
     udp.set_nonblocking(true)?;
     tcp.set_nonblocking(true)?;
     Ok(Sockets { udp, tcp })

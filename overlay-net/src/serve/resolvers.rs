@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 /// The port of DNS.
 pub(super) const PORT: u16 = 53;
 /// As many as libc asks.
-const MOST: usize = 3;
+pub(super) const MOST: usize = 3;
 /// No such file is longer; what is beyond is not read.
 const FILE_MOST: u64 = 64 << 10;
 /// How old what is known may be.

@@ -86,8 +86,16 @@ pub(crate) async fn lookup_in_stream(from: &Namespace, name: &str, kind: RecordT
 }
 
 async fn exchange(stream: &mut TcpStream, question: &[u8]) -> io::Result<Vec<u8>> {
-    stream.write_u16(u16::try_from(question.len()).unwrap()).await?;
-    stream.write_all(question).await?;
+    write_message(stream, question).await?;
+    read_message(stream).await
+}
+
+pub(crate) async fn write_message(stream: &mut TcpStream, message: &[u8]) -> io::Result<()> {
+    stream.write_u16(u16::try_from(message.len()).unwrap()).await?;
+    stream.write_all(message).await
+}
+
+pub(crate) async fn read_message(stream: &mut TcpStream) -> io::Result<Vec<u8>> {
     let length = stream.read_u16().await?;
     let mut answer = vec![0; usize::from(length)];
     stream.read_exact(&mut answer).await?;
@@ -104,21 +112,7 @@ impl Resolver {
     /// One that answers with this address; in datagrams, cut if `long`.
     pub(crate) fn at(place: &Namespace, address: Ipv4Addr, answer: Ipv4Addr, long: bool) -> Self {
         let resolver = Self::default();
-        let at = SocketAddr::from((address, 53));
-        let (udp, tcp) = place
-            .enter(|| {
-                (
-                    std::net::UdpSocket::bind(at).unwrap(),
-                    std::net::TcpListener::bind(at).unwrap(),
-                )
-            })
-            .unwrap();
-        udp.set_nonblocking(true).unwrap();
-        tcp.set_nonblocking(true).unwrap();
-        let (udp, tcp) = (
-            UdpSocket::from_std(udp).unwrap(),
-            TcpListener::from_std(tcp).unwrap(),
-        );
+        let (udp, tcp) = listen(place, address);
         let asked = Rc::clone(&resolver.asked);
         tokio::task::spawn_local(async move {
             let mut question = [0; 4096];
@@ -145,12 +139,53 @@ impl Resolver {
         resolver
     }
 
+    /// Starts one that answers only once it has received `count` queries by UDP, or that many by TCP.
+    pub(crate) fn batching(place: &Namespace, address: Ipv4Addr, answer: Ipv4Addr, count: usize) {
+        let (udp, tcp) = listen(place, address);
+        rustix::net::sockopt::set_socket_recv_buffer_size_force(&udp, 4 << 20).unwrap();
+        rustix::net::listen(&tcp, 1024).unwrap();
+        tokio::task::spawn_local(async move {
+            let (mut replies, mut query) = (std::collections::BTreeMap::new(), [0; 512]);
+            while replies.len() < count {
+                let (length, from) = udp.recv_from(&mut query).await.unwrap();
+                replies.insert(from, reply(&query[..length], answer, false));
+            }
+            for (to, reply) in replies {
+                udp.send_to(&reply, to).await.unwrap();
+            }
+        });
+        tokio::task::spawn_local(async move {
+            let mut streams = Vec::new();
+            while streams.len() < count {
+                streams.push(tcp.accept().await.unwrap().0);
+            }
+            for mut stream in streams {
+                let query = read_message(&mut stream).await.unwrap();
+                write_message(&mut stream, &reply(&query, answer, false))
+                    .await
+                    .unwrap();
+            }
+        });
+    }
+
     /// One that takes questions and never says anything.
     pub(crate) fn silent(place: &Namespace, address: Ipv4Addr) -> std::net::UdpSocket {
         place
             .enter(|| std::net::UdpSocket::bind((address, 53)).unwrap())
             .unwrap()
     }
+}
+
+fn listen(place: &Namespace, address: Ipv4Addr) -> (UdpSocket, TcpListener) {
+    let at = SocketAddr::from((address, 53));
+    let udp = place.enter(|| std::net::UdpSocket::bind(at)).unwrap().unwrap();
+    let tcp = place.enter(|| std::net::TcpListener::bind(at)).unwrap().unwrap();
+    udp.set_nonblocking(true).unwrap();
+    tcp.set_nonblocking(true).unwrap();
+    (
+        UdpSocket::from_std(udp).unwrap(),
+        TcpListener::from_std(tcp).unwrap(),
+    )
 }
 
 fn reply(question: &[u8], answer: Ipv4Addr, cut: bool) -> Vec<u8> {

@@ -6,8 +6,11 @@ use std::time::{Duration, Instant};
 
 use hickory_proto::rr::RecordType;
 
-use crate::dns::{NAMESERVER, Resolver, a, lookup, lookup_in_stream, question, resolv_conf, socket};
-use crate::world::{World, ask, ask_udp, in_a_host, serve, until};
+use crate::dns::{
+    NAMESERVER, Resolver, a, lookup, lookup_in_stream, question, read_message, resolv_conf, socket,
+    write_message,
+};
+use crate::world::{DEADLINE, World, ask, ask_udp, in_a_host, serve, until};
 
 fn ip(text: &str) -> IpAddr {
     text.parse().unwrap()
@@ -222,15 +225,13 @@ fn a_silent_resolver_holds_up_nobody_but_who_asks_it() {
         );
         assert!(start.elapsed() < Duration::from_secs(1), "{:?}", start.elapsed());
         // Nobody answers, and one container asks without end: it is refused, and others have their names meanwhile.
-        resolv_conf(world.folder(), "nameserver 127.0.0.54\n");
-        until("the other one is not asked any more", || async {
-            a(&other.namespace, "example.com.").await == "ServFail"
-        })
-        .await;
+        let mut endpoint = flooding.endpoint.clone();
+        endpoint.resolver.servers = vec![ip("127.0.0.54")];
+        world.net().attach(endpoint).await.unwrap();
         let asking = socket(&flooding.namespace);
         let asked = question("example.com.", RecordType::A);
         until("questions beyond the bound are refused", || async {
-            for _ in 0..200 {
+            for _ in 0..1000 {
                 asking.send_to(&asked, NAMESERVER).await.unwrap();
             }
             let mut answer = [0; 512];
@@ -245,6 +246,63 @@ fn a_silent_resolver_holds_up_nobody_but_who_asks_it() {
             "{:?}",
             start.elapsed()
         );
+    });
+}
+
+/// The resolver answers only when it has all queries, so the forwarder must have them in flight at once.
+#[test]
+fn a_thousand_queries_are_forwarded_at_once() {
+    const QUERIES: usize = 1000;
+    in_a_host(|world| async move {
+        resolv_conf(world.folder(), "nameserver 127.0.0.53\n");
+        let container = world.container(11, &["blue"]).await;
+        let expected = format!("NoError {OUTSIDE}");
+        Resolver::batching(&world.host, Ipv4Addr::new(127, 0, 0, 53), OUTSIDE, QUERIES);
+        let asking = socket(&container.namespace);
+        rustix::net::sockopt::set_socket_recv_buffer_size_force(&asking, 4 << 20).unwrap();
+        for number in 0..QUERIES {
+            let query = question(&format!("n{number}.test."), RecordType::A);
+            asking.send_to(&query, NAMESERVER).await.unwrap();
+        }
+        let mut answer = [0; 512];
+        for _ in 0..QUERIES {
+            let length = tokio::time::timeout(DEADLINE, asking.recv(&mut answer)).await;
+            assert_eq!(crate::dns::words(&answer[..length.unwrap().unwrap()]), expected);
+        }
+    });
+}
+
+#[test]
+fn tcp_queries_run_concurrently_on_one_connection_and_on_many() {
+    const CONNECTIONS: usize = 100;
+    in_a_host(|world| async move {
+        resolv_conf(world.folder(), "nameserver 127.0.0.53\n");
+        let container = world.container(11, &["blue"]).await;
+        Resolver::batching(
+            &world.host,
+            Ipv4Addr::new(127, 0, 0, 53),
+            OUTSIDE,
+            CONNECTIONS * 2,
+        );
+        let query = question("example.test.", RecordType::A);
+        let mut streams = Vec::new();
+        for _ in 0..CONNECTIONS {
+            let socket = container.namespace.enter(tokio::net::TcpSocket::new_v4).unwrap();
+            let mut stream = socket.unwrap().connect(NAMESERVER).await.unwrap();
+            for _ in 0..2 {
+                write_message(&mut stream, &query).await.unwrap();
+            }
+            streams.push(stream);
+        }
+        for mut stream in streams {
+            for _ in 0..2 {
+                let answer = tokio::time::timeout(DEADLINE, read_message(&mut stream)).await;
+                assert_eq!(
+                    crate::dns::words(&answer.unwrap().unwrap()),
+                    format!("NoError {OUTSIDE}")
+                );
+            }
+        }
     });
 }
 

@@ -204,6 +204,11 @@ fn only_the_answer_to_a_question_is_one() {
     ));
     assert!(!answers(&bytes[..12], &asked, 7));
     assert!(!answers(&[], &asked, 7));
+    let header_only = |flags, code| [0, 7, flags, code, 0, 0, 0, 0, 0, 0, 0, 0];
+    assert!(answers(&header_only(0x82, 0), &asked, 7), "truncated");
+    assert!(answers(&header_only(0x80, 1), &asked, 7), "FORMERR");
+    assert!(!answers(&header_only(0x80, 3), &asked, 7), "NXDOMAIN");
+    assert!(!answers(&header_only(0x82, 0), &asked, 8));
 }
 
 proptest! {
