@@ -9,6 +9,7 @@ mod churn;
 mod encryption;
 mod loss;
 mod scaling;
+mod starts;
 mod swarm;
 mod traffic;
 mod updates;
@@ -35,6 +36,12 @@ pub(crate) fn measure(dist: &Path, report: &mut Report) -> Result<()> {
     traffic::measure(&cluster, swarm.as_ref(), report).context("traffic")?;
     scaling::measure(&cluster, swarm.as_ref(), report).context("scaling")?;
     loss::measure(&mut cluster, swarm.as_ref(), report).context("loss of a host")?;
+    cluster.finish()
+}
+
+pub(crate) fn measure_starts(dist: &Path, report: &mut Report) -> Result<()> {
+    let cluster = Cluster::new(dist)?;
+    starts::measure(&cluster, Swarm::find()?.as_ref(), report)?;
     cluster.finish()
 }
 

@@ -57,7 +57,7 @@ pub(super) fn measure(cluster: &Cluster, swarm: Option<&Swarm>, report: &mut Rep
 }
 
 /// Waits until only so many containers are there: those that end would take the next round's time.
-fn settle(cluster: &Cluster, count: usize) -> Result<()> {
+pub(super) fn settle(cluster: &Cluster, count: usize) -> Result<()> {
     until(&format!("{count} containers"), PATIENCE, || {
         let mut found = 0;
         for host in &cluster.hosts {

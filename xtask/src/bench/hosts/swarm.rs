@@ -129,6 +129,34 @@ impl Swarm {
         .map(drop)
     }
 
+    /// Returns the milliseconds that `docker run --rm IMAGE true` takes on the first host.
+    pub(super) fn time_run(&self) -> Result<f64> {
+        let begun = Instant::now();
+        self.run(1, &["docker", "run", "--rm", &self.image, "true"])?;
+        Ok(begun.elapsed().as_secs_f64() * 1000.0)
+    }
+
+    /// Returns the milliseconds from `service create` until its task runs, and removes the service.
+    pub(super) fn time_create(&self, name: &str, flags: &[&str]) -> Result<f64> {
+        let create = [
+            "docker",
+            "service",
+            "create",
+            "-d",
+            "--no-resolve-image",
+            "--stop-signal=KILL",
+        ];
+        let begun = Instant::now();
+        self.run(
+            1,
+            &[&create, flags, &["--name", name, &self.image, "sleep", "1000000"]].concat(),
+        )?;
+        let seconds = self.wait_running(1, (name, 1), None, begun)?;
+        self.remove(1, name)?;
+        self.settle(0)?;
+        Ok(seconds * 1000.0)
+    }
+
     pub(super) fn scale(&self, host: usize, name: &str, replicas: usize) -> Result<()> {
         let scale = format!("{name}={replicas}");
         self.run(host, &["docker", "service", "scale", "-d", &scale])

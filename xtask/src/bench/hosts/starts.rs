@@ -1,0 +1,77 @@
+//! The time that one container needs to start on a cluster of three hosts, without a named network.
+//!
+//! Each of Shoal's runs is followed by the same command on Docker Swarm, if that is there.
+
+use super::{Cluster, scaling::settle, swarm::Swarm};
+use crate::bench::{
+    cluster::millis,
+    report::{Better, Figure, Report},
+};
+use anyhow::{Result, ensure};
+use shoal_tests::{PATIENCE, SLEEP, as_soon_as, is_running};
+use std::time::Instant;
+
+const ROUNDS: usize = 15;
+/// Swarm needs seconds to remove a service.
+const SWARM_ROUNDS: usize = 5;
+const SERVICE: &str = "started";
+
+pub(super) fn measure(cluster: &Cluster, swarm: Option<&Swarm>, report: &mut Report) -> Result<()> {
+    let run = || {
+        let begun = Instant::now();
+        cluster.hosts[0].shoal(&["run", "--rm", "busybox:1", "true"])?;
+        Ok(millis(begun.elapsed()))
+    };
+    let name = "`run --rm IMAGE true` without `--network`, on three hosts";
+    report.add(figure(name, run, swarm.map(|swarm| || swarm.time_run()))?)?;
+    let without_network = "`service create` without `--network`, on three hosts, until the task runs";
+    let with_port = "`service create` with a published port, on three hosts, until the task runs";
+    for (name, flags) in [(without_network, &[][..]), (with_port, &["-p", "18080:80"])] {
+        let theirs = swarm.map(|swarm| || swarm.time_create(SERVICE, flags));
+        report.add(figure(name, || time_create(cluster, flags), theirs)?)?;
+    }
+    Ok(())
+}
+
+fn time_create(cluster: &Cluster, flags: &[&str]) -> Result<f64> {
+    let host = &cluster.hosts[0];
+    let create = ["service", "create", "-d", "--stop-signal=KILL", "--name", SERVICE];
+    let begun = Instant::now();
+    host.shoal(&[&create, flags, &["busybox:1"], &SLEEP].concat())?;
+    as_soon_as("the task to run", PATIENCE, || {
+        ensure!(host.tasks(SERVICE)?.iter().any(is_running), "no task runs");
+        Ok(())
+    })?;
+    let time = millis(begun.elapsed());
+    host.shoal(&["service", "rm", SERVICE])?;
+    settle(cluster, 0)?;
+    Ok(time)
+}
+
+/// Interleaves two measurements that return milliseconds.
+fn figure(
+    name: &str,
+    ours: impl Fn() -> Result<f64>,
+    theirs: Option<impl Fn() -> Result<f64>>,
+) -> Result<Figure<'_>> {
+    let (mut samples, mut peer) = (Vec::new(), Vec::new());
+    for round in 0..ROUNDS {
+        samples.push(ours()?);
+        if let Some(theirs) = theirs.as_ref().filter(|_| round < SWARM_ROUNDS) {
+            peer.push(theirs()?);
+        }
+    }
+    peer.sort_by(f64::total_cmp);
+    let remark = match peer.get(peer.len() / 2) {
+        Some(median) => format!("Docker Swarm: {median:.0} ms, median of {}", peer.len()),
+        None => "Docker Swarm was not there".to_owned(),
+    };
+    Ok(Figure {
+        name,
+        unit: "ms",
+        goal: 150.0,
+        better: Better::Less,
+        samples,
+        remark,
+    })
+}
