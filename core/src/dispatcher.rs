@@ -6,6 +6,7 @@
 
 mod assignment;
 mod batch;
+mod names;
 mod opening;
 mod reach;
 pub mod report;
@@ -20,6 +21,6 @@ pub use reach::tables_for;
 pub use report::TaskReport;
 pub use sessions::Sessions;
 pub use tables::{
-    NetworkTables, TableEndpoint, TableNetwork, TableNode, TablePlace, TableService, TableUse, TableWire,
-    TablesDiff,
+    NetworkTables, TableEndpoint, TableNames, TableNetwork, TableNode, TablePlace, TableService, TableUse,
+    TableWire, TablesDiff,
 };

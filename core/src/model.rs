@@ -7,6 +7,7 @@
 pub mod bytes;
 pub mod cluster;
 pub mod container;
+pub mod container_id;
 pub mod devices;
 pub mod id;
 pub mod key;
@@ -30,6 +31,10 @@ pub use container::{
     AWAITS_CLIENT, BindRecursive, BlockIo, ContainerSpec, Device, DeviceIo, DnsSpec, HealthCheck, HealthTest,
     Hook, IpcMode, Limits, LogSpec, Mount, MountSource, NetworkMode, Propagation, Ulimit, VolumeDriver,
 };
+pub use container_id::{
+    ContainerIdFormat, container_id, service_of_container, short_container_id, task_container_id,
+    task_of_container,
+};
 pub use devices::{CdiDevices, GenericAmount, GenericResources, GpuChoice, GpuRequest};
 pub use id::{
     ClusterId, IdGen, NetworkId, NodeId, ParseIdError, PayloadId, RequestId, ServiceId, StackId, TaskId,
@@ -45,7 +50,7 @@ pub use node::{
     NodeDescription, NodeEncryption, NodeProblem, NodeSpec, NodeState, NodeStatus, PathFault, Platform, Role,
     host_of,
 };
-pub use own::{LiveLimits, OwnContainer, StopOptions, anonymous_volume, container_id, service_of_container};
+pub use own::{LiveLimits, OwnContainer, StopOptions, anonymous_volume};
 pub use payload::{Content, Payload, PayloadKey, PayloadKind, PayloadSpec, PayloadUse, PayloadVersion};
 pub use project::{
     PROJECT_CONTENT, PROJECT_FOLDER_LABEL, PROJECT_REPOSITORY, PROJECT_SEED_LABEL, is_project_image,

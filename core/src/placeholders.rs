@@ -14,8 +14,8 @@ mod types;
 
 use crate::{
     model::{
-        ContainerSpec, Content, Labels, MountSource, NodeId, PayloadKind, PayloadUse, ServiceId, Slot, Task,
-        TaskSpec,
+        ContainerSpec, Content, Labels, MountSource, Node, NodeId, PayloadKind, PayloadUse, Service,
+        ServiceId, Slot, Task, TaskSpec,
     },
     refusal::FieldFault,
     store::StoreView,
@@ -46,18 +46,27 @@ pub(crate) struct Facts {
 
 impl Facts {
     pub(crate) fn of(view: &StoreView, task: &Task) -> Self {
-        let mut facts = Self::of_slot(view, &task.service, &task.slot, task.node.as_ref());
-        facts.task_id = task.id.to_string();
-        facts.task_name = format!("{}.{}.{}", facts.service_name, facts.slot, task.id);
-        facts
+        Self::of_slot(view, &task.service, &task.slot, task.node.as_ref()).with_task(task)
+    }
+
+    fn with_task(mut self, task: &Task) -> Self {
+        self.task_id = task.id.to_string();
+        self.task_name = format!("{}.{}.{}", self.service_name, self.slot, task.id);
+        self
     }
 
     /// What all tasks of a slot on this node have in common.
     fn of_slot(view: &StoreView, service: &ServiceId, slot: &Slot, node: Option<&NodeId>) -> Self {
-        let id = service;
-        let service = view.service(service);
-        let node_id = node.map(ToString::to_string).unwrap_or_default();
-        let node = node.and_then(|id| view.node(id));
+        let node = (node, node.and_then(|id| view.node(id)).map(AsRef::as_ref));
+        Self::of_objects((service, view.service(service).map(AsRef::as_ref)), slot, node)
+    }
+
+    fn of_objects(
+        (id, service): (&ServiceId, Option<&Service>),
+        slot: &Slot,
+        (node_id, node): (Option<&NodeId>, Option<&Node>),
+    ) -> Self {
+        let node_id = node_id.map(ToString::to_string).unwrap_or_default();
         let description = node.and_then(|node| node.description.as_ref());
         let service_name = service.map_or("", |service| &service.spec.name);
         let slot = match slot {
@@ -192,6 +201,19 @@ pub(crate) fn for_task(view: &StoreView, task: &Task, spec: &TaskSpec) -> TaskSp
     let mut spec = spec.clone();
     let _checked_before = fill_in(&mut spec.container, || Facts::of(view, task));
     spec
+}
+
+/// Returns a task's host name with its placeholders filled in.
+pub(crate) fn hostname(text: &str, task: &Task, service: &Service, node: Option<&Node>) -> Option<String> {
+    if !text.contains("{{") {
+        return Some(text.to_owned());
+    }
+    let facts = Facts::of_objects(
+        (&service.id, Some(service)),
+        &task.slot,
+        (task.node.as_ref(), node),
+    );
+    facts.with_task(task).fill(text, Others::Refused).ok()
 }
 
 /// The name that a volume has for every task of a slot on this node; `None` if each task has a volume of its own.

@@ -179,6 +179,9 @@ pub struct ResolverSpec {
     /// Where names are looked up before the endpoint's own networks, in this order. No network needs to have these ids:
     /// groups that have records and no addresses of their own give them a meaning.
     pub first: Vec<NetworkId>,
+    /// Like `first`, but searched after the endpoint's own networks.
+    #[serde(default)]
+    pub last: Vec<NetworkId>,
     /// Names of its own for others: what is asked for is answered as the one that it stands for.
     #[serde(default)]
     pub links: BTreeMap<Name, Name>,
@@ -285,6 +288,28 @@ impl Tables {
     pub(crate) fn is_encrypted(&self, address: IpAddr) -> bool {
         let mut networks = self.networks.values().filter(|network| network.encrypted);
         networks.any(|network| network.subnets.iter().any(|subnet| subnet.contains(address)))
+    }
+
+    /// Returns the network of an address, if its members reach each other across nodes.
+    pub(crate) fn shared_network(&self, address: IpAddr) -> Option<&Network> {
+        self.network_of(address)
+            .filter(|network| network.meet && !network.local)
+    }
+
+    /// Returns whether other nodes may have been sending connections to an address of this node.
+    pub(crate) fn is_reached_from_other_nodes(&self, address: IpAddr) -> bool {
+        let is_isolated = |network: &Network| !network.meet || network.local;
+        let published = self
+            .ports
+            .values()
+            .filter(|port| port.vip != Addresses::default());
+        let mut backends = published.flat_map(|port| port.backends.iter().chain(&port.draining));
+        !self.network_of(address).is_some_and(is_isolated) || backends.any(|backend| backend.ip() == address)
+    }
+
+    fn network_of(&self, address: IpAddr) -> Option<&Network> {
+        let mut networks = self.networks.values().map(Arc::as_ref);
+        networks.find(|network| network.subnets.iter().any(|subnet| subnet.contains(address)))
     }
 
     /// Whether new connections may be given to this address.

@@ -279,7 +279,14 @@ fn asker(endpoint: &Endpoint) -> Option<Asker> {
     Some(Asker {
         namespace: endpoint.namespace.clone(),
         id: NamespaceId::of(&endpoint.namespace).ok()?,
-        networks: endpoint.resolver.first.iter().chain(own).cloned().collect(),
+        networks: endpoint
+            .resolver
+            .first
+            .iter()
+            .chain(own)
+            .chain(&endpoint.resolver.last)
+            .cloned()
+            .collect(),
         addresses: endpoint
             .attachments
             .iter()

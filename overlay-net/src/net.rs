@@ -146,8 +146,8 @@ impl Net {
         let _late = tokio::time::timeout(PATIENCE, left).await;
     }
 
-    /// Gives a container its links and names; again with the same changes nothing. When it returns, its addresses mean no
-    /// older container to any other node that answers. A caller that stops waiting has to ask again.
+    /// Gives a container its links and names; again with the same changes nothing. When it returns, the nodes that share
+    /// a network with it route its addresses here, unless they are slow. A caller that stops waiting has to ask again.
     pub async fn attach(&self, endpoint: Endpoint) -> Result<(), AttachError> {
         let places = endpoint.routed();
         let addresses = places.flat_map(|place| place.addresses.iter()).collect();

@@ -33,6 +33,8 @@ use crate::rtnl::{LinkState, RouteSocket};
 const QUEUE: usize = 256;
 /// The longest datagram: a question about the addresses of one node's containers.
 const LONGEST: usize = 60_000;
+/// Addresses in one question. At 17 bytes each they fit into the shortest packet between nodes, which is never fragmented.
+const ADDRESSES_PER_QUESTION: usize = 60;
 /// The link's MTU is read again before a round of probes, but not for each node of the round.
 const MTU_AGE: Duration = Duration::from_millis(200);
 
@@ -131,21 +133,37 @@ impl Nodes {
         self.tables.send_replace(tables);
     }
 
-    /// Waits until no other node gives new connections to these addresses, but not for long.
-    pub(crate) async fn leave(&self, addresses: Vec<IpAddr>) {
-        self.settle(Matter::Unserved(addresses)).await;
+    /// Waits until no other node gives new connections to these addresses, for `PATIENCE` at most.
+    pub(crate) async fn leave(&self, mut addresses: Vec<IpAddr>) {
+        let tables = Arc::clone(&self.tables.borrow());
+        addresses.retain(|address| tables.is_reached_from_other_nodes(*address));
+        if addresses.is_empty() {
+            return;
+        }
         // Connections that were given before may still wait to be encrypted. Answers through the mesh queue behind them.
-        ask(&self.within, Some(Matter::Unserved(Vec::new()))).await;
+        let flush_mesh = || ask(&self.within, Some(Matter::Unserved(Vec::new())));
+        // Both paths are tried together first, so that an absent node costs one timeout instead of two.
+        tokio::join!(self.settle(Matter::Unserved, &addresses), flush_mesh());
+        flush_mesh().await;
     }
 
-    /// Waits until these addresses mean no older container to any other node, but not for long.
-    pub(crate) async fn arrive(&self, addresses: Vec<IpAddr>) {
-        self.settle(Matter::Mine(addresses)).await;
+    /// Waits briefly until the nodes that share a network with these addresses route them to this node.
+    pub(crate) async fn arrive(&self, mut addresses: Vec<IpAddr>) {
+        let tables = Arc::clone(&self.tables.borrow());
+        addresses.retain(|address| tables.shared_network(*address).is_some());
+        self.settle(Matter::Mine, &addresses).await;
     }
 
-    async fn settle(&self, about: Matter) {
-        if self.tables.borrow().others.tunnel().is_some() {
-            ask(&self.matters, Some(about)).await;
+    async fn settle(&self, about: fn(Vec<IpAddr>) -> Matter, addresses: &[IpAddr]) {
+        if self.tables.borrow().others.tunnel().is_none() {
+            return;
+        }
+        let mut answers = Vec::new();
+        for part in addresses.chunks(ADDRESSES_PER_QUESTION) {
+            answers.push(submit(&self.matters, Some(about(part.to_vec()))).await);
+        }
+        for answer in answers {
+            let _ended = answer.await;
         }
     }
 
@@ -156,11 +174,14 @@ impl Nodes {
 }
 
 async fn ask(task: &mpsc::Sender<ToSettle>, about: Option<Matter>) {
+    let _ended = submit(task, about).await.await;
+}
+
+/// Queues a matter. The receiver fails if the task has ended, and then no node can be asked.
+async fn submit(task: &mpsc::Sender<ToSettle>, about: Option<Matter>) -> oneshot::Receiver<()> {
     let (settled, answer) = oneshot::channel();
-    if task.send(ToSettle { about, settled }).await.is_ok() {
-        // Without an answer the task has ended, and nobody can be asked.
-        let _answered = answer.await;
-    }
+    let _ended = task.send(ToSettle { about, settled }).await;
+    answer
 }
 
 impl Task {

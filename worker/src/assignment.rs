@@ -8,8 +8,8 @@ use serde::{Deserialize, Serialize};
 use shoal_agent_runtime::ContainerId;
 use shoal_core::dispatcher::TablesDiff;
 use shoal_core::model::{
-    Attachment, DesiredState, Labels, LiveLimits, MacAddress, NetworkId, NetworkMode, NetworkUse,
-    PublishedPort, ServiceId, Slot, TaskId, TaskSpec, TaskState, container_id,
+    Attachment, ContainerIdFormat, DesiredState, Labels, LiveLimits, MacAddress, NetworkId, NetworkMode,
+    NetworkUse, PublishedPort, ServiceId, Slot, TaskId, TaskSpec, TaskState, container_id,
 };
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -39,10 +39,18 @@ pub struct AssignedTask {
     /// Its service is a container of this node's own, whose files outlive the task.
     #[serde(default)]
     pub own: bool,
+    /// Its containers have ids of the legacy format, because an earlier release received the task. Such a release did not
+    /// store this field.
+    #[serde(default = "stored_by_earlier_release")]
+    pub legacy_container_id: bool,
     /// How long the task stays at `ready` (a restart's delay), counted from when this arrived.
     pub hold: Duration,
     /// How far the managers knew it to be when they sent this.
     pub known: Known,
+}
+
+fn stored_by_earlier_release() -> bool {
+    true
 }
 
 /// An attempt of a task and how far it came: what reports are ordered by.
@@ -73,6 +81,15 @@ pub struct Links {
 }
 
 impl AssignedTask {
+    /// Returns the container of one attempt.
+    pub fn container(&self, attempt: u32) -> Option<ContainerId> {
+        let format = match self.legacy_container_id {
+            true => ContainerIdFormat::Legacy,
+            false => ContainerIdFormat::Current,
+        };
+        crate::name::container_in(format, &self.id, attempt)
+    }
+
     /// The id under which what its container writes is kept; `None` for files that go with the container.
     pub fn layer(&self) -> Option<ContainerId> {
         let id = self.own.then(|| container_id(&self.service));
@@ -268,6 +285,7 @@ impl AssignmentSet {
 /// container of the node's own.
 fn keep_names(task: &mut AssignedTask, old: &AssignedTask) {
     task.own |= old.own;
+    task.legacy_container_id = old.legacy_container_id;
     if task.service_name.is_empty() {
         task.service_name.clone_from(&old.service_name);
         task.stack_name.clone_from(&old.stack_name);
@@ -281,6 +299,27 @@ mod tests {
 
     fn at(epoch: u64, index: u64) -> Position {
         Position { epoch, index }
+    }
+
+    #[test]
+    fn a_task_stored_by_an_earlier_release_keeps_its_container_id() {
+        let mut stored = serde_json::to_value(assigned(1)).unwrap();
+        stored.as_object_mut().unwrap().remove("legacy_container_id");
+        let old: AssignedTask = serde_json::from_value(stored).unwrap();
+        let legacy = format!("{}{:014x}", hex::encode(old.id.as_str()), 0);
+        let mut set = AssignmentSet {
+            at: at(1, 1),
+            tasks: [(old.id.clone(), old)].into(),
+        };
+        let full = AssignmentUpdate::Full {
+            at: at(1, 2),
+            tasks: vec![assigned(1), assigned(2)],
+            tables: TablesDiff::default(),
+        };
+        set.apply(full).unwrap();
+        let container = |number| set.tasks[&assigned(number).id].container(0);
+        assert_eq!(container(1).unwrap().as_str(), legacy);
+        assert_eq!(container(2), crate::name::container_of(&assigned(2).id, 0));
     }
 
     fn held() -> AssignmentSet {

@@ -11,7 +11,6 @@ use crate::crash;
 use crate::disk::Disk;
 use crate::hooks;
 use crate::host_paths;
-use crate::name::container_of;
 use crate::network::{NetworkHub, PortsTaken};
 use crate::pauses::Pauses;
 use crate::payloads;
@@ -98,7 +97,7 @@ pub(crate) async fn keep<R: TaskRuntime>(
     let mut alone = awaits_client(&task);
     let current = *link.borrow_and_update();
     let (machine, outputs) = TaskMachine::new(task.clone(), origin, current, Instant::now());
-    let Some(container) = container_of(&id, machine.attempt()) else {
+    let Some(container) = task.container(machine.attempt()) else {
         return id;
     };
     let (news, mut said) = mpsc::channel(1);
@@ -187,6 +186,9 @@ pub(crate) fn panic_text(panic: &(dyn Any + Send)) -> String {
 
 impl<R: TaskRuntime> Keeper<R> {
     async fn handle(&mut self, input: Input) {
+        if matches!(input, Input::Steer { .. }) {
+            self.shared.network.departed(&self.task.id).await;
+        }
         if matches!(input, Input::Created(Ok(()))) {
             self.made();
         }
@@ -215,7 +217,7 @@ impl<R: TaskRuntime> Keeper<R> {
         let wall = self.reached(&report);
         report.at = Some(wall);
         report.created = self.created_in(report.attempt);
-        if let Some(container) = container_of(&self.task.id, report.attempt) {
+        if let Some(container) = self.task.container(report.attempt) {
             self.container = container;
         }
         if durable {

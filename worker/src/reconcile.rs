@@ -4,7 +4,7 @@
 //! assigned is known for certain; only then is a container without a task an orphan.
 
 use crate::assignment::{AssignedTask, Changeable};
-use crate::name::{container_of, task_of};
+use crate::name::task_of;
 use shoal_agent_runtime::ContainerId;
 use shoal_core::model::{DesiredState, TaskId};
 use std::collections::BTreeMap;
@@ -83,9 +83,7 @@ fn is_orphan(
     };
     match kept.get(&task) {
         // An earlier attempt's container is nobody's; a later one cannot be.
-        Some(kept) => {
-            container_of(&task, kept.attempt).as_ref() != Some(container) && attempt <= kept.attempt
-        }
+        Some(kept) => attempt < kept.attempt,
         None => !desired.contains_key(&task),
     }
 }
@@ -93,6 +91,7 @@ fn is_orphan(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::name::container_of;
     use crate::testing::assigned;
 
     fn kept(desired: DesiredState) -> Kept {

@@ -16,7 +16,6 @@ use crate::clock;
 use crate::crash;
 use crate::disk::{Disk, Kept as OnDisk};
 use crate::keeper::{Order, Shared, chain, keep, panic_text};
-use crate::name::container_of;
 use crate::network::{NetworkHub, PortsTaken};
 use crate::pauses::Pauses;
 use crate::reconcile::{Action, Kept, Observed, reconcile};
@@ -275,7 +274,9 @@ impl<R: TaskRuntime> Supervisor<R> {
         let attempt = last.as_ref().map_or(task.known.attempt, |report| {
             report.attempt.max(task.known.attempt)
         });
-        let found = container_of(id, attempt).and_then(|container| self.found.remove(&container));
+        let found = task
+            .container(attempt)
+            .and_then(|container| self.found.remove(&container));
         let origin = origin(&task, last.as_ref(), found, self.booted);
         if !matches!(origin, Origin::Fresh) {
             tracing::debug!(task = %id, ?origin, "a task is taken up");

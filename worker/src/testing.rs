@@ -30,6 +30,7 @@ pub(crate) fn assigned(number: u32) -> AssignedTask {
         attachments: vec![],
         network_container: None,
         own: false,
+        legacy_container_id: false,
         hold: Duration::ZERO,
         known: Known {
             attempt: 0,
@@ -50,7 +51,8 @@ pub(crate) fn linked(number: u32) -> AssignedTask {
 pub(crate) mod network {
     use crate::assignment::Position;
     use shoal_core::dispatcher::{
-        NetworkTables, TableEndpoint, TableNetwork, TableService, TableUse, TablesDiff,
+        NetworkTables, TableEndpoint, TableNames, TableNetwork, TablePlace, TableService, TableUse,
+        TablesDiff,
     };
     use shoal_core::model::{
         Addresses, Attachment, IdGen, NetworkId, NodeId, PortMode, Protocol, PublishedPort, ServiceId, Slot,
@@ -194,6 +196,32 @@ pub(crate) mod network {
                 ports: None,
             };
             self.0.endpoints.insert(task(number), endpoint);
+        }
+
+        /// Assigns a task with names in `NET`. Its short id is `id` and its number.
+        pub(crate) fn named(
+            &mut self,
+            number: u32,
+            of: u32,
+            slot: u32,
+            node: NodeId,
+            hostname: &str,
+        ) -> &mut TableNames {
+            let place = TablePlace {
+                node,
+                addresses: vec![attachment(NET, number).addresses],
+                encrypted: Vec::new(),
+                names: None,
+            };
+            let place = self.0.places.entry(task(number)).or_insert(place);
+            place.names.insert(TableNames {
+                service: service(of),
+                slot: Slot::Replica(slot),
+                attachments: vec![attachment(NET, number)],
+                short_id: format!("id{number}"),
+                hostnames: vec![hostname.to_owned()],
+                stopping: false,
+            })
         }
 
         pub(crate) fn remove_endpoint(&mut self, number: u32) {

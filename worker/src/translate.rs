@@ -90,7 +90,7 @@ pub fn files_of(id: &ContainerId, task: &AssignedTask) -> ContainerId {
 /// As Docker's: what users see of its id.
 fn own_hostname(task: &AssignedTask) -> Option<String> {
     let layer = task.layer().filter(|_| has_links(task))?;
-    layer.as_str().get(..12).map(str::to_owned)
+    Some(layer.short().to_owned())
 }
 
 /// The full names of the CDI devices that a task gets on a node with these.

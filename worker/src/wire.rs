@@ -5,7 +5,7 @@
 use crate::assignment::{AssignedTask, AssignmentUpdate, Known, Position};
 use crate::board::Posted;
 use shoal_core::dispatcher::{self, Assignments, TaskAssignment, TaskReport};
-use shoal_core::model::{TaskStatus, Timestamp, Wait};
+use shoal_core::model::{ContainerIdFormat, TaskStatus, Timestamp, Wait, task_of_container};
 
 pub(crate) fn position(position: dispatcher::Position) -> Position {
     Position {
@@ -35,7 +35,10 @@ fn assigned(assignment: TaskAssignment) -> AssignedTask {
     // The spec's networks were found in its order.
     let uses = assignment.spec.networks.iter().zip(&assignment.networks);
     let chosen = uses.filter_map(|(wanted, found)| Some((found.network.clone(), wanted.mac_address?)));
+    let reported = task.status.container.as_deref().and_then(task_of_container);
     AssignedTask {
+        // The stored assignment takes precedence; this is for a worker that has lost it.
+        legacy_container_id: matches!(reported, Some((_, _, ContainerIdFormat::Legacy))),
         mac_addresses: chosen.collect(),
         id: task.id,
         service: task.service,

@@ -9,7 +9,8 @@ use super::{
 };
 use crate::v1;
 use shoal_core::dispatcher::{
-    TableEndpoint, TableNetwork, TableNode, TablePlace, TableService, TableUse, TableWire, TablesDiff,
+    TableEndpoint, TableNames, TableNetwork, TableNode, TablePlace, TableService, TableUse, TableWire,
+    TablesDiff,
 };
 use std::{collections::BTreeMap, str::FromStr};
 
@@ -280,6 +281,7 @@ impl From<TablePlace> for v1::TablePlace {
             node: place.node.to_string(),
             addresses: place.addresses.into_iter().map(Into::into).collect(),
             encrypted: place.encrypted.into_iter().map(Into::into).collect(),
+            names: place.names.map(Into::into),
         }
     }
 }
@@ -292,6 +294,35 @@ impl TryFrom<v1::TablePlace> for TablePlace {
             node: parsed(&place.node, "node")?,
             addresses: repeated(place.addresses, "addresses")?,
             encrypted: repeated(place.encrypted, "encrypted")?,
+            names: optional(place.names, "names")?,
+        })
+    }
+}
+
+impl From<TableNames> for v1::TableNames {
+    fn from(names: TableNames) -> Self {
+        Self {
+            service: names.service.to_string(),
+            slot: Some(names.slot.into()),
+            attachments: names.attachments.into_iter().map(Into::into).collect(),
+            short_id: names.short_id,
+            hostnames: names.hostnames,
+            stopping: names.stopping,
+        }
+    }
+}
+
+impl TryFrom<v1::TableNames> for TableNames {
+    type Error = Malformed;
+
+    fn try_from(names: v1::TableNames) -> Result<Self, Malformed> {
+        Ok(Self {
+            service: parsed(&names.service, "service")?,
+            slot: required(names.slot, "slot")?,
+            attachments: repeated(names.attachments, "attachments")?,
+            short_id: names.short_id,
+            hostnames: names.hostnames,
+            stopping: names.stopping,
         })
     }
 }

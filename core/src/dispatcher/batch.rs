@@ -2,6 +2,7 @@
 //!
 //! With the view after the last one, that is all it takes to say what a node must hear, whoever it is.
 
+use super::names::TaskContext;
 use crate::{
     model::{Network, NetworkId, Node, NodeId, Service, ServiceId, Task, TaskId},
     store::{Event, EventKind, Object, StoreView},
@@ -88,6 +89,15 @@ impl Batch {
         match self.tasks.get(id) {
             Some(before) => before.as_deref(),
             None => view.task(id).map(AsRef::as_ref),
+        }
+    }
+
+    /// Returns an earlier task with its service and node as they were before the events.
+    pub(super) fn context<'a>(&'a self, view: &'a StoreView, task: &'a Task) -> TaskContext<'a> {
+        TaskContext {
+            task,
+            service: self.service(view, &task.service),
+            node: task.node.as_ref().and_then(|node| self.node(view, node)),
         }
     }
 

@@ -5,6 +5,7 @@
 
 use super::{
     assignment::concerns_node,
+    names::{TaskContext, table_names},
     tables::{
         NetworkTables, TableEndpoint, TableNetwork, TableNode, TablePlace, TableService, TableUse, TableWire,
     },
@@ -51,7 +52,12 @@ pub fn tables_for(view: &StoreView, node: &NodeId) -> NetworkTables {
             .filter_map(|node| Some((node.id.clone(), table_node(node)?)))
             .collect(),
         places: tasks()
-            .filter_map(|task| Some((task.id.clone(), table_place(view, node, task)?)))
+            .filter_map(|task| {
+                Some((
+                    task.id.clone(),
+                    table_place(view, node, TaskContext::of(view, task))?,
+                ))
+            })
             .collect(),
     }
 }
@@ -134,10 +140,12 @@ pub(super) fn home<'a>(view: &'a StoreView, task: &Task) -> Option<&'a Node> {
     view.node(task.node.as_ref()?).map(AsRef::as_ref)
 }
 
-/// Where the task's addresses are, for every other node than its own.
-pub(super) fn table_place(view: &StoreView, viewer: &NodeId, task: &Task) -> Option<TablePlace> {
-    let node = task.node.clone().filter(|node| node != viewer)?;
-    let there = needs_networks(task) && !task.attachments.is_empty();
+/// Returns a task's addresses and names. Its own node needs them only if there are names.
+pub(super) fn table_place(view: &StoreView, viewer: &NodeId, context: TaskContext<'_>) -> Option<TablePlace> {
+    let task = context.task;
+    let has_addresses = needs_networks(task) && !task.attachments.is_empty();
+    let node = task.node.clone().filter(|_| has_addresses)?;
+    let names = table_names(view, context);
     // A network is encrypted or not for as long as it is there.
     let sealed = |place: &&Attachment| {
         let network = view.network(&place.network);
@@ -146,8 +154,9 @@ pub(super) fn table_place(view: &StoreView, viewer: &NodeId, task: &Task) -> Opt
     let carried = task.attachments.iter().filter(|place| !is_on_wire(view, place));
     let (encrypted, plain): (Vec<_>, Vec<_>) = carried.partition(sealed);
     let addresses = |places: Vec<&Attachment>| places.into_iter().map(|place| place.addresses).collect();
-    there.then(|| TablePlace {
+    (node != *viewer || names.is_some()).then(|| TablePlace {
         node,
+        names,
         addresses: addresses(plain),
         encrypted: addresses(encrypted),
     })

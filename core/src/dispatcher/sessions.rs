@@ -7,6 +7,7 @@
 use super::{
     assignment::{Assignments, Position, build, concerns_node, tasks_for},
     batch::Batch,
+    names::{TaskContext, node_affects_names, service_affects_names},
     opening::Opening,
     reach::{
         Needs, Scope, data_path_port, home, is_published, is_reached_from, is_up, pools, table_endpoint,
@@ -202,7 +203,8 @@ impl Sessions {
                 sides[0].and_then(|task| table_endpoint(view, task, batch.service(view, &task.service)));
             let is = sides[1].and_then(|task| endpoint_now(view, task));
             let nobody = NodeId::LOWEST;
-            let [lived, lives] = sides.map(|task| task.and_then(|task| table_place(view, &nobody, task)));
+            let lived = sides[0].and_then(|task| table_place(view, &nobody, batch.context(view, task)));
+            let lives = sides[1].and_then(|task| table_place(view, &nobody, TaskContext::of(view, task)));
             if was == is && lived == lives {
                 continue;
             }
@@ -231,7 +233,8 @@ impl Sessions {
                 }
             }
             let [was, is] = sides.map(|node| node.is_some_and(is_up));
-            for task in view.tasks_on_node(id).filter(|_| was != is) {
+            let affects_tasks = was != is || node_affects_names(sides);
+            for task in view.tasks_on_node(id).take_while(|_| affects_tasks) {
                 self.tell_of(view, batch, task, touched);
             }
         }
@@ -245,6 +248,11 @@ impl Sessions {
                 let touched = touched.entry(own.node.clone()).or_default();
                 let tasks = view.tasks_of_service(id).map(|task| task.id.clone());
                 touched.tasks.extend(tasks);
+            }
+            if service_affects_names(sides) {
+                for task in view.tasks_of_service(id) {
+                    self.tell_of(view, batch, task, touched);
+                }
             }
             if sides[0].map(table_service) == sides[1].map(table_service) {
                 continue;
@@ -458,12 +466,12 @@ fn task(
         let service = view.service(&task.service).map(AsRef::as_ref);
         after.has_endpoint(node, task, service) && is_reached_from(node, task, home(view, task))
     });
-    let lived = was.and_then(|task| table_place(view, node, task));
+    let lived = was.and_then(|task| table_place(view, node, batch.context(view, task)));
     note(
         &mut diff.places,
         id,
         &lived,
-        is.and_then(|task| table_place(view, node, task)),
+        is.and_then(|task| table_place(view, node, TaskContext::of(view, task))),
     );
     let was = was.and_then(|task| table_endpoint(view, task, batch.service(view, &task.service)));
     note(

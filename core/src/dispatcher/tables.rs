@@ -25,7 +25,7 @@ pub struct NetworkTables {
     /// Every node that others can reach, itself included.
     #[serde(default)]
     pub nodes: BTreeMap<NodeId, TableNode>,
-    /// Where the addresses of tasks on other nodes live, whether these serve or not.
+    /// The addresses and names of tasks, healthy or not. The node's own tasks are included only if they have names.
     #[serde(default)]
     pub places: BTreeMap<TaskId, TablePlace>,
 }
@@ -51,6 +51,24 @@ pub struct TablePlace {
     /// One for each encrypted network: a worker that does not know of them must not send there in plain.
     #[serde(default)]
     pub encrypted: Vec<Addresses>,
+    /// Absent if the task is in `ingress` only, or the manager is of an earlier release.
+    #[serde(default)]
+    pub names: Option<TableNames>,
+}
+
+/// The DNS names of one task. They resolve before the task is healthy.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TableNames {
+    pub service: ServiceId,
+    pub slot: Slot,
+    /// Its networks other than `ingress`.
+    pub attachments: Vec<Attachment>,
+    /// Its container's short id, which is also the default host name.
+    pub short_id: String,
+    /// The configured host name, and the fully qualified one if there is a domain name.
+    pub hostnames: Vec<String>,
+    /// A task that shall stop yields its names to its successor.
+    pub stopping: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -123,6 +123,15 @@ id_type!(/// A secret or a config.
 id_type!(/// A client's name for one write, so that its retry is safe.
     RequestId);
 
+impl ServiceId {
+    /// Mints an id that ends with `suffix`, which consists of id characters.
+    pub(super) fn mint_with_suffix(ids: &mut IdGen, suffix: &str) -> Self {
+        let Self(mut text) = Self::mint(ids);
+        text[ID_LEN - suffix.len()..].copy_from_slice(suffix.as_bytes());
+        Self(text)
+    }
+}
+
 /// What a request id begins with that carries its time, in seconds, in the digits after it. One random id in a hundred
 /// million has both by chance.
 const TIMED: &[u8; 5] = b"00at0";

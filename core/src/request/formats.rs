@@ -4,12 +4,12 @@
 
 use crate::{
     model::{
-        Addresses, BlockIo, ClusterSpec, ContainerSpec, LogSpec, MountSource, NetworkMode, NetworkSpec,
-        Propagation, Protocol, PublishedPort, Service, ServiceSpec, Stack, StackNetwork, StopOptions,
-        TaskSpec, UpdateConfig, UpdateState, VolumeDriver,
+        Addresses, BlockIo, ClusterSpec, ContainerIdFormat, ContainerSpec, LogSpec, MountSource, NetworkMode,
+        NetworkSpec, NodeId, Propagation, Protocol, PublishedPort, Service, ServiceSpec, Stack, StackNetwork,
+        StopOptions, TaskSpec, UpdateConfig, UpdateState, VolumeDriver,
     },
     refusal::{Refusal, RefusalCode},
-    store::{Change, ENTRY_VERSION, OLDEST_VERSION, Object},
+    store::{Change, ENTRY_VERSION, OLDEST_VERSION, Object, StoreView},
 };
 
 /// Since which format there are secrets, configs, dependencies and the rest of `ContainerSpec`.
@@ -51,6 +51,19 @@ const CLUSTER_SETTINGS: u32 = 11;
 
 /// Since which format containers can have their own seccomp profile, and binds a choice about submounts.
 const SECCOMP_AND_SUBMOUNTS: u32 = 11;
+
+/// Since which format container ids look random.
+const RANDOM_CONTAINER_IDS: u32 = 12;
+
+/// Returns the id format of a new standalone container. All managers and the container's node must derive the same id.
+pub(super) fn container_id_format(view: &StoreView, node: &NodeId, version: u32) -> ContainerIdFormat {
+    let description = view.node(node).and_then(|node| node.description.as_ref());
+    if description.is_some_and(|node| node.model_version.min(version) >= RANDOM_CONTAINER_IDS) {
+        ContainerIdFormat::Current
+    } else {
+        ContainerIdFormat::Legacy
+    }
+}
 
 /// Refuses changes that a manager would not understand which reads `version` at most.
 pub(super) fn check(changes: &[Change], version: u32) -> Result<(), Refusal> {

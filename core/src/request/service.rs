@@ -193,8 +193,15 @@ pub(super) fn created(
     let endpoint = endpoint::endpoint(tx, &spec, stack.map(|(_, spec)| spec), None)?;
     let payloads = payload::used(&tx.view, &spec, stack.map(|(_, spec)| spec))?;
     let awaits_dependencies = !spec.depends_on.is_empty();
+    let id = match &spec.own {
+        Some(own) => {
+            let format = super::formats::container_id_format(&tx.view, &own.node, tx.version);
+            crate::model::container_id::mint_standalone(tx.ids, format)
+        }
+        None => ServiceId::mint(tx.ids),
+    };
     let service = Service {
-        id: ServiceId::mint(tx.ids),
+        id,
         meta: Meta::default(),
         spec,
         revision: 1,

@@ -22,7 +22,7 @@ use std::{
 const RESERVED_NAMES: [&str; 5] = [INGRESS, "host", "none", "bridge", "default"];
 
 /// Networks of one service: each is a link of every container.
-const MAX_NETWORKS: usize = 32;
+const MAX_NETWORKS: usize = 256;
 /// Further names of a service in one network.
 const MAX_ALIASES: usize = 64;
 /// As resolv.conf, whose own bounds are three and six, with room.
@@ -261,7 +261,7 @@ pub(super) fn uses(faults: &mut Faults, task: &TaskSpec) {
         ),
     }
     if networks.len() > MAX_NETWORKS {
-        faults.expected("task.networks", "at most 32", networks.len());
+        return faults.expected("task.networks", "at most 256", networks.len());
     }
     let mut named = BTreeSet::new();
     for (n, used) in networks.iter().enumerate() {

@@ -280,3 +280,20 @@ fn containers_wait_until_every_manager_knows_them() {
     let refusal = world.request(&request).unwrap_err();
     assert_eq!(refusal.hint.as_deref(), Some("upgrade all managers first"));
 }
+
+#[test]
+fn a_container_id_has_the_legacy_format_while_its_node_or_a_manager_is_older() {
+    for (managers, worker, is_legacy) in [(12, 12, false), (12, 11, true), (11, 12, true)] {
+        let mut world = World::of_version(7, &AddressPools::default(), managers);
+        let (node, mut description) = world::node(&mut world.ids, "n1");
+        description.model_version = worker;
+        let spec = container("db", &node.id, RestartCondition::None);
+        world.add_node(node, description);
+        world.run_workers();
+        let service = create(&mut world, spec);
+        let id = container_id(&service);
+        assert_eq!(id.ends_with("c0000000000000"), is_legacy, "{id}");
+        let found = shoal_core::resolve::container(world.view(), &ContainersOf::Cluster, &id[..12]).cloned();
+        assert_eq!(found.unwrap().id, service);
+    }
+}

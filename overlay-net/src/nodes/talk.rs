@@ -38,6 +38,8 @@ const HEARD: Duration = Duration::from_millis(1_000);
 const TESTED: Duration = Duration::from_millis(2_200);
 /// Nobody waits longer for others to agree: one of them may be gone.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(1);
+/// The longest that a start waits. A node that is later than this loses the container's first packets, which TCP sends again.
+const START_PATIENCE: Duration = Duration::from_millis(150);
 /// Questions of others that wait for tables to change; more are not answered, and their askers wait in vain.
 const QUESTIONS: usize = 1024;
 
@@ -137,6 +139,8 @@ struct Path {
     heard_at: Option<Instant>,
     /// It let somebody wait in vain, and has said nothing since.
     late: bool,
+    /// It did not confirm a start in time and has confirmed nothing since, so starts do not wait for it.
+    lagging: bool,
     /// The longest test of the last round that was answered.
     through: Option<u8>,
     /// Rounds in a row of which only shorter ones were answered.
@@ -289,6 +293,7 @@ impl Talk {
                 since: now,
                 heard_at: None,
                 late: false,
+                lagging: false,
                 through: None,
                 narrowed: 0,
                 shorter: 0,
@@ -343,6 +348,7 @@ impl Talk {
                 self.answer(question, outputs);
             }
             Message::Agreed { number } => {
+                path.lagging = false;
                 if let Some(asked) = self.asked.get_mut(&number) {
                     asked.nodes.remove(&from);
                 }
@@ -391,7 +397,21 @@ impl Talk {
             .nodes
             .iter()
             .filter(|(_, path)| !path.is_silent() && !path.late);
-        let nodes: BTreeSet<IpAddr> = answering.map(|(node, _)| *node).collect();
+        let mut nodes: BTreeSet<IpAddr> = answering.map(|(node, _)| *node).collect();
+        let mut patience = PATIENCE;
+        if let Matter::Mine(addresses) = &about {
+            patience = START_PATIENCE;
+            nodes.retain(|node| self.shares_network(*node, addresses));
+            // A lagging node is asked once, so that its answer shows when it has caught up.
+            let is_lagging = |node: &IpAddr| self.nodes.get(node).is_some_and(|path| path.lagging);
+            outputs.extend(nodes.extract_if(.., is_lagging).map(|to| Output::Send {
+                to,
+                message: Message::Ask {
+                    number: ticket,
+                    about: about.clone(),
+                },
+            }));
+        }
         if nodes.is_empty() {
             outputs.push(Output::Settled { ticket });
             return;
@@ -400,9 +420,25 @@ impl Talk {
             about,
             nodes,
             again_at: now,
-            until: now + PATIENCE,
+            until: now + patience,
         };
         self.asked.insert(ticket, asked);
+    }
+
+    /// Returns whether a node has a container in the network of one of these addresses. Other nodes may never learn of them.
+    fn shares_network(&self, node: IpAddr, addresses: &[IpAddr]) -> bool {
+        let others = &self.tables.others;
+        let remote = [others.nodes.get(&node), others.sealed.get(&node)];
+        let networks = addresses
+            .iter()
+            .filter_map(|address| self.tables.shared_network(*address));
+        networks.flat_map(|network| &network.subnets).any(|subnet| {
+            let mut first = remote
+                .iter()
+                .flatten()
+                .filter_map(|all| all.range(subnet.address()..).next());
+            first.any(|address| subnet.contains(*address))
+        })
     }
 
     fn due(&mut self, now: Instant, outputs: &mut Vec<Output>) {
@@ -432,9 +468,13 @@ impl Talk {
         for (ticket, asked) in self.asked.extract_if(.., |_, asked| over(asked)) {
             for node in &asked.nodes {
                 // Whether it hears at all is asked at once.
-                self.nodes
-                    .entry(*node)
-                    .and_modify(|path| (path.late, path.test_at) = (true, now));
+                self.nodes.entry(*node).and_modify(|path| {
+                    path.test_at = now;
+                    match asked.about {
+                        Matter::Unserved(_) => path.late = true,
+                        Matter::Mine(_) => path.lagging = true,
+                    }
+                });
             }
             if !asked.nodes.is_empty() {
                 let Asked { nodes, about, .. } = asked;
@@ -468,9 +508,12 @@ impl Talk {
 
 #[cfg(test)]
 mod tests {
-    use super::{Defect, Input, Matter, Message, Output, PATIENCE, STEPS, Silence, TEST, Talk, UNANSWERED};
+    use super::{
+        Defect, Input, Matter, Message, Output, PATIENCE, START_PATIENCE, STEPS, Silence, TEST, Talk,
+        UNANSWERED,
+    };
     use crate::address::Addresses;
-    use crate::desired::{Group, Tables, Tunnel};
+    use crate::desired::{Group, Network, Tables, Tunnel};
     use std::collections::{BTreeMap, BTreeSet};
     use std::net::IpAddr;
     use std::sync::Arc;
@@ -705,6 +748,51 @@ mod tests {
             talk.handle(lives_on(NODE), now),
             [sends(Message::Agreed { number: 3 })]
         );
+    }
+
+    #[test]
+    fn a_start_waits_briefly_and_only_for_nodes_of_its_network_that_keep_up() {
+        let Input::Tables(mut tables) = lives_on(NODE) else {
+            unreachable!()
+        };
+        for (id, subnet) in [("shared", "10.0.0.0/24"), ("other", "10.0.1.0/24")] {
+            let network = Network {
+                subnets: vec![subnet.parse().unwrap()],
+                internal: false,
+                meet: true,
+                local: false,
+                encrypted: true,
+            };
+            Arc::make_mut(&mut tables)
+                .networks
+                .insert(id.parse().unwrap(), Arc::new(network));
+        }
+        let (mut talk, now) = (Talk::default(), Instant::now());
+        talk.handle(Input::Tables(tables), now);
+        let waits = |talk: &mut Talk, ticket, about| {
+            let outputs = talk.handle(Input::Settle { ticket, about }, now);
+            !outputs.contains(&Output::Settled { ticket })
+        };
+        let start = |subnet| Matter::Mine(vec![[10, 0, subnet, 9].into()]);
+        assert!(!waits(&mut talk, 1, start(1)), "the node has no container there");
+        assert!(waits(&mut talk, 2, start(0)));
+        let timed_out = talk.handle(Input::Wake, now + START_PATIENCE);
+        assert!(timed_out.contains(&Output::Settled { ticket: 2 }));
+        // It answers probes, but its tables are still late.
+        talk.handle(
+            says(Message::Heard {
+                number: 1,
+                step: None,
+            }),
+            now,
+        );
+        assert!(!waits(&mut talk, 3, start(0)));
+        assert!(
+            waits(&mut talk, 4, Matter::Unserved(vec![TASK])),
+            "a stop still waits"
+        );
+        talk.handle(says(Message::Agreed { number: 3 }), now);
+        assert!(waits(&mut talk, 5, start(0)), "it has caught up");
     }
 
     #[test]

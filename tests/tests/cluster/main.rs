@@ -17,6 +17,7 @@ mod init_flags;
 mod joining;
 mod machines;
 mod managers;
+mod names;
 mod nodes;
 mod pausing;
 mod placement;

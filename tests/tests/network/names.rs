@@ -66,6 +66,38 @@ fn services_are_found_by_every_form_of_their_names() -> Result<()> {
 }
 
 #[test]
+fn a_service_joins_256_networks_and_no_more() -> Result<()> {
+    let host = Host::with_busybox("many")?;
+    let names: Vec<String> = (0..256).map(|number| format!("n{number}")).collect();
+    let deploy = |extra: &str| -> Result<String> {
+        let all = format!("{}{extra}", names.join(", "));
+        let web = "image: 'busybox:1', stop_signal: SIGKILL, command: [httpd, -f, -h, /etc]";
+        let services = format!("proxy: {{{web}, networks: [{all}]}}, app: {{{web}, networks: [n99]}}");
+        let file = host.folder().join("compose.yaml");
+        std::fs::write(&file, format!("services: {{{services}}}\nnetworks: {{{all}}}\n"))?;
+        host.shoal(&["stack", "deploy", "-q", "-c", &file.display().to_string(), "s"])
+    };
+    let refusal = format!(
+        "{:#}",
+        deploy(", n256").err().context("257 networks were accepted")?
+    );
+    ensure!(refusal.contains("at most 256"), "{refusal}");
+    deploy("")?;
+    let links = host.shoal(&["exec", "s_proxy.1", "ls", "/sys/class/net"])?;
+    ensure!(
+        links.lines().filter(|link| link.starts_with("eth")).count() == 256,
+        "{links}"
+    );
+    for (from, to) in [("s_proxy.1", "app"), ("s_app.1", "proxy")] {
+        let url = format!("http://{to}/hostname");
+        until(&url, PATIENCE, || {
+            host.shoal(&["exec", from, "wget", "-qO-", &url])
+        })?;
+    }
+    host.finish()
+}
+
+#[test]
 fn round_robin_answers_with_the_tasks() -> Result<()> {
     let host = with_blue("dnsrr")?;
     host.create_web(

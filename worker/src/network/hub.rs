@@ -53,6 +53,8 @@ pub(crate) struct NetworkHub {
     changes: watch::Sender<u64>,
     /// So many of them are in force.
     in_force: watch::Receiver<u64>,
+    /// Tasks that other nodes are being asked to drop. The channel of each closes when that is done.
+    departures: Mutex<BTreeMap<TaskId, watch::Receiver<()>>>,
     /// Puts them there, and ends with the hub.
     _keeper: JoinSet<()>,
 }
@@ -100,6 +102,7 @@ impl NetworkHub {
             translation,
             changes,
             in_force,
+            departures: Mutex::default(),
             _keeper: keeper,
         })
     }
@@ -133,15 +136,31 @@ impl NetworkHub {
         }
     }
 
-    /// The managers' tables of a position, which are on disk; returns when they are in force, or late. What they take out
-    /// of service here is out of it on all other nodes by then, too: its stop signal is next.
+    /// Applies the managers' tables of a position, which are on disk, and returns when they are in force, or late. Other nodes
+    /// are then asked in the background to drop the tasks that stop serving here, so that no start waits for their answer.
     pub(crate) async fn update(&self, at: Position, diff: &TablesDiff) {
         let leaving = self.state().leaving(diff);
         self.put_in_force(|translation| translation.update(at, diff))
             .await;
-        if !leaving.is_empty() {
+        let addresses: Vec<_> = leaving.values().flatten().copied().collect();
+        if addresses.is_empty() {
+            return;
+        }
+        let (done, departure) = watch::channel(());
+        locked(&self.departures).extend(leaving.into_keys().map(|task| (task, departure.clone())));
+        let overlay = Arc::clone(&self.overlay);
+        tokio::spawn(async move {
             // The overlay has a bound of its own, a second; this one is for an overlay that does not answer.
-            let _late = tokio::time::timeout(APPLY_LIMIT, self.overlay.leave(leaving)).await;
+            let _late = tokio::time::timeout(APPLY_LIMIT, overlay.leave(addresses)).await;
+            drop(done);
+        });
+    }
+
+    /// Waits until other nodes have dropped a task, if `update` took it out of service. Its stop signal must not come earlier.
+    pub(crate) async fn departed(&self, task: &TaskId) {
+        let departure = locked(&self.departures).remove(task);
+        if let Some(mut departure) = departure {
+            let _closed = departure.changed().await;
         }
     }
 
@@ -167,6 +186,7 @@ impl NetworkHub {
 
     /// A task is no longer this node's.
     pub(crate) fn forget(&self, task: &TaskId) {
+        locked(&self.departures).remove(task);
         let mut translation = self.state();
         if translation.stand(task, None) {
             // Nobody waits: the next change takes it along.
@@ -185,6 +205,11 @@ impl NetworkHub {
         namespace: PathBuf,
     ) -> Result<(), AttachFailure> {
         let endpoint = endpoint(&self.state(), task, container, namespace)?;
+        self.put_in_force(|translation| {
+            let is_restart = translation.standing(&task.id) == Some(Standing::Gone);
+            is_restart && translation.stand(&task.id, Some(Standing::Restarted))
+        })
+        .await;
         let attached = tokio::time::timeout(ATTACH_LIMIT, self.overlay.attach(endpoint)).await;
         match attached {
             Ok(Ok(())) => Ok(()),
@@ -241,9 +266,9 @@ impl NetworkHub {
     }
 }
 
-fn locked(translation: &Mutex<Translation>) -> MutexGuard<'_, Translation> {
+fn locked<T>(value: &Mutex<T>) -> MutexGuard<'_, T> {
     // A change is complete in itself or has not begun, so a panic elsewhere leaves nothing half done.
-    translation.lock().unwrap_or_else(PoisonError::into_inner)
+    value.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Puts every change of the tables in force, whether or not somebody still waits for it. Changes that come while others
@@ -315,6 +340,7 @@ fn endpoint(
         resolver: ResolverSpec {
             servers: task.spec.container.dns.servers.clone(),
             first: translation.first_names(&task.service, &task.attachments),
+            last: translation.last_names(&task.service, &task.attachments),
             links: links(task),
         },
     })

@@ -5,6 +5,7 @@
 //! over what they said.
 
 mod build;
+mod hosts;
 mod others;
 mod wires;
 
@@ -13,8 +14,11 @@ use super::steps;
 use crate::assignment::Position;
 pub(super) use build::protocol;
 use build::{Made, Member, build, place_of_stack};
+use hosts::{NamedTask, Phase};
 use ipnet::IpNet;
-use shoal_core::dispatcher::{NetworkTables, TableEndpoint, TableNetwork, TableService, TablesDiff};
+use shoal_core::dispatcher::{
+    NetworkTables, TableEndpoint, TableNames, TableNetwork, TableService, TablesDiff,
+};
 use shoal_core::model::{self, NodeId, ServiceId, TaskId};
 use shoal_overlay_net::desired::{GroupId, Network, NetworkId, NodeNet, PortKey, Revision, Tables, Wire};
 use std::collections::btree_map::Entry;
@@ -29,6 +33,8 @@ pub(crate) enum Standing {
     Draining,
     /// It has ended.
     Gone,
+    /// It was restarted in place and is not healthy yet: it has its names, and gets no connections through its service.
+    Restarted,
 }
 
 #[derive(Debug, Default)]
@@ -45,6 +51,8 @@ pub(crate) struct Translation {
     known: NetworkTables,
     /// The endpoints of each service.
     members: BTreeMap<ServiceId, BTreeSet<TaskId>>,
+    /// The tasks of each service that have names.
+    named: BTreeMap<ServiceId, BTreeSet<TaskId>>,
     own: BTreeMap<TaskId, Standing>,
     /// The keys that each service has in the overlay's tables.
     owned: BTreeMap<ServiceId, Owned>,
@@ -60,6 +68,7 @@ impl Translation {
             node,
             known: NetworkTables::default(),
             members: BTreeMap::new(),
+            named: BTreeMap::new(),
             own: BTreeMap::new(),
             owned: BTreeMap::new(),
             port_owners: BTreeMap::new(),
@@ -113,6 +122,7 @@ impl Translation {
             return changed;
         }
         let mut touched = self.touched_by(diff);
+        touched.extend(self.index_names(diff));
         others::leave(&mut self.tables.others, &self.known, diff);
         self.known.apply(diff);
         others::come(&mut self.tables.others, &self.node, &self.known, diff);
@@ -142,11 +152,10 @@ impl Translation {
             Some(standing) => self.own.insert(task.clone(), standing),
             None => self.own.remove(task),
         };
-        let service = self
-            .known
-            .endpoints
-            .get(task)
-            .map(|endpoint| endpoint.service.clone());
+        let endpoint = self.known.endpoints.get(task).map(|endpoint| &endpoint.service);
+        let service = endpoint
+            .or_else(|| Some(&names_of(&self.known, task)?.service))
+            .cloned();
         match service {
             Some(service) if before != standing => {
                 self.rebuild([service].into());
@@ -156,14 +165,33 @@ impl Translation {
         }
     }
 
-    /// Addresses of this node's tasks that serve by now and will not after a change.
-    pub(crate) fn leaving(&self, diff: &TablesDiff) -> Vec<IpAddr> {
+    /// Returns the tasks of this node that serve now and will not after a change, with their addresses.
+    pub(crate) fn leaving(&self, diff: &TablesDiff) -> BTreeMap<TaskId, Vec<IpAddr>> {
         let changed = diff.endpoints.iter();
         let ends = changed.filter(|(_, new)| new.as_ref().is_none_or(|new| new.draining));
-        let own = ends.filter_map(|(task, _)| self.known.endpoints.get(task));
-        let serving = own.filter(|endpoint| endpoint.node == self.node && !endpoint.draining);
-        let places = serving.flat_map(|endpoint| &endpoint.attachments);
-        places.flat_map(|place| place.addresses.iter()).collect()
+        let running = ends.filter(|(task, _)| self.standing(task) != Some(Standing::Gone));
+        let known = running.filter_map(|(task, _)| self.known.endpoints.get_key_value(task));
+        let serving = known.filter(|(_, endpoint)| endpoint.node == self.node && !endpoint.draining);
+        let with_addresses = serving.map(|(task, endpoint)| {
+            let places = endpoint.attachments.iter();
+            (
+                task.clone(),
+                places.flat_map(|place| place.addresses.iter()).collect(),
+            )
+        });
+        with_addresses.collect()
+    }
+
+    /// Returns the scopes of host names that a service's containers search after their networks, their stack's first.
+    pub(crate) fn last_names(
+        &self,
+        service: &ServiceId,
+        attachments: &[model::Attachment],
+    ) -> Vec<NetworkId> {
+        let of_stack = self.first_names(service, attachments);
+        let networks = attachments.iter().map(|attachment| attachment.network.as_str());
+        let all = of_stack.iter().map(NetworkId::as_str).chain(networks);
+        all.filter_map(hosts::scope).collect()
     }
 
     /// Where the containers of a service look up names before they do so in their networks.
@@ -192,6 +220,29 @@ impl Translation {
 
     pub(crate) fn standing(&self, task: &TaskId) -> Option<Standing> {
         self.own.get(task).copied()
+    }
+
+    /// Updates `named` for a change that is not applied yet, and returns the services whose names it changes.
+    fn index_names(&mut self, diff: &TablesDiff) -> BTreeSet<ServiceId> {
+        let mut touched = BTreeSet::new();
+        for (task, place) in &diff.places {
+            if let Some(old) = names_of(&self.known, task) {
+                touched.insert(old.service.clone());
+                let tasks = self.named.entry(old.service.clone()).or_default();
+                tasks.remove(task);
+                if tasks.is_empty() {
+                    self.named.remove(&old.service);
+                }
+            }
+            if let Some(new) = place.as_ref().and_then(|place| place.names.as_ref()) {
+                touched.insert(new.service.clone());
+                self.named
+                    .entry(new.service.clone())
+                    .or_default()
+                    .insert(task.clone());
+            }
+        }
+        touched
     }
 
     /// Services whose groups or ports a change may change; endpoints leave their services' lists.
@@ -274,7 +325,9 @@ impl Translation {
         };
         let tasks = self.members.get(id).into_iter().flatten();
         let members: Vec<Member<'_>> = tasks.filter_map(|task| self.member(task)).collect();
-        let mut made = build(id, service, &self.known.networks, &members);
+        let named = self.named.get(id).into_iter().flatten();
+        let named: Vec<NamedTask<'_>> = named.filter_map(|task| self.named_task(task)).collect();
+        let mut made = build(id, service, &self.known.networks, &members, &named);
         let ingress = service
             .ports
             .iter()
@@ -297,7 +350,7 @@ impl Translation {
         let here = endpoint.node == self.node;
         let standing = self.own.get(task).filter(|_| here);
         let draining = match standing {
-            Some(Standing::Gone) => return None,
+            Some(Standing::Gone | Standing::Restarted) => return None,
             Some(Standing::Draining) => true,
             None => endpoint.draining,
         };
@@ -306,6 +359,20 @@ impl Translation {
             here,
             draining,
         })
+    }
+
+    fn named_task(&self, task: &TaskId) -> Option<NamedTask<'_>> {
+        let place = self.known.places.get(task)?;
+        let names = place.names.as_ref()?;
+        let here = place.node == self.node;
+        let phase = match self.standing(task).filter(|_| here) {
+            Some(Standing::Gone) => return None,
+            Some(Standing::Draining) => Phase::Stopping,
+            _ if names.stopping => Phase::Stopping,
+            None if self.known.endpoints.contains_key(task) => Phase::Serving,
+            None | Some(Standing::Restarted) => Phase::Starting,
+        };
+        Some(NamedTask { names, here, phase })
     }
 
     fn clear(&mut self, id: &ServiceId, new: &Made) {
@@ -339,6 +406,10 @@ impl Translation {
         }
         self.owned.insert(id, owned);
     }
+}
+
+fn names_of<'a>(tables: &'a NetworkTables, task: &TaskId) -> Option<&'a TableNames> {
+    tables.places.get(task)?.names.as_ref()
 }
 
 /// Puts a value; an equal one stays, so that it is found unchanged by its pointer.

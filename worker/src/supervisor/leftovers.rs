@@ -8,10 +8,10 @@ use crate::assignment::AssignedTask;
 use crate::clock;
 use crate::crash;
 use crate::keeper::chain;
-use crate::name::{container_of, task_of};
+use crate::name::{container_in, task_of};
 use crate::runtime::TaskRuntime;
 use shoal_agent_runtime::ContainerId;
-use shoal_core::model::TaskId;
+use shoal_core::model::{ContainerIdFormat, TaskId};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -20,8 +20,12 @@ impl<R: TaskRuntime> Supervisor<R> {
     pub(super) async fn retire(&mut self, id: &TaskId) {
         let posted = self.shared.board.get(id);
         let layer = posted.as_ref().and_then(|posted| posted.task.layer());
-        let attempt = posted.map_or(0, |posted| posted.report.attempt);
-        let containers = containers_of(id, attempt);
+        let containers = match posted {
+            Some(posted) => (0..=posted.report.attempt)
+                .filter_map(|attempt| posted.task.container(attempt))
+                .collect(),
+            None => possible_containers(id, 0),
+        };
         let now = clock::wall();
         if let Err(error) = self.shared.disk.retire(id, &containers, now).await {
             tracing::warn!(task = %id, error = %chain(&error), "a task's end is not on disk");
@@ -82,7 +86,7 @@ impl<R: TaskRuntime> Supervisor<R> {
         for (id, attempt) in unassigned {
             tracing::debug!(task = %id, "forgetting a task that is not assigned any more");
             self.reports.remove(&id);
-            let containers = containers_of(&id, attempt);
+            let containers = possible_containers(&id, attempt);
             let now = clock::wall();
             if let Err(error) = self.shared.disk.retire(&id, &containers, now).await {
                 tracing::warn!(task = %id, error = %chain(&error), "a task's end is not on disk");
@@ -137,8 +141,11 @@ impl<R: TaskRuntime> Supervisor<R> {
     }
 }
 
-fn containers_of(task: &TaskId, attempt: u32) -> Vec<ContainerId> {
+/// Returns the containers that a task may have had. Its assignment is gone, so the id format is unknown.
+fn possible_containers(task: &TaskId, attempt: u32) -> Vec<ContainerId> {
+    let formats = [ContainerIdFormat::Current, ContainerIdFormat::Legacy];
     (0..=attempt)
-        .filter_map(|attempt| container_of(task, attempt))
+        .flat_map(|attempt| formats.map(|format| container_in(format, task, attempt)))
+        .flatten()
         .collect()
 }

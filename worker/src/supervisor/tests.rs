@@ -6,6 +6,7 @@ use super::*;
 use crate::assignment::AssignedTask;
 use crate::health::{HealthPlan, Probe};
 use crate::hooks::HookEnd;
+use crate::name::container_of;
 use crate::payloads::NotGathered;
 use crate::task::{Failure, ImageFacts, StartedFacts};
 use crate::testing::network::{NET, Sketch, node, task};

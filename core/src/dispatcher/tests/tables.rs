@@ -546,12 +546,12 @@ fn where_a_task_lives_is_known_to_others_from_its_assignment_until_it_has_ended(
         })
     };
     let unknown = (false, false);
-    assert_eq!(places(&world), [(true, false), unknown, unknown]);
+    assert_eq!(places(&world), [(true, false), (true, false), unknown]);
     let addresses = &world.held[&here].1.places[&task.id].addresses;
     assert_eq!(addresses, &[task.attachments[0].addresses]);
     let mut next = task.clone();
     world.move_on(&mut next, TaskState::Running);
-    assert_eq!(places(&world), [(true, true), (false, true), unknown]);
+    assert_eq!(places(&world), [(true, true), (true, true), unknown]);
     world.move_on(&mut next, TaskState::Failed);
     assert_eq!(places(&world), [unknown; 3]);
 }
@@ -607,4 +607,47 @@ fn every_node_knows_where_the_others_are_reached() {
     // One that listens locally only has none.
     world.apply(vec![node(&there, "", NodeState::Ready).into()]);
     assert_eq!(address(&world), None);
+}
+
+#[test]
+fn the_names_of_a_task_are_sent_with_its_assignment_and_follow_their_placeholders() {
+    let mut world = World::new();
+    let front = world.network("front", 1);
+    let mut web = world.service("web", &[&front], None);
+    let mut templated = revision(&web);
+    templated.task.container.hostname =
+        Some("{{.Service.Name}}-{{.Task.Slot}}-{{.Node.Hostname}}".to_owned());
+    templated.task.container.domainname = Some("corp.test".to_owned());
+    (web.revision, templated.key.number) = (2, 2);
+    world.apply(vec![templated.into(), web.clone().into()]);
+    let (here, there) = (world.open(), world.open());
+    let rename = |world: &mut World, name: &str| {
+        let mut renamed = node(&there, "", NodeState::Ready);
+        name.clone_into(&mut renamed.description.as_mut().unwrap().hostname);
+        world.apply(vec![renamed.into()]);
+    };
+    rename(&mut world, "n2");
+    world.task(&web, &here);
+    let mut task = world.task(&web, &there);
+    task.revision = 2;
+    world.move_on(&mut task, TaskState::Assigned);
+    let id = task.id.clone();
+    let names = |world: &World| {
+        let [remote, local] = [&here, &there].map(|node| world.held[node].1.places[&id].names.clone());
+        assert_eq!(remote, local);
+        remote.unwrap()
+    };
+    assert_eq!(names(&world).hostnames, ["web-1-n2", "web-1-n2.corp.test"]);
+    for format in [ContainerIdFormat::Current, ContainerIdFormat::Legacy] {
+        let container = task_container_id(&id, 0, format);
+        let is_predicted = names(&world).short_id == container[..12];
+        assert_eq!(is_predicted, format == ContainerIdFormat::Current);
+        task.status.container = Some(container.clone());
+        world.move_on(&mut task, TaskState::Starting);
+        assert_eq!(names(&world).short_id, container[..12]);
+    }
+    rename(&mut world, "n3");
+    "site".clone_into(&mut web.spec.name);
+    world.apply(vec![web.into()]);
+    assert_eq!(names(&world).hostnames[0], "site-1-n3");
 }

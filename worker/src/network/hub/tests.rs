@@ -98,6 +98,12 @@ async fn other_nodes_drop_a_task_before_it_is_stopped() {
         sketch.endpoint(2, 1, Slot::Replica(2), node(2), true);
     });
     hub.update(at(2), &drains).await;
+    hub.departed(&task(3)).await;
+    assert!(
+        fake.seen().left.is_empty(),
+        "neither the update nor another task waits"
+    );
+    hub.departed(&task(1)).await;
     let own: Vec<IpAddr> = attachment(NET, 1).addresses.iter().collect();
     assert_eq!(
         fake.seen().left,
@@ -106,6 +112,7 @@ async fn other_nodes_drop_a_task_before_it_is_stopped() {
     );
     let ended = sketch.change(|sketch| sketch.remove_endpoint(1));
     hub.update(at(3), &ended).await;
+    hub.departed(&task(1)).await;
     assert_eq!(fake.seen().left, own, "once");
 }
 

@@ -3,6 +3,7 @@
 //! Pure. Members are reached on every address that they have. The names of a stack's service are there twice: for the whole
 //! network, and for the stack's own containers, which look there first.
 
+use super::hosts::{self, NamedTask, Phase};
 use shoal_core::dispatcher::{TableEndpoint, TableNetwork, TableService, TableUse};
 use shoal_core::model::{self, PortMode, PublishedPort, ServiceId, Slot, StackId};
 use shoal_overlay_net::address::Addresses;
@@ -31,6 +32,7 @@ pub(super) fn build(
     service: &TableService,
     networks: &BTreeMap<model::NetworkId, TableNetwork>,
     members: &[Member<'_>],
+    tasks: &[NamedTask<'_>],
 ) -> Made {
     let mut made = Made::default();
     for (network, use_) in &service.networks {
@@ -38,21 +40,41 @@ pub(super) fn build(
         let Some(described) = networks.get(network).filter(|network| !network.ingress) else {
             continue;
         };
-        let key = format!("{id}/{network}").parse::<GroupId>();
         // An id of the cluster's is one of the overlay's.
-        if let (Ok(key), Ok(theirs)) = (key, network.as_str().parse::<NetworkId>()) {
-            let names = Names::new(service, use_, &described.name);
-            let reached = members
-                .iter()
-                .copied()
-                .filter(|member| member.here || !described.local);
-            let mut group = group((theirs, network), names, use_, reached);
-            if !described.ipv6_names {
-                let records = group.records.values_mut();
-                records.for_each(|addresses| addresses.retain(IpAddr::is_ipv4));
+        let Ok(theirs) = network.as_str().parse::<NetworkId>() else {
+            continue;
+        };
+        let is_reached = |here: bool| here || !described.local;
+        let members = members.iter().copied().filter(|member| is_reached(member.here));
+        let tasks: Vec<_> = tasks
+            .iter()
+            .copied()
+            .filter(|task| is_reached(task.here))
+            .collect();
+        let names = Names::new(service, use_, &described.name);
+        let group = group((theirs, network), names, use_, members, &tasks);
+        let hostnames = hosts::hostnames(&tasks, network, &described.name);
+        let mut of_tasks = hosts::short_ids(&tasks, network);
+        of_tasks.extend(hostnames.clone());
+        let stack = service
+            .stack
+            .as_ref()
+            .and_then(|stack| place_of_stack(stack, network));
+        let stack_hosts = stack.as_ref().and_then(|stack| hosts::scope(stack.as_str()));
+        let groups = [
+            ("/hosts", names_only(hosts::scope(network.as_str()), &of_tasks)),
+            ("/stack/hosts", names_only(stack_hosts, &hostnames)),
+            ("/stack", names_only(stack, &group.records)),
+            ("", Some(group)),
+        ];
+        for (suffix, group) in groups {
+            if let (Ok(key), Some(mut group)) = (format!("{id}/{network}{suffix}").parse(), group) {
+                if !described.ipv6_names {
+                    let records = group.records.values_mut();
+                    records.for_each(|addresses| addresses.retain(IpAddr::is_ipv4));
+                }
+                made.groups.insert(key, group);
             }
-            made.groups.extend(for_own_stack(id, service, network, &group));
-            made.groups.insert(key, group);
         }
     }
     let vip = entry(service, networks);
@@ -70,23 +92,15 @@ pub(super) fn place_of_stack(stack: &StackId, network: &model::NetworkId) -> Opt
     format!("{stack}-{network}").parse().ok()
 }
 
-/// The names of a stack's service for the containers of the same stack.
-fn for_own_stack(
-    id: &ServiceId,
-    service: &TableService,
-    network: &model::NetworkId,
-    group: &Group,
-) -> Option<(GroupId, Group)> {
-    let place = place_of_stack(service.stack.as_ref()?, network)?;
-    let names = Group {
-        network: place,
+/// Returns a group that only has DNS records, or `None` if there are none.
+fn names_only(scope: Option<NetworkId>, records: &BTreeMap<Name, Vec<IpAddr>>) -> Option<Group> {
+    Some(Group {
+        network: scope.filter(|_| !records.is_empty())?,
         vip: Addresses::default(),
         backends: BTreeSet::new(),
         draining: BTreeSet::new(),
-        records: group.records.clone(),
-    };
-    let key = format!("{id}/{network}/stack").parse().ok()?;
-    Some((key, names))
+        records: records.clone(),
+    })
 }
 
 fn group<'a>(
@@ -94,9 +108,11 @@ fn group<'a>(
     mut names: Names,
     use_: &TableUse,
     members: impl Iterator<Item = Member<'a>>,
+    tasks: &[NamedTask<'_>],
 ) -> Group {
     let vip = use_.vip.map(both).unwrap_or_default();
     let (mut backends, mut draining) = (BTreeSet::new(), BTreeSet::new());
+    let mut served_slots = BTreeSet::new();
     for member in members {
         let carried = member.endpoint.attachments.iter();
         let attachments = carried.chain(&member.endpoint.on_wire);
@@ -107,8 +123,18 @@ fn group<'a>(
         if member.draining {
             draining.extend(addresses);
         } else {
-            names.member(&member.endpoint.slot, &addresses);
+            if !addresses.is_empty() {
+                served_slots.insert(&member.endpoint.slot);
+            }
+            names.add(|name| format!("tasks.{name}"), &addresses);
+            names.slot(&member.endpoint.slot, &addresses);
             backends.extend(addresses);
+        }
+    }
+    // Members of a clustered program may have to find each other to become healthy.
+    for task in tasks {
+        if task.phase == Phase::Starting && !served_slots.contains(&task.names.slot) {
+            names.slot(&task.names.slot, &task.addresses(network));
         }
     }
     let under_its_name: Vec<IpAddr> = match use_.vip {
@@ -155,12 +181,11 @@ impl Names {
         }
     }
 
-    fn member(&mut self, slot: &Slot, addresses: &[IpAddr]) {
+    fn slot(&mut self, slot: &Slot, addresses: &[IpAddr]) {
         let slot = match slot {
             Slot::Replica(number) => number.to_string(),
             Slot::Node(node) => node.to_string(),
         };
-        self.add(|name| format!("tasks.{name}"), addresses);
         self.add(|name| format!("{slot}.{name}"), addresses);
         self.add(|name| format!("{name}-{slot}.{name}"), addresses);
     }
@@ -172,7 +197,7 @@ impl Names {
     }
 }
 
-fn put(records: &mut BTreeMap<Name, Vec<IpAddr>>, name: &str, addresses: &[IpAddr]) {
+pub(super) fn put(records: &mut BTreeMap<Name, Vec<IpAddr>>, name: &str, addresses: &[IpAddr]) {
     // What is no host name cannot be asked for: too long with what is put before it, mostly.
     if let Ok(name) = name.parse::<Name>() {
         records.entry(name).or_default().extend(addresses);

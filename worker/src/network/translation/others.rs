@@ -132,6 +132,7 @@ mod tests {
         for (number, on) in places {
             let place = TablePlace {
                 node: node(*on),
+                names: None,
                 addresses: vec![attachment(NET, *number).addresses],
                 encrypted: vec![attachment(SEALED, *number).addresses],
             };

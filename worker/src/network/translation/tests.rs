@@ -1,5 +1,7 @@
 //! What the cluster says against what the overlay is given.
 
+mod names;
+
 use super::*;
 use crate::testing::network::{INGRESS, NET, Sketch, at, attachment, network, node, service, task};
 use shoal_core::dispatcher::TableNode;

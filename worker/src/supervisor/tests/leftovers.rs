@@ -1,6 +1,8 @@
 //! What a crash left between the end of a task and its being forgotten.
 
 use super::*;
+use crate::name::container_in;
+use shoal_core::model::ContainerIdFormat;
 use shoal_core::model::{IdGen, ServiceId};
 
 /// What is on disk once the daemon is gone.
@@ -47,7 +49,9 @@ async fn a_task_that_is_not_assigned_any_more_is_forgotten_after_a_crash() {
     let kept = kept_after(rig, dir.path()).await;
     assert!(kept.reports.is_empty(), "{:?}", kept.reports);
     let logs: Vec<_> = kept.logs.into_keys().collect();
-    let mut expect = [container(1), container(2)];
+    // Without its assignment, the id format of a task is unknown.
+    let legacy = |number| container_in(ContainerIdFormat::Legacy, &assigned(number).id, 0).unwrap();
+    let mut expect = [container(1), container(2), legacy(1), legacy(2)];
     expect.sort();
     assert_eq!(logs, expect);
 }

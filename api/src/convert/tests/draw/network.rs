@@ -7,7 +7,8 @@ use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use rand::Rng;
 use shoal_core::{
     dispatcher::{
-        TableEndpoint, TableNetwork, TableNode, TablePlace, TableService, TableUse, TableWire, TablesDiff,
+        TableEndpoint, TableNames, TableNetwork, TableNode, TablePlace, TableService, TableUse, TableWire,
+        TablesDiff,
     },
     model::{
         Addresses, Attachment, MacAddress, Network, NetworkDriver, NetworkId, NetworkSpec, NetworkStatus,
@@ -195,6 +196,14 @@ impl Draw {
             node: self.node_id(),
             addresses: self.list(Self::addresses),
             encrypted: self.list(Self::addresses),
+            names: self.maybe(|d| TableNames {
+                service: d.service_id(),
+                slot: Slot::Replica(d.small()),
+                attachments: d.list(Self::attachment),
+                short_id: d.text(),
+                hostnames: d.list(Self::text),
+                stopping: d.flag(),
+            }),
         }
     }
 
