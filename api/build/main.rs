@@ -29,7 +29,7 @@ const QUIET: [&str; 11] = [
     ".shoal.v1.UpdatePayloadRequest",
 ];
 
-const FILES: [&str; 17] = [
+const FILES: [&str; 18] = [
     "access",
     "bootstrap",
     "ca",
@@ -46,6 +46,7 @@ const FILES: [&str; 17] = [
     "raft",
     "storage",
     "streams",
+    "users",
     "watch",
 ];
 

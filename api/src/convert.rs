@@ -22,6 +22,7 @@ mod tables;
 mod task;
 #[cfg(test)]
 mod tests;
+mod user;
 
 pub use batch::snapshot_batches;
 pub use dispatch::{AssignmentsJoiner, assignments_parts, reports_from_wire};

@@ -15,7 +15,7 @@ mod token;
 
 pub use external::{BadCertificate, ExternalRequest, check_external_root};
 pub use leaf::{Credentials, NewKey, key_digest, renewal_time};
-pub use peer::{Identity, Party, Validity};
+pub use peer::{Identity, Party, Validity, client_name};
 pub use root::{Root, root_digest};
 pub use tls::{LiveCredentials, client_config, joining_config, server_config, server_name_of};
 pub use token::{JoinToken, ParseTokenError, new_secret, same_secret};

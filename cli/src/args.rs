@@ -53,6 +53,9 @@ pub(crate) enum Command {
     /// Manage nodes
     #[command(subcommand)]
     Node(verb::node::Verb),
+    /// Manage users and their client certificates
+    #[command(subcommand)]
+    User(verb::user::Verb),
     /// Build an image from a Dockerfile
     Build(Box<verb::build::BuildArgs>),
     /// Manage a node's build cache
@@ -181,6 +184,9 @@ mod tests {
             ("service create busybox sh -c x", true),
             ("service create -p 8080:80 --network a --network b busybox", true),
             ("service create -p 8080:80/icmp busybox", false),
+            ("service create -p 1-1024:1-1024 busybox", true),
+            ("service update --publish-add 1-60000:1-60000 web", false),
+            ("service update --publish-rm 1-60000 web", true),
             ("service create --mode replicated-job busybox", true),
             ("service create --mode job busybox", false),
             ("service create", false),

@@ -6,7 +6,7 @@
 use crate::{
     args::Arguments,
     connect::{Connection, HostArgs},
-    verb::{container, network, node, payload, service, stack},
+    verb::{container, network, node, payload, service, stack, user},
     view,
     wire::refused,
 };
@@ -38,6 +38,7 @@ pub(crate) enum Names {
     Services,
     Stacks,
     Tasks,
+    Users,
     Volumes,
 }
 
@@ -97,6 +98,7 @@ fn typed_host() -> HostArgs {
 async fn ask(connection: &Connection, of: Names) -> Result<Vec<(String, String)>> {
     Ok(match of {
         Names::Contexts => Vec::new(),
+        Names::Users => user::names_and_roles(connection).await?,
         Names::Containers => container::names_and_images(connection).await?,
         Names::Services => {
             let services = service::list_services(connection, String::new())

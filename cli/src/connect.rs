@@ -24,7 +24,7 @@ use shoal_api::{
         bootstrap_client::BootstrapClient, ca_client::CaClient, containers_client::ContainersClient,
         control_client::ControlClient, exec_client::ExecClient, images_client::ImagesClient,
         local_client::LocalClient, logs_client::LogsClient, payloads_client::PayloadsClient,
-        watch_client::WatchClient,
+        users_client::UsersClient, watch_client::WatchClient,
     },
 };
 use std::{
@@ -293,6 +293,10 @@ impl Connection {
 
     pub(crate) fn payloads(&self) -> PayloadsClient<Patience> {
         PayloadsClient::new(self.channel.clone()).max_decoding_message_size(MAX_MESSAGE_BYTES)
+    }
+
+    pub(crate) fn users(&self) -> UsersClient<Patience> {
+        UsersClient::new(self.channel.clone()).max_decoding_message_size(MAX_MESSAGE_BYTES)
     }
 
     pub(crate) fn watch(&self) -> WatchClient<Patience> {

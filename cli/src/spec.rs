@@ -19,7 +19,7 @@ mod update_flags;
 mod values;
 
 pub(crate) use isolation::IsolationFlags;
-pub(crate) use lists::{CreateLists, UpdateLists};
+pub(crate) use lists::{CreateLists, UpdateLists, add_mounts, remove_keys};
 pub(crate) use log_flags::LogFlags;
 pub(crate) use mounts::volume;
 pub(crate) use names::{invented_name, run_name};

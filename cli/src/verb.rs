@@ -39,6 +39,7 @@ pub(crate) mod stack;
 pub(crate) mod stats;
 pub(crate) mod system;
 pub(crate) mod top;
+pub(crate) mod user;
 pub(crate) mod version;
 pub(crate) mod volume;
 
@@ -138,6 +139,7 @@ pub(crate) async fn run(arguments: Arguments) -> Result<()> {
         Command::Secret(verb) => payload::run(&client, verb).await,
         Command::Config(verb) => payload::run(&client, verb).await,
         Command::Node(verb) => node::run(&client, verb).await,
+        Command::User(verb) => user::run(&client, verb).await,
         Command::Build(args) => build::run(&client, *args).await,
         Command::Builder(args) => builder::run(&client, args).await,
         Command::Image(images) => image::run(&client, images).await,

@@ -15,6 +15,7 @@ pub(crate) mod spec;
 pub(crate) mod stack;
 pub(crate) mod stats;
 pub(crate) mod task;
+pub(crate) mod user;
 pub(crate) mod volume;
 
 use serde_json::{Value, json};

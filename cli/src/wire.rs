@@ -210,6 +210,7 @@ fn present(object: v1::Object) -> Option<Result<Seen>> {
         | Object::Network(_)
         | Object::Payload(_)
         | Object::PayloadVersion(_)
+        | Object::User(_)
         | Object::Node(_)
         | Object::Revision(_)
         | Object::Stack(_) => None,

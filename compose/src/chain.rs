@@ -26,6 +26,18 @@ pub(crate) fn next(chain: &[impl AsRef<str>], step: &str) -> Next {
     Next::Refused(speaks.then(|| format!("a circle without an end: {}, {step}", circle.join(", "))))
 }
 
+/// Returns why `step` may not follow on `chain`, for a caller that visits each name once and so finds a circle once.
+pub(crate) fn refusal(chain: &[&str], step: &str) -> Option<String> {
+    match next(chain, step) {
+        Next::Fine => None,
+        Next::Refused(Some(message)) => Some(message),
+        Next::Refused(None) => {
+            let circle: Vec<&str> = chain.iter().copied().skip_while(|name| *name != step).collect();
+            Some(format!("a circle without an end: {}, {step}", circle.join(", ")))
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

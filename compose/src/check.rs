@@ -9,9 +9,12 @@ use crate::{
 };
 use shoal_core::{model::StackSpec, validate};
 
+/// Faults that are located in the file; each takes a search through its services.
+const MAX_FAULTS: usize = 200;
+
 /// Reports every fault of the stack at the key it comes from.
 pub(crate) fn check(report: &mut Report, stack: &StackSpec, tree: &Node) {
-    for fault in validate::stack(stack) {
+    for fault in validate::stack(stack).into_iter().take(MAX_FAULTS) {
         let (at, path) = place(tree, &with_names(stack, &fault.field));
         // What could not be read has a message already, and what follows from that needs none.
         if report.has_error_within(&path) || is_incomplete(tree, &fault.field) {

@@ -8,11 +8,56 @@ use crate::{
     service::meant,
     tree::Value,
 };
-use shoal_core::model::{NetworkMode, NetworkUse, ServiceSpec, StackSpec};
+use shoal_core::model::{NetworkMode, ServiceSpec, StackSpec};
 use std::collections::{BTreeMap, BTreeSet};
+
+/// The services that have a name in a network, by network and name.
+struct Names(BTreeMap<(String, String), BTreeSet<String>>);
+
+impl Names {
+    fn of(stack: &StackSpec) -> Self {
+        let mut names = Self(BTreeMap::new());
+        for (service, spec) in &stack.services {
+            for place in &spec.task.networks {
+                for name in place.aliases.iter().chain([service]) {
+                    names.insert(&place.network, name, service);
+                }
+            }
+        }
+        names
+    }
+
+    /// Returns whether the service did not have the name yet.
+    fn insert(&mut self, network: &str, name: &str, service: &str) -> bool {
+        let owners = self.0.entry((network.to_owned(), name.to_owned())).or_default();
+        owners.insert(service.to_owned())
+    }
+
+    /// Returns whether another service has this name in one of the networks.
+    fn is_taken(&self, networks: &BTreeSet<String>, (own, alias): (&str, &str)) -> bool {
+        let owners = networks
+            .iter()
+            .filter_map(|network| self.0.get(&(network.clone(), alias.to_owned())));
+        owners.flatten().any(|owner| owner != own)
+    }
+
+    fn add_alias(
+        &mut self,
+        (service, spec): (&str, &mut ServiceSpec),
+        networks: &BTreeSet<String>,
+        alias: &str,
+    ) {
+        for place in &mut spec.task.networks {
+            if networks.contains(&place.network) && self.insert(&place.network, alias, service) {
+                place.aliases.push(alias.to_owned());
+            }
+        }
+    }
+}
 
 /// Settles the links of the stack's services, once all of them are read.
 pub(crate) fn settle(reader: &mut Reader<'_>, services: &[(&str, Field<'_>)], stack: &mut StackSpec) {
+    let mut names = Names::of(stack);
     for (name, service) in services {
         let links = service.node.get("links").filter(|links| !links.is_null());
         let (Some(links), true) = (links, stack.services.contains_key(*name)) else {
@@ -21,7 +66,7 @@ pub(crate) fn settle(reader: &mut Reader<'_>, services: &[(&str, Field<'_>)], st
         for item in reader.list(&Field::new(links, format!("{}.links", service.path))) {
             let Some(text) = reader.text(&item) else { continue };
             let (target, alias) = text.split_once(':').unwrap_or((&text, &text));
-            link(reader, stack, &item, (name, target, alias));
+            link(reader, (stack, &mut names), &item, (name, target, alias));
         }
     }
 }
@@ -39,6 +84,7 @@ pub(crate) fn containers(services: &[(&str, Field<'_>)]) -> BTreeMap<String, Str
 
 /// Gives services the further names that the file gives to their containers.
 pub(crate) fn own_names(reader: &mut Reader<'_>, services: &[(&str, Field<'_>)], stack: &mut StackSpec) {
+    let mut names = Names::of(stack);
     for (name, service) in services {
         for key in ["container_name", "hostname"] {
             let Some(node) = service.node.get(key).filter(|node| !node.is_null()) else {
@@ -52,12 +98,12 @@ pub(crate) fn own_names(reader: &mut Reader<'_>, services: &[(&str, Field<'_>)],
             if alias == *name || own.is_empty() {
                 continue;
             }
-            if is_taken(stack, &own, (name, &alias)) {
+            if names.is_taken(&own, (name, &alias)) {
                 let message =
                     format!("another service of the network is called {alias:?}; names lead to that one");
                 reader.warn(&field, message);
             } else if let Some(spec) = stack.services.get_mut(*name) {
-                add_alias(spec, &own, &alias);
+                names.add_alias((name, spec), &own, &alias);
             }
         }
     }
@@ -75,32 +121,14 @@ fn is_dns_name(text: &str) -> bool {
     text.len() <= 253 && text.split('.').all(label)
 }
 
-/// Does another service have this name in one of the networks?
-fn is_taken(stack: &StackSpec, networks: &BTreeSet<String>, (own, alias): (&str, &str)) -> bool {
-    let has = |(other, spec): (&String, &ServiceSpec)| {
-        let known = |place: &NetworkUse| other == alias || place.aliases.iter().any(|known| known == alias);
-        let mut places = spec.task.networks.iter();
-        other != own && places.any(|place| networks.contains(&place.network) && known(place))
-    };
-    stack.services.iter().any(has)
-}
-
-fn add_alias(spec: &mut ServiceSpec, networks: &BTreeSet<String>, alias: &str) {
-    for place in &mut spec.task.networks {
-        if networks.contains(&place.network) && !place.aliases.iter().any(|known| known == alias) {
-            place.aliases.push(alias.to_owned());
-        }
-    }
-}
-
 fn link(
     reader: &mut Reader<'_>,
-    stack: &mut StackSpec,
+    (stack, names): (&mut StackSpec, &mut Names),
     field: &Field<'_>,
     (name, target, alias): (&str, &str, &str),
 ) {
     let Some(linked) = stack.services.get(target) else {
-        let hint = meant(target, stack.services.keys());
+        let hint = meant(reader, target, stack.services.keys());
         reader.error(field, format!("there is no service {target:?} to link to{hint}"));
         return;
     };
@@ -114,13 +142,13 @@ fn link(
     if alias == target {
         return;
     }
-    if is_taken(stack, &shared, (target, alias)) {
+    if names.is_taken(&shared, (target, alias)) {
         let message = format!("{alias:?} is the name of another service in the network that both join");
         reader.error(field, message);
         return;
     }
     if let Some(linked) = stack.services.get_mut(target) {
-        add_alias(linked, &shared, alias);
+        names.add_alias((target, linked), &shared, alias);
     }
 }
 

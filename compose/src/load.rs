@@ -24,7 +24,8 @@ use crate::{
     volumes,
 };
 use shoal_core::{
-    model::StackSpec,
+    limits,
+    model::{ServiceSpec, StackSpec},
     written::{Comments, decode_with_comments},
 };
 use sources::{Place, Sources};
@@ -45,6 +46,9 @@ pub const OVERRIDE_FILES: [&str; 4] = [
     "docker-compose.override.yaml",
     "docker-compose.override.yml",
 ];
+
+/// Twice what a manager accepts in one transaction. Ranges of ports and shared env files can make a short file much larger.
+const MAX_SERVICES_BYTES: usize = 8 << 20;
 
 /// A Compose file as the caller read it.
 #[derive(Clone, Debug, Default)]
@@ -273,13 +277,9 @@ fn stack(
     };
     let mut stack = StackSpec {
         name: name.clone(),
+        services: read_services(reader, &services, &mut scope)?,
         ..StackSpec::default()
     };
-    for (service_name, field) in &services {
-        if let Some(spec) = service::read(reader, service_name, field, &mut scope) {
-            stack.services.insert((*service_name).to_owned(), spec);
-        }
-    }
     loaded.project_binds = project_binds.take();
     loaded.never_pulled = service::pull_policy::settle(reader, &services, &stack, &mut loaded.builds);
     links::own_names(reader, &services, &mut stack);
@@ -303,6 +303,27 @@ fn stack(
         );
     }
     Some(stack)
+}
+
+/// Reads the active services; `None` once they exceed `MAX_SERVICES_BYTES`.
+fn read_services(
+    reader: &mut Reader<'_>,
+    services: &[(&str, Field<'_>)],
+    scope: &mut Scope<'_>,
+) -> Option<BTreeMap<String, ServiceSpec>> {
+    let (mut specs, mut bytes) = (BTreeMap::new(), 0);
+    for (name, field) in services {
+        let Some(spec) = service::read(reader, name, field, scope) else {
+            continue;
+        };
+        bytes += limits::encoded_bytes(&spec);
+        if bytes > MAX_SERVICES_BYTES {
+            reader.error(field, "expected at most 8 MiB of services in a stack, found more");
+            return None;
+        }
+        specs.insert((*name).to_owned(), spec);
+    }
+    Some(specs)
 }
 
 fn stack_name(

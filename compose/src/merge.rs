@@ -6,6 +6,7 @@
 //! away, `!override` replaces it whole.
 
 use crate::tree::{Directive, Entry, NOTHING, Node, Value};
+use std::collections::{BTreeMap, BTreeSet};
 
 /// `over` on top of `base`.
 pub(crate) fn merge(base: Node, over: Node) -> Node {
@@ -69,35 +70,32 @@ fn null_means_something(how: &Strategy, path: &[String]) -> bool {
 }
 
 fn merge_values(base: Value, over: Value, path: &mut Vec<String>) -> Value {
-    let (mut entries, over) = match (base, over) {
+    let (base, over) = match (base, over) {
         (Value::Mapping(base), Value::Mapping(over)) => (base, over),
         (_, over) => return over,
     };
+    // The keys of a mapping are unique, so each place is taken at most once.
+    let places: BTreeMap<String, usize> = base.iter().map(|entry| entry.key.clone()).zip(0..).collect();
+    let mut entries: Vec<Option<Entry>> = base.into_iter().map(Some).collect();
     for entry in over {
-        let old = entries.iter().position(|candidate| candidate.key == entry.key);
-        match (old, entry.value.directive) {
-            (Some(index), Directive::Reset) => {
-                entries.remove(index);
-            }
-            (None, Directive::Reset) => {}
-            (None, Directive::Merge | Directive::Override) => entries.push(entry),
-            (Some(index), Directive::Merge | Directive::Override) => {
-                let before = entries.remove(index);
+        let place = places.get(&entry.key).copied();
+        let before = place.and_then(|place| Some((place, entries[place].take()?)));
+        match (before, entry.value.directive) {
+            (_, Directive::Reset) => {}
+            (None, Directive::Merge | Directive::Override) => entries.push(Some(entry)),
+            (Some((place, before)), Directive::Merge | Directive::Override) => {
                 path.push(entry.key.clone());
                 let value = merge_at(before.value, entry.value, path);
                 path.pop();
-                entries.insert(
-                    index,
-                    Entry {
-                        key: entry.key,
-                        at: entry.at,
-                        value,
-                    },
-                );
+                entries[place] = Some(Entry {
+                    key: entry.key,
+                    at: entry.at,
+                    value,
+                });
             }
         }
     }
-    Value::Mapping(entries)
+    Value::Mapping(entries.into_iter().flatten().collect())
 }
 
 /// Takes away what a single file marks with `!reset`.
@@ -173,13 +171,17 @@ fn pairs_as_mapping(value: Value, separators: &[char]) -> Value {
             Some((key, value)) if !separators.is_empty() => (key, Node::text(item.at, value, false)),
             _ => (scalar.text.as_str(), Node::text(item.at, NOTHING, true)),
         };
-        entries.retain(|entry| entry.key != key);
         entries.push(Entry {
             key: key.to_owned(),
             at: item.at,
             value,
         });
     }
+    // Of two with the same key the last one counts.
+    let mut seen = BTreeSet::new();
+    entries.reverse();
+    entries.retain(|entry| seen.insert(entry.key.clone()));
+    entries.reverse();
     Value::Mapping(entries)
 }
 
@@ -235,14 +237,18 @@ fn host_lines(node: Node) -> Vec<Node> {
 
 /// The items of `over` after those of `base`; one with the same identity takes the older one's place.
 fn replace_same(mut base: Vec<Node>, over: Vec<Node>, identity: Identity) -> Vec<Node> {
+    let mut places: BTreeMap<String, usize> = BTreeMap::new();
+    for (place, name) in base
+        .iter()
+        .enumerate()
+        .filter_map(|(place, item)| Some((place, identity(item)?)))
+    {
+        places.entry(name).or_insert(place);
+    }
     for item in over {
-        let name = identity(&item);
-        let same = name.and_then(|name| {
-            base.iter()
-                .position(|old| identity(old).as_deref() == Some(name.as_str()))
-        });
-        match same {
-            Some(index) => base[index] = item,
+        let place = identity(&item).map_or(base.len(), |name| *places.entry(name).or_insert(base.len()));
+        match base.get_mut(place) {
+            Some(old) => *old = item,
             None => base.push(item),
         }
     }

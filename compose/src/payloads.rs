@@ -63,6 +63,13 @@ impl<'a> Payloads<'a> {
         }
     }
 
+    pub(crate) fn declares(&self, kind: PayloadKind, name: &str) -> bool {
+        match kind {
+            PayloadKind::Secret => self.secrets.contains_key(name),
+            PayloadKind::Config => self.configs.contains_key(name),
+        }
+    }
+
     pub(crate) fn names(&self, kind: PayloadKind) -> impl Iterator<Item = &String> {
         match kind {
             PayloadKind::Secret => self.secrets.keys(),

@@ -56,6 +56,9 @@ impl fmt::Display for Diagnostic {
 /// More messages than this help nobody; the rest is counted in a last one.
 const MAX_MESSAGES: usize = 200;
 
+/// Errors and warnings after which no similar names are suggested.
+const MAX_HINTS: usize = 32;
+
 /// A message before the others of its kind are known.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Message {
@@ -72,6 +75,8 @@ pub(crate) struct Report {
     files: Vec<String>,
     messages: Vec<Message>,
     left_out: usize,
+    /// Errors and warnings so far.
+    problems: usize,
     errors: bool,
     /// Keys whose value lacks a variable: what else is wrong with it comes of that.
     unfilled: BTreeSet<String>,
@@ -121,11 +126,17 @@ impl Report {
         messages.any(|message| message.severity == Severity::Error && within(&message.path))
     }
 
+    /// Returns whether further messages are not worth a costly hint.
+    pub(crate) fn has_many_problems(&self) -> bool {
+        self.problems >= MAX_HINTS
+    }
+
     pub(crate) fn has_errors(&self) -> bool {
         self.errors
     }
 
     fn push(&mut self, at: At, severity: Severity, (path, subject): (&str, &str), text: String) {
+        self.problems += usize::from(severity != Severity::Note);
         // Errors are kept before warnings: what stops the deploy must be seen.
         if self.messages.len() >= MAX_MESSAGES && severity != Severity::Error
             || self.messages.len() >= 2 * MAX_MESSAGES

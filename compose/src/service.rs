@@ -305,8 +305,23 @@ pub(crate) fn has_placeholder(text: &str) -> bool {
     text.split_once("{{").is_some_and(|(_, rest)| rest.contains("}}"))
 }
 
-/// "Did you mean" for the names a file declares itself.
-pub(crate) fn meant<'a>(name: &str, declared: impl IntoIterator<Item = &'a String>) -> String {
+/// Indexes the services of the file, including those that no active profile names.
+pub(crate) fn by_name<'a>(services: &[(&str, Field<'a>)]) -> BTreeMap<String, &'a crate::tree::Node> {
+    let nodes = services
+        .iter()
+        .map(|(name, service)| ((*name).to_owned(), service.node));
+    nodes.collect()
+}
+
+/// "Did you mean" for the names a file declares itself. Each hint compares all of them, so only the first messages get one.
+pub(crate) fn meant<'a>(
+    reader: &Reader<'_>,
+    name: &str,
+    declared: impl IntoIterator<Item = &'a String>,
+) -> String {
+    if reader.report.has_many_problems() {
+        return String::new();
+    }
     nearest(name, declared.into_iter().map(String::as_str))
         .map(|name| format!("; did you mean {name}?"))
         .unwrap_or_default()

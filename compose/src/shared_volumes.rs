@@ -4,17 +4,20 @@
 //! that is shared gets a name. What only an image declares is not known here.
 
 use crate::{
-    chain::{self, Next},
-    links,
+    chain, links,
     reader::{Field, Reader},
-    service::meant,
+    service::{by_name, meant},
+    tree::Node,
 };
 use shoal_core::model::{Mount, MountSource, StackSpec};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Mounts that the services of a stack take from each other in all: a short file could otherwise multiply them.
+const MAX_TAKEN: usize = 65_536;
 
 /// One item of `volumes_from`.
 struct Source<'a> {
-    service: &'a str,
+    service: String,
     read_only: bool,
     field: Field<'a>,
 }
@@ -25,6 +28,7 @@ type Sources<'a> = BTreeMap<&'a str, Vec<Source<'a>>>;
 /// Settles `volumes_from`, once all services are read.
 pub(crate) fn settle<'a>(reader: &mut Reader<'_>, services: &[(&'a str, Field<'a>)], stack: &mut StackSpec) {
     let containers = links::containers(services);
+    let written = by_name(services);
     let mut sources = Sources::new();
     for (name, service) in services {
         if let (Some(listed), true) = (
@@ -34,19 +38,34 @@ pub(crate) fn settle<'a>(reader: &mut Reader<'_>, services: &[(&'a str, Field<'a
             let items = reader.list(&Field::new(listed, format!("{}.volumes_from", service.path)));
             let read = items
                 .into_iter()
-                .filter_map(|item| source(reader, item, services, &containers));
+                .filter_map(|item| source(reader, item, &written, &containers));
             sources.insert(*name, read.collect());
         }
     }
-    for source in sources.values().flatten() {
+    let mut named = BTreeSet::new();
+    for source in sources
+        .values()
+        .flatten()
+        .filter(|source| named.insert(&source.service))
+    {
         name_volumes(reader, source, stack);
     }
-    let mut all = Vec::new();
+    let mut resolver = Resolver {
+        sources: &sources,
+        stack,
+        resolved: BTreeMap::new(),
+        taken: 0,
+    };
     for name in sources.keys() {
-        all.push((*name, mounts(reader, &sources, stack, &mut vec![name])));
+        resolver.resolve(reader, &mut vec![name]);
     }
+    let all: Vec<_> = resolver
+        .resolved
+        .into_iter()
+        .map(|(name, mounts)| (name.to_owned(), mounts))
+        .collect();
     for (name, mounts) in all {
-        if let Some(spec) = stack.services.get_mut(name) {
+        if let Some(spec) = stack.services.get_mut(&name) {
             spec.task.container.mounts = mounts;
         }
     }
@@ -56,7 +75,7 @@ pub(crate) fn settle<'a>(reader: &mut Reader<'_>, services: &[(&'a str, Field<'a
 fn source<'a>(
     reader: &mut Reader<'_>,
     field: Field<'a>,
-    services: &[(&'a str, Field<'a>)],
+    services: &BTreeMap<String, &Node>,
     containers: &BTreeMap<String, String>,
 ) -> Option<Source<'a>> {
     let text = reader.text(&field)?;
@@ -69,14 +88,13 @@ fn source<'a>(
         .strip_prefix("container:")
         .and_then(|name| containers.get(name));
     let from = container.map_or(from, String::as_str);
-    let Some((service, _)) = services.iter().find(|(other, _)| *other == from) else {
-        let names: Vec<String> = services.iter().map(|(name, _)| (*name).to_owned()).collect();
-        let hint = meant(from, &names);
+    if !services.contains_key(from) {
+        let hint = meant(reader, from, services.keys());
         reader.error(&field, format!("there is no service {from:?} in the file{hint}"));
         return None;
-    };
+    }
     Some(Source {
-        service,
+        service: from.to_owned(),
         read_only,
         field,
     })
@@ -84,7 +102,7 @@ fn source<'a>(
 
 /// Names the anonymous volumes of a service that another one mounts: `STACK_SERVICE_var_www` for `/var/www`.
 fn name_volumes(reader: &mut Reader<'_>, source: &Source<'_>, stack: &mut StackSpec) {
-    let Some(spec) = stack.services.get_mut(source.service) else {
+    let Some(spec) = stack.services.get_mut(&source.service) else {
         return;
     };
     for mount in &mut spec.task.container.mounts {
@@ -118,47 +136,66 @@ fn path_as_name(path: &str) -> String {
     parts.collect()
 }
 
-/// The mounts of the last service of `chain`, with those that it takes from others.
-fn mounts<'a>(
-    reader: &mut Reader<'_>,
-    sources: &Sources<'a>,
-    stack: &StackSpec,
-    chain: &mut Vec<&'a str>,
-) -> Vec<Mount> {
-    let Some(name) = chain.last().copied() else {
-        return Vec::new();
-    };
-    let mut mounts = stack
-        .services
-        .get(name)
-        .map(|spec| spec.task.container.mounts.clone())
-        .unwrap_or_default();
-    for source in sources.get(name).into_iter().flatten() {
-        if let Next::Refused(message) = chain::next(chain, source.service) {
-            if let Some(message) = message {
-                reader.error(&source.field, message);
-            }
-            continue;
-        }
-        chain.push(source.service);
-        let taken = self::mounts(reader, sources, stack, chain);
-        chain.pop();
-        take(&mut mounts, taken, source.read_only);
-    }
-    mounts
+/// Follows `volumes_from`, once for each service.
+struct Resolver<'a> {
+    sources: &'a Sources<'a>,
+    stack: &'a StackSpec,
+    /// The mounts of each service that was visited, with those that it takes from others.
+    resolved: BTreeMap<&'a str, Vec<Mount>>,
+    taken: usize,
 }
 
-fn take(mounts: &mut Vec<Mount>, taken: Vec<Mount>, read_only: bool) {
-    for mount in taken {
-        match &mount.source {
-            _ if mounts.iter().any(|own| own.target == mount.target) => {}
-            MountSource::Tmpfs { .. } | MountSource::Volume { name: None, .. } => {}
-            MountSource::Bind { .. } | MountSource::Volume { .. } | MountSource::Image { .. } => {
+impl<'a> Resolver<'a> {
+    /// Resolves the last service of `chain`.
+    fn resolve(&mut self, reader: &mut Reader<'_>, chain: &mut Vec<&'a str>) {
+        let Some(name) = chain
+            .last()
+            .copied()
+            .filter(|name| !self.resolved.contains_key(name))
+        else {
+            return;
+        };
+        let own = self.stack.services.get(name);
+        let mut mounts = own
+            .map(|spec| spec.task.container.mounts.clone())
+            .unwrap_or_default();
+        let mut targets: BTreeSet<String> = mounts.iter().map(|mount| mount.target.clone()).collect();
+        for source in self.sources.get(name).into_iter().flatten() {
+            if let Some(message) = chain::refusal(chain, &source.service) {
+                reader.error(&source.field, message);
+                continue;
+            }
+            chain.push(&source.service);
+            self.resolve(reader, chain);
+            chain.pop();
+            let offered = self
+                .resolved
+                .get(source.service.as_str())
+                .map_or(&[][..], Vec::as_slice);
+            self.taken += offered.len();
+            if self.taken > MAX_TAKEN {
+                let message =
+                    format!("expected at most {MAX_TAKEN} mounts from other services in a stack, found more");
+                reader.error(&source.field, message);
+                break;
+            }
+            for mount in offered
+                .iter()
+                .filter(|mount| is_shared(mount) && targets.insert(mount.target.clone()))
+            {
                 mounts.push(Mount {
-                    read_only: mount.read_only || read_only,
-                    ..mount
+                    read_only: mount.read_only || source.read_only,
+                    ..mount.clone()
                 });
             }
         }
+        self.resolved.insert(name, mounts);
     }
+}
+
+fn is_shared(mount: &Mount) -> bool {
+    !matches!(
+        mount.source,
+        MountSource::Tmpfs { .. } | MountSource::Volume { name: None, .. }
+    )
 }

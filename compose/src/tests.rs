@@ -3,6 +3,8 @@
 //! `golden/NAME.yaml` is read (on top of `NAME.base.yaml` where there is one) and compared with
 //! `golden/NAME.expect`. `SHOAL_BLESS=1 cargo test -p shoal-compose` writes the expectations anew.
 
+mod large;
+
 use crate::{Diagnostic, FileError, Files, Loaded, Options, SourceFile, load};
 use proptest::prelude::*;
 use serde_json::Value;

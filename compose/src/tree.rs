@@ -3,6 +3,8 @@
 //! Made by `parse`, changed by `interpolate` and `merge`, read by `reader`. Scalars keep their text; their type is decided by
 //! who reads them.
 
+use std::collections::BTreeMap;
+
 /// Where something stands: the file's number in the report, line and column counted from 1.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct At {
@@ -144,7 +146,8 @@ pub(crate) fn same(a: &Node, b: &Node) -> bool {
             a.len() == b.len() && a.iter().zip(b).all(|(a, b)| same(a, b))
         }
         (Value::Mapping(a), Value::Mapping(b)) => {
-            let other = |key: &str| b.iter().find(|entry| entry.key == key);
+            let others: BTreeMap<&str, &Entry> = b.iter().map(|entry| (entry.key.as_str(), entry)).collect();
+            let other = |key: &str| others.get(key);
             a.len() == b.len()
                 && a.iter()
                     .all(|entry| other(&entry.key).is_some_and(|found| same(&entry.value, &found.value)))

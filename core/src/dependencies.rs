@@ -38,41 +38,48 @@ pub fn awaited(view: &StoreView, service: &Service) -> Option<String> {
 
 /// For services that are removed together: those that others of them depend on, and what they outlive.
 ///
-/// Each is given the time that the longest chain of its dependents may take.
+/// A service waits for its direct dependents, which wait for theirs. It is given the time that the longest chain of its
+/// dependents may take.
 pub(crate) fn removals(services: &[Arc<Service>], now: Timestamp) -> BTreeMap<ServiceId, Removal> {
-    let by_name: BTreeMap<&str, &ServiceId> = services
+    let by_name: BTreeMap<&str, &Service> = services
         .iter()
-        .map(|service| (service.spec.name.as_str(), &service.id))
+        .map(|service| (service.spec.name.as_str(), service.as_ref()))
+        .collect();
+    let dependencies = |service: &Service| -> Vec<&Service> {
+        let named = service.spec.depends_on.iter();
+        named
+            .filter_map(|other| by_name.get(other.service.as_str()).copied())
+            .collect()
+    };
+    let mut dependents: BTreeMap<&ServiceId, usize> = BTreeMap::new();
+    for other in services.iter().flat_map(|service| dependencies(service)) {
+        *dependents.entry(&other.id).or_default() += 1;
+    }
+    let mut ready: Vec<&Service> = by_name
+        .values()
+        .copied()
+        .filter(|service| !dependents.contains_key(&service.id))
         .collect();
     let mut removals: BTreeMap<ServiceId, Removal> = BTreeMap::new();
-    // A chain is no longer than there are services; services that depend on each other end there, too.
-    for _ in services {
-        let mut is_done = true;
-        for dependent in services {
-            let own = removals.get(&dependent.id).cloned();
-            let grace = dependent.spec.task.container.stop_grace.unwrap_or(STOP_GRACE);
-            let ends = own.as_ref().map_or(now, |own| own.until).after(grace + ENDING);
-            let named = dependent.spec.depends_on.iter();
-            for other in named.filter_map(|dependency| by_name.get(dependency.service.as_str())) {
-                let removal = removals.entry((*other).clone()).or_insert_with(|| Removal {
-                    after: BTreeSet::new(),
-                    until: now,
-                });
-                let before = removal.clone();
-                removal.until = removal.until.max(ends);
-                removal.after.insert(dependent.id.clone());
-                removal
-                    .after
-                    .extend(own.iter().flat_map(|own| own.after.iter().cloned()));
-                removal.after.remove(*other);
-                is_done &= before == *removal;
-            }
-        }
-        if is_done {
-            break;
+    // In topological order. The members of a cycle never become ready, so they do not wait for each other.
+    while let Some(dependent) = ready.pop() {
+        let grace = dependent.spec.task.container.stop_grace.unwrap_or(STOP_GRACE);
+        let ends = removals
+            .get(&dependent.id)
+            .map_or(now, |own| own.until)
+            .after(grace + ENDING);
+        for other in dependencies(dependent) {
+            let removal = removals.entry(other.id.clone()).or_insert_with(|| Removal {
+                after: BTreeSet::new(),
+                until: now,
+            });
+            removal.until = removal.until.max(ends);
+            removal.after.insert(dependent.id.clone());
+            let left = dependents.entry(&other.id).or_default();
+            *left = left.saturating_sub(1);
+            ready.extend((*left == 0).then_some(other));
         }
     }
-    removals.retain(|_, removal| !removal.after.is_empty());
     removals
 }
 

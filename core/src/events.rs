@@ -52,10 +52,11 @@ pub enum Subject {
     Service,
     Stack,
     Task,
+    User,
 }
 
 impl Subject {
-    pub const ALL: [Self; 8] = [
+    pub const ALL: [Self; 9] = [
         Self::Cluster,
         Self::Config,
         Self::Network,
@@ -64,6 +65,7 @@ impl Subject {
         Self::Service,
         Self::Stack,
         Self::Task,
+        Self::User,
     ];
 
     /// The word of `type=` and of the output.
@@ -77,6 +79,7 @@ impl Subject {
             Self::Service => "service",
             Self::Stack => "stack",
             Self::Task => "task",
+            Self::User => "user",
         }
     }
 }

@@ -15,6 +15,7 @@ pub mod dispatcher;
 pub mod events;
 pub mod explain;
 pub mod host_paths;
+pub mod limits;
 pub mod liveness;
 mod log_pattern;
 pub mod model;

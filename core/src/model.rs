@@ -22,6 +22,7 @@ pub mod service;
 pub mod stack;
 pub mod task;
 pub mod time;
+pub mod user;
 pub mod wait;
 pub mod wire;
 
@@ -62,8 +63,11 @@ pub use service::{
     Removal, RestartCondition, RestartPolicy, Revision, RevisionKey, Service, ServiceSpec, StartCondition,
     TaskSpec, UpdateConfig, UpdateOrder, UpdateState, UpdateStatus, VolumeNode,
 };
-pub use stack::{STACK_LABEL, Stack, StackNetwork, StackPayload, StackRevision, StackSpec};
+pub use stack::{
+    STACK_IMAGE_LABEL, STACK_LABEL, Stack, StackNetwork, StackPayload, StackRevision, StackSpec,
+};
 pub use task::{DesiredState, OUT_OF_MEMORY, Restarts, Slot, Task, TaskState, TaskStatus, UNHEALTHY};
 pub use time::{Timestamp, WallTime};
+pub use user::{Credential, User};
 pub use wait::{Wait, WaitCode, WaitOwner};
 pub use wire::{IpvlanFlag, IpvlanMode, MacvlanMode, WIRE_OPTIONS, Wire, WireError, WireKind};

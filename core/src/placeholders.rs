@@ -14,8 +14,8 @@ mod types;
 
 use crate::{
     model::{
-        ContainerSpec, Content, Labels, MountSource, Node, NodeId, PayloadKind, PayloadUse, Service,
-        ServiceId, Slot, Task, TaskSpec,
+        ContainerSpec, Content, Labels, MountSource, Node, NodeId, PayloadKind, PayloadUse,
+        STACK_IMAGE_LABEL, STACK_LABEL, Service, ServiceId, ServiceSpec, Slot, Task, TaskSpec,
     },
     refusal::FieldFault,
     store::StoreView,
@@ -23,11 +23,21 @@ use crate::{
 };
 use parse::{Others, parse};
 use run::{Lookup, Sources, run};
-use std::{borrow::Cow, cell::LazyCell, collections::BTreeMap};
+use std::{
+    borrow::Cow,
+    cell::{Cell, LazyCell},
+    collections::BTreeMap,
+    sync::Arc,
+};
 use types::{Fact, Function};
 
 /// The length of a task's id.
 const ID_LENGTH: usize = 25;
+
+/// The work that all placeholders of one spec may do together, in bytes looked at: this much, and `WORK_PER_BYTE` for each
+/// byte of their texts and of the labels. A request therefore costs the leader time in proportion to its size.
+const SPEC_WORK: usize = 1 << 20;
+const WORK_PER_BYTE: usize = 256;
 
 /// What placeholders stand for in one task.
 #[derive(Clone, Debug)]
@@ -42,6 +52,9 @@ pub(crate) struct Facts {
     task_id: String,
     task_name: String,
     slot: String,
+    service: Option<Arc<Service>>,
+    /// The work that is left for all texts together. If absent, each text has its own limit.
+    work: Option<Cell<usize>>,
 }
 
 impl Facts {
@@ -77,7 +90,10 @@ impl Facts {
             service_id: id.to_string(),
             service_name: service_name.to_owned(),
             labels: service
-                .map(|service| service.spec.labels.clone())
+                .map(|service| {
+                    let stack = service.stack.as_ref().and_then(|id| view.stack(id));
+                    labels(&service.spec, stack.map(|stack| stack.spec.name.as_str()))
+                })
                 .unwrap_or_default(),
             node_id,
             hostname: description.map(|it| it.hostname.clone()).unwrap_or_default(),
@@ -86,16 +102,18 @@ impl Facts {
             task_id: String::new(),
             task_name: String::new(),
             slot,
+            service: service.cloned(),
+            work: None,
         }
     }
 
-    /// For checks before there is a task: one character for each.
-    fn sample() -> Self {
+    /// For checks before there is a task: the real labels, and one character for each other fact.
+    pub(crate) fn sample(labels: Labels) -> Self {
         let sample = || "1".to_owned();
         Self {
             service_id: sample(),
             service_name: sample(),
-            labels: Labels::new(),
+            labels,
             node_id: sample(),
             hostname: sample(),
             os: sample(),
@@ -103,6 +121,8 @@ impl Facts {
             task_id: sample(),
             task_name: sample(),
             slot: sample(),
+            service: None,
+            work: None,
         }
     }
 
@@ -127,6 +147,39 @@ impl Facts {
         Ok(String::from_utf8_lossy(&filled).into_owned())
     }
 
+    /// Fills in the name of a volume. Older releases did not add a stack's labels: a service that has a volume under the
+    /// name which they produced keeps that volume.
+    fn fill_volume(&self, text: &str) -> Result<String, String> {
+        let name = self.fill(text, Others::Refused)?;
+        let Some(service) = self
+            .service
+            .as_ref()
+            .filter(|service| service.spec.labels != self.labels)
+        else {
+            return Ok(name);
+        };
+        let older = Self {
+            labels: service.spec.labels.clone(),
+            ..self.clone()
+        };
+        let is_in_use = |older: &String| {
+            let mut known = service.volume_nodes.values();
+            *older != name && known.any(|found| found.volumes.contains(older))
+        };
+        Ok(older
+            .fill(text, Others::Refused)
+            .ok()
+            .filter(is_in_use)
+            .unwrap_or(name))
+    }
+
+    /// Adds to the shared work limit in proportion to `bytes` of input.
+    fn allow_work(&self, bytes: usize) {
+        if let Some(work) = &self.work {
+            work.set(work.get().saturating_add(bytes.saturating_mul(WORK_PER_BYTE)));
+        }
+    }
+
     fn fill_with(&self, text: &str, others: Others, lookup: &Lookup<'_>) -> Result<Vec<u8>, String> {
         let nodes = parse(text, others)?;
         let sources = Sources {
@@ -138,16 +191,45 @@ impl Facts {
     }
 }
 
+/// Returns the labels that placeholders see: the service's own, and those that Swarm adds to the services of a stack. The
+/// latter are not stored, so they change no spec.
+pub(crate) fn labels(spec: &ServiceSpec, stack: Option<&str>) -> Labels {
+    let mut labels = spec.labels.clone();
+    if let Some(stack) = stack {
+        for (key, value) in [
+            (STACK_LABEL, stack),
+            (STACK_IMAGE_LABEL, spec.task.container.image.as_str()),
+        ] {
+            labels.entry(key.to_owned()).or_insert_with(|| value.to_owned());
+        }
+    }
+    labels
+}
+
+/// The kind of text in a container's spec, which decides how it is filled in.
+#[derive(Clone, Copy, Debug)]
+enum Text {
+    Variable,
+    VolumeName,
+    Other,
+}
+
 /// Fills in what a container's spec has. What cannot be filled in stays as it is, and is returned with its field. Most specs
 /// have no placeholder, and need no facts.
 fn fill_in(spec: &mut ContainerSpec, facts: impl FnOnce() -> Facts) -> Vec<FieldFault> {
     let facts = LazyCell::new(facts);
     let mut faults = Vec::new();
-    let mut fill = |field: std::fmt::Arguments<'_>, text: &mut String, others: Others| {
+    let mut fill = |field: std::fmt::Arguments<'_>, text: &mut String, kind: Text| {
         if !text.contains("{{") {
             return;
         }
-        match facts.fill(text, others) {
+        facts.allow_work(text.len());
+        let filled = match kind {
+            Text::Variable => facts.fill(text, Others::Kept),
+            Text::VolumeName => facts.fill_volume(text),
+            Text::Other => facts.fill(text, Others::Refused),
+        };
+        match filled {
             Ok(filled) => *text = filled,
             Err(message) => faults.push(FieldFault {
                 unsupported: false,
@@ -157,26 +239,27 @@ fn fill_in(spec: &mut ContainerSpec, facts: impl FnOnce() -> Facts) -> Vec<Field
         }
     };
     for (name, value) in &mut spec.env {
-        fill(format_args!("env.{name}"), value, Others::Kept);
+        fill(format_args!("env.{name}"), value, Text::Variable);
     }
     if let Some(hostname) = &mut spec.hostname {
-        fill(format_args!("hostname"), hostname, Others::Refused);
+        fill(format_args!("hostname"), hostname, Text::Other);
     }
     for (n, mount) in spec.mounts.iter_mut().enumerate() {
+        if let MountSource::Volume { name: Some(name), .. } = &mut mount.source {
+            fill(format_args!("mounts[{n}].source"), name, Text::VolumeName);
+        }
         let mut fill = |name: &str, text: &mut String| {
-            fill(format_args!("mounts[{n}].{name}"), text, Others::Refused);
+            fill(format_args!("mounts[{n}].{name}"), text, Text::Other);
         };
         fill("target", &mut mount.target);
         match &mut mount.source {
             MountSource::Bind { path, .. } => fill("source", path),
             MountSource::Volume {
-                name,
                 subpath,
                 driver,
                 labels,
                 ..
             } => {
-                name.iter_mut().for_each(|name| fill("source", name));
                 subpath.iter_mut().for_each(|path| fill("subpath", path));
                 for value in driver.options.values_mut() {
                     fill("driver", value);
@@ -190,9 +273,15 @@ fn fill_in(spec: &mut ContainerSpec, facts: impl FnOnce() -> Facts) -> Vec<Field
 }
 
 /// A spec as its checks see it, something in the place of each placeholder; those that do not exist are added to the faults.
-pub(crate) fn checked(faults: &mut Vec<FieldFault>, spec: &ContainerSpec) -> ContainerSpec {
+pub(crate) fn checked(faults: &mut Vec<FieldFault>, spec: &ContainerSpec, labels: Labels) -> ContainerSpec {
     let mut spec = spec.clone();
-    faults.extend(fill_in(&mut spec, Facts::sample));
+    let label_bytes = labels.iter().map(|(key, value)| key.len() + value.len()).sum();
+    let facts = Facts {
+        work: Some(Cell::new(SPEC_WORK)),
+        ..Facts::sample(labels)
+    };
+    facts.allow_work(label_bytes);
+    faults.extend(fill_in(&mut spec, || facts));
     spec
 }
 
@@ -231,7 +320,7 @@ pub(crate) fn volume_name(
         let mut facts = facts.clone();
         facts.task_id = id.repeat(ID_LENGTH);
         facts.task_name.clone_from(&facts.task_id);
-        facts.fill(text, Others::Refused).ok()
+        facts.fill_volume(text).ok()
     };
     // Whatever a template does with a task's id or name, it shows in what comes out for two tasks.
     for_task("a").filter(|name| for_task("b").as_ref() == Some(name))
@@ -246,9 +335,8 @@ pub(crate) struct Payloads<'a> {
 }
 
 impl<'a> Payloads<'a> {
-    /// `contents` in the order of the spec. Without facts, to find out whether they can be filled in.
-    pub(crate) fn new(spec: &'a ContainerSpec, contents: &[&'a Content], facts: Option<Facts>) -> Self {
-        let facts = facts.unwrap_or_else(Facts::sample);
+    /// `contents` in the order of the spec.
+    pub(crate) fn new(spec: &'a ContainerSpec, contents: &[&'a Content], facts: Facts) -> Self {
         let uses = spec.payloads.iter();
         let mut filled = spec.clone();
         let _checked_before = fill_in(&mut filled, || facts.clone());

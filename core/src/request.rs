@@ -14,11 +14,13 @@ mod node;
 mod pause;
 mod payload;
 mod powers;
+mod replicas;
 mod service;
 mod stack;
 #[cfg(test)]
 mod tests;
 mod transaction;
+mod user;
 mod volumes;
 
 use crate::{
@@ -36,6 +38,7 @@ pub use cluster::{UNLOCK_KEY_DIGITS, UNLOCK_KEY_PREFIX, upgrade};
 pub use container::{ContainerChange, ContainerUpdate};
 pub use pause::UpdateTarget;
 use transaction::Transaction;
+pub use user::UserChange;
 
 /// Changes in one user's transaction; a larger one would hold up everyone else's.
 pub const MAX_CHANGES: usize = 10_000;
@@ -176,6 +179,7 @@ pub enum Request {
     },
     /// Replaces the unlock key. Refused while autolock is off.
     RotateUnlockKey,
+    ChangeUser(UserChange),
 }
 
 /// What a request did.
@@ -268,6 +272,7 @@ pub fn plan(
     let changes = tx.finish();
     formats::check(&changes, version)?;
     powers::check(view, &changes)?;
+    replicas::check(view, &changes)?;
     if changes.len() > MAX_CHANGES {
         return Err(Refusal::new(
             RefusalCode::TooLarge,
@@ -344,6 +349,7 @@ fn write(tx: &mut Transaction<'_>, request: &Request) -> Result<Response, Refusa
         Request::Retire { node, raft_id } => manager::retire(tx, node, *raft_id),
         Request::RotateJoinToken { role } => cluster::rotate_join_token(tx, *role),
         Request::RotateUnlockKey => cluster::rotate_unlock_key(tx),
+        Request::ChangeUser(change) => user::change(tx, change),
     }
 }
 

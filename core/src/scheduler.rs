@@ -207,26 +207,48 @@ impl Scheduler {
             } else {
                 let refused = chooser.refused(&self.table);
                 tasks.insert(id);
-                // Those parked before wait for what these wait for now.
-                tasks.extend(self.parked.remove(key).into_iter().flat_map(|group| group.tasks));
-                used += tasks.len();
-                let detail = refused.tell(&demand);
-                for id in &tasks {
-                    hold_back(draft, id, refused.code(), detail.clone());
-                }
-                let group = Parked {
-                    demand,
-                    tasks,
-                    refused,
-                };
-                self.parked.insert(key.clone(), group);
-                return used;
+                return used - 1 + self.park(draft, (key, tasks), (demand, refused), budget - used + 1);
             }
         }
         if !tasks.is_empty() {
             self.pending.insert(key.clone(), tasks);
         }
         used
+    }
+
+    /// Parks up to `budget` tasks of a group that no node takes, and returns their number. The others stay pending.
+    fn park(
+        &mut self,
+        draft: &mut Draft<'_>,
+        (key, mut tasks): (&RevisionKey, BTreeSet<TaskId>),
+        (demand, refused): (Demand, Refused),
+        budget: usize,
+    ) -> usize {
+        let mut parked = match self.parked.remove(key) {
+            Some(group) if group.refused.code() == refused.code() => group.tasks,
+            // Tasks that were parked for another reason get the new one.
+            Some(mut group) => {
+                tasks.append(&mut group.tasks);
+                BTreeSet::new()
+            }
+            None => BTreeSet::new(),
+        };
+        let detail = refused.tell(&demand);
+        let count = tasks.len().min(budget);
+        for id in std::iter::from_fn(|| tasks.pop_first()).take(count) {
+            hold_back(draft, &id, refused.code(), detail.clone());
+            parked.insert(id);
+        }
+        if !tasks.is_empty() {
+            self.pending.insert(key.clone(), tasks);
+        }
+        let group = Parked {
+            demand,
+            tasks: parked,
+            refused,
+        };
+        self.parked.insert(key.clone(), group);
+        count
     }
 
     /// Counts a placement, and gives the generic resources that go with it. Whoever was held back before may now be held

@@ -5,6 +5,7 @@
 
 mod capabilities;
 mod container;
+mod cycles;
 mod external_ca;
 mod hooks;
 mod names;
@@ -18,7 +19,8 @@ mod tests;
 pub use capabilities::CAPABILITIES;
 pub use network::network;
 pub use payload::{MAX_CONFIG_BYTES, MAX_SECRET_BYTES};
-pub use service::{MAX_REPLICAS, service};
+pub use service::service;
+pub(crate) use service::{scaled, service_of_stack};
 pub use stack::stack;
 
 use crate::{
@@ -54,6 +56,9 @@ pub const MAX_GENERIC_KINDS: usize = 64;
 
 /// Bytes of a problem, or of what would help.
 const MAX_PROBLEM_BYTES: usize = 1024;
+
+/// Faults that are collected of one object; users see only the first few.
+const MAX_FAULTS: usize = 1000;
 
 /// The check of a signal that a user names.
 pub fn signal(signal: &str) -> Vec<FieldFault> {
@@ -251,6 +256,9 @@ struct Faults {
 
 impl Faults {
     fn invalid(&mut self, field: impl Into<String>, message: impl Into<String>) {
+        if self.found.len() >= MAX_FAULTS {
+            return;
+        }
         self.found.push(FieldFault {
             unsupported: false,
             field: field.into(),

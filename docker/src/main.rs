@@ -28,6 +28,7 @@ mod plugins;
 mod reading;
 mod refusal;
 mod request;
+mod revocation;
 mod server;
 mod services;
 mod session;

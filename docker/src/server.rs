@@ -11,7 +11,7 @@ use crate::{
     calls::App,
     reading,
     refusal::Refusal,
-    request, tls,
+    request, revocation, tls,
 };
 use barrier::Barrier;
 use http::{HeaderValue, Request, StatusCode};
@@ -31,6 +31,7 @@ use tokio::{
     signal::unix::{SignalKind, signal},
     task::JoinSet,
 };
+use tokio_rustls::server::TlsStream;
 
 /// Connections at a time: each costs a few descriptors and some memory. Further ones wait until one ends.
 const MOST_CONNECTIONS: usize = 1024;
@@ -117,9 +118,37 @@ async fn serve(client: Client, app: App, reads: bool) {
     match client {
         Client::Unix(stream) => talk(barrier.wrap(stream), barrier, app, reads).await,
         Client::Tcp(stream, folder) => match tls::accept(&folder, stream).await {
-            Ok(stream) => talk(stream, barrier, app, reads).await,
+            Ok(stream) => serve_tls(stream, barrier, app).await,
             Err(error) => tracing::warn!(%error, "a client of another machine is not let in"),
         },
+    }
+}
+
+async fn serve_tls(stream: TlsStream<TcpStream>, barrier: Barrier, app: App) {
+    let Some(certificate) = revocation::cluster_certificate(&stream) else {
+        return talk(stream, barrier, app, false).await;
+    };
+    let shoald = app.shoald.clone();
+    if let Some(reason) = revocation::refusal(&shoald, &certificate).await {
+        return refuse(stream, reason).await;
+    }
+    let serve = async move |stream| talk(stream, barrier, app, false).await;
+    revocation::serve_until_revoked(stream, (&shoald, &certificate), serve).await;
+}
+
+/// Responds to one request with the reason, and closes the connection.
+async fn refuse(stream: TlsStream<TcpStream>, reason: String) {
+    let service = service_fn(|_| {
+        let mut response = Refusal::new(StatusCode::FORBIDDEN, reason.clone()).answer();
+        add_headers(&mut response);
+        std::future::ready(Ok::<_, Infallible>(response))
+    });
+    let serving = http1::Builder::new()
+        .timer(TokioTimer::new())
+        .keep_alive(false)
+        .serve_connection(TokioIo::new(stream), service);
+    if let Err(error) = serving.await {
+        tracing::debug!(%error, "a refused client went away");
     }
 }
 

@@ -6,12 +6,14 @@
 
 mod layer;
 mod on_behalf;
+mod revocation;
 #[cfg(test)]
 mod tests;
 
 pub use layer::{AccessLayer, REQUEST_ID};
 pub(crate) use layer::{answer, guarded};
 pub(crate) use on_behalf::ON_BEHALF_OF;
+pub(crate) use revocation::check_admin;
 
 use crate::driver::Handle;
 use http::{HeaderMap, HeaderValue};
@@ -119,6 +121,7 @@ impl Guard {
     /// first. While that fails, as when the manager has just started, the caller is told to try again: a node that is
     /// refused ends its tasks.
     pub async fn admit(&self, path: &str, peer: &Peer) -> Result<(), Box<Details>> {
+        self.learn_revocations(path, peer).await?;
         // One state for both questions: a newer one knows the caller that this one has refused.
         let view = self.handle.view();
         let checked = self.check_in(&view, path, peer);
@@ -211,6 +214,9 @@ impl Guard {
 
     /// Does the certificate say more than the store does here?
     fn may_be_newer(&self, view: &StoreView, peer: &Peer) -> bool {
+        if let Some(identity) = self.admin_of(peer) {
+            return check_admin(view, identity).is_err();
+        }
         let Some((id, role, _)) = self.node_of(peer) else {
             return false;
         };
@@ -264,6 +270,7 @@ impl Guard {
             return Err(Box::new(Details::of(ErrorCode::Unauthenticated, message)));
         }
         let Party::Node { id, role } = &identity.party else {
+            check_admin(view, identity)?;
             return Ok(&[Access::Admin]);
         };
         let Some(node) = view.node(id) else {
@@ -302,7 +309,7 @@ fn forbidden(path: &str, peer: &Peer, allow: &[Access]) -> Details {
         Peer::Socket { .. } => "the local socket".to_owned(),
         Peer::Certified { identity, .. } => match &identity.party {
             Party::Node { id, .. } => format!("node {id}"),
-            Party::Admin { name } => format!("administrator {name}"),
+            Party::Admin { name, .. } => format!("administrator {name}"),
         },
     };
     Details::of(

@@ -201,7 +201,7 @@ impl Manager {
         let routes = services(&parts, &guard, mounted);
         let router = parts.router(&guard, routes.clone());
         let routes = guarded(routes, Arc::clone(&guard), router);
-        let connections = server::accept(listener, tls, shutdown.child_token());
+        let connections = server::accept(listener, tls, Arc::clone(&guard), shutdown.child_token());
         let server = serve(routes.clone(), connections, shutdown.clone());
         let mut tasks = JoinSet::new();
         tasks.spawn(parts.transport().run(outbox));

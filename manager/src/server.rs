@@ -1,17 +1,18 @@
 //! The manager's listener: TLS 1.3 on each connection, then gRPC over it.
 //!
 //! The caller owns the socket. Handshakes run beside each other, bounded in number and time, so that a
-//! silent or slow peer keeps nobody else out. A connection ends with the certificate that it was made with.
+//! silent or slow peer keeps nobody else out. A connection ends when its certificate expires or is revoked.
 
 mod bounds;
 #[cfg(test)]
 mod tests;
 
-use crate::access::Peer;
+use crate::access::{Guard, Peer};
 use bounds::{Bounds, Life, NAMELESS_LIFE, Place};
+use futures::future::{BoxFuture, FutureExt as _, MaybeDone, maybe_done};
 use shoal_api::identity::{Identity, Validity};
 use std::{
-    io,
+    fmt, io,
     pin::Pin,
     sync::Arc,
     task::{Context, Poll},
@@ -41,11 +42,12 @@ const BACKLOG: usize = 64;
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// A connection whose peer has proved who it is, or has shown nothing.
-#[derive(Debug)]
 pub struct Connection {
     stream: TlsStream<TcpStream>,
     peer: Peer,
     life: Life,
+    /// `MaybeDone` stays ready once it has resolved.
+    revoked: MaybeDone<BoxFuture<'static, ()>>,
     _place: Place,
 }
 
@@ -53,13 +55,14 @@ pub struct Connection {
 pub fn accept(
     listener: TcpListener,
     config: Arc<rustls::ServerConfig>,
+    guard: Arc<Guard>,
     shutdown: CancellationToken,
 ) -> ReceiverStream<io::Result<Connection>> {
     let (ready, connections) = mpsc::channel(BACKLOG);
     let acceptor = TlsAcceptor::from(config);
     let bound = Arc::new(Semaphore::new(HANDSHAKES));
     tokio::spawn(async move {
-        let accepting = accept_all(listener, acceptor, bound, ready);
+        let accepting = accept_all(listener, acceptor, guard, bound, ready);
         shutdown.run_until_cancelled(accepting).await;
     });
     ReceiverStream::new(connections)
@@ -68,6 +71,7 @@ pub fn accept(
 async fn accept_all(
     listener: TcpListener,
     acceptor: TlsAcceptor,
+    guard: Arc<Guard>,
     handshakes: Arc<Semaphore>,
     ready: mpsc::Sender<io::Result<Connection>>,
 ) {
@@ -88,8 +92,9 @@ async fn accept_all(
             continue;
         };
         let (acceptor, ready, bounds) = (acceptor.clone(), ready.clone(), bounds.clone());
+        let guard = Arc::clone(&guard);
         tokio::spawn(async move {
-            match timeout(HANDSHAKE, handshake(acceptor, socket, &bounds)).await {
+            match timeout(HANDSHAKE, handshake(acceptor, socket, &bounds, guard)).await {
                 // An error means that the server has stopped.
                 Ok(Ok(connection)) => drop(ready.send(Ok(connection)).await),
                 Ok(Err(error)) => tracing::debug!(%from, %error, "a TLS handshake failed"),
@@ -100,7 +105,12 @@ async fn accept_all(
     }
 }
 
-async fn handshake(acceptor: TlsAcceptor, socket: TcpStream, bounds: &Bounds) -> io::Result<Connection> {
+async fn handshake(
+    acceptor: TlsAcceptor,
+    socket: TcpStream,
+    bounds: &Bounds,
+    guard: Arc<Guard>,
+) -> io::Result<Connection> {
     socket.set_nodelay(true)?;
     let stream = acceptor.accept(socket).await?;
     let shown = stream
@@ -121,12 +131,22 @@ async fn handshake(acceptor: TlsAcceptor, socket: TcpStream, bounds: &Bounds) ->
     let place = bounds
         .connection(&peer)
         .ok_or_else(|| io::Error::other("the peer has too many connections"))?;
+    let watched = peer.clone();
     Ok(Connection {
         stream,
         peer,
         life,
+        revoked: maybe_done(async move { guard.revoked(&watched).await }.boxed()),
         _place: place,
     })
+}
+
+impl fmt::Debug for Connection {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Connection")
+            .field("peer", &self.peer)
+            .finish_non_exhaustive()
+    }
 }
 
 impl Connected for Connection {
@@ -147,6 +167,10 @@ impl AsyncRead for Connection {
         if self.life.is_over(cx) {
             let reason = "the connection has outlived its certificate, or was opened without one";
             return Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, reason)));
+        }
+        if self.revoked.poll_unpin(cx).is_ready() {
+            let reason = "the connection's certificate was revoked";
+            return Poll::Ready(Err(io::Error::new(io::ErrorKind::PermissionDenied, reason)));
         }
         Pin::new(&mut self.stream).poll_read(cx, buf)
     }

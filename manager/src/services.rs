@@ -14,6 +14,7 @@ pub mod members;
 pub(crate) mod payloads;
 #[cfg(test)]
 mod tests;
+pub(crate) mod users;
 pub mod watch;
 
 use crate::driver::WriteError;
@@ -82,7 +83,8 @@ fn public(object: Object) -> Object {
         | Object::Task(_)
         | Object::Stack(_)
         | Object::Network(_)
-        | Object::Payload(_) => object,
+        | Object::Payload(_)
+        | Object::User(_) => object,
         Object::PayloadVersion(version) => Object::PayloadVersion(Arc::new(PayloadVersion {
             content: Content::default(),
             ..PayloadVersion::clone(&version)

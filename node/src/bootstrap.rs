@@ -165,6 +165,16 @@ impl Bootstrap for BootstrapService {
         Ok(Response::new(v1::UnlockResponse {}))
     }
 
+    async fn check_certificate(
+        &self,
+        request: Request<v1::CheckCertificateRequest>,
+    ) -> Result<Response<v1::CheckCertificateResponse>, Status> {
+        self.roles
+            .check_certificate(request.into_inner())
+            .await
+            .map(Response::new)
+    }
+
     async fn status(&self, _: Request<v1::StatusRequest>) -> Result<Response<v1::StatusResponse>, Status> {
         let state = self.roles.status().await;
         let of_containers = state.of_containers.iter();
@@ -221,6 +231,8 @@ fn cluster_spec(request: &v1::InitRequest) -> Result<ClusterSpec, Status> {
         snapshot_interval: request.snapshot_interval.unwrap_or(default.snapshot_interval),
         max_snapshots: request.max_snapshots.unwrap_or(default.max_snapshots),
         autolock: request.autolock,
+        // No older release has issued certificates for a new cluster.
+        legacy_admins: false,
         external_cas: request.external_cas.iter().cloned().map(Into::into).collect(),
         task_history_limit: request.task_history_limit.unwrap_or(default.task_history_limit),
         heartbeat_period: request

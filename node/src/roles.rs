@@ -4,6 +4,7 @@
 //! listener, with the node's certificate.
 
 mod autolock;
+mod certificates;
 mod founding;
 mod keeper;
 mod leaving;
@@ -207,7 +208,10 @@ impl Roles {
         }
         if self.config.dev {
             let spec = InitSpec {
-                cluster: ClusterSpec::default(),
+                cluster: ClusterSpec {
+                    legacy_admins: false,
+                    ..ClusterSpec::default()
+                },
                 listen: None,
                 advertise: self.config.advertise.clone(),
                 data_path: None,

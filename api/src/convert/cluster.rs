@@ -67,6 +67,7 @@ impl From<ClusterSpec> for v1::ClusterSpec {
             snapshot_interval: Some(spec.snapshot_interval),
             max_snapshots: Some(spec.max_snapshots),
             autolock: Some(spec.autolock),
+            legacy_admins: Some(spec.legacy_admins),
             external_cas: Some(v1::ExternalCas {
                 list: spec.external_cas.into_iter().map(Into::into).collect(),
             }),
@@ -97,6 +98,7 @@ impl TryFrom<v1::ClusterSpec> for ClusterSpec {
             snapshot_interval: spec.snapshot_interval.unwrap_or(default.snapshot_interval),
             max_snapshots: spec.max_snapshots.unwrap_or(default.max_snapshots),
             autolock: spec.autolock.unwrap_or(default.autolock),
+            legacy_admins: spec.legacy_admins.unwrap_or(default.legacy_admins),
             external_cas: external_cas.into_iter().map(Into::into).collect(),
         })
     }

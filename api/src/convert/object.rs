@@ -6,7 +6,9 @@ use super::{Malformed, enumerated, optional, parsed, required, same_variants};
 use crate::v1;
 use shoal_core::{
     dispatcher::Position,
-    model::{Cluster, Network, Node, Payload, PayloadVersion, Revision, Service, Stack, Task, WallTime},
+    model::{
+        Cluster, Network, Node, Payload, PayloadVersion, Revision, Service, Stack, Task, User, WallTime,
+    },
     store::{Event, EventKind, Kind, Object, ObjectKey},
 };
 use std::sync::Arc;
@@ -22,7 +24,8 @@ same_variants!(
     Stack,
     Network,
     Payload,
-    PayloadVersion
+    PayloadVersion,
+    User
 );
 same_variants!(EventKind, v1::EventKind, Created, Updated, Removed);
 
@@ -57,6 +60,7 @@ impl From<Object> for v1::Object {
             Object::Network(it) => Wire::Network(Arc::unwrap_or_clone(it).into()),
             Object::Payload(it) => Wire::Payload(Arc::unwrap_or_clone(it).into()),
             Object::PayloadVersion(it) => Wire::PayloadVersion(Arc::unwrap_or_clone(it).into()),
+            Object::User(it) => Wire::User(Arc::unwrap_or_clone(it).into()),
         };
         Self { object: Some(wire) }
     }
@@ -89,6 +93,7 @@ impl TryFrom<v1::Object> for Object {
             Some(Wire::PayloadVersion(it)) => PayloadVersion::try_from(it)
                 .map(Self::from)
                 .map_err(|e| e.within("payload_version")),
+            Some(Wire::User(it)) => User::try_from(it).map(Self::from).map_err(|e| e.within("user")),
             None => Err(Malformed::new("object", "is of a kind not known here")),
         }
     }
@@ -107,6 +112,7 @@ impl From<ObjectKey> for v1::ObjectKey {
             ObjectKey::Network(id) => Key::Network(id.to_string()),
             ObjectKey::Payload(id) => Key::Payload(id.to_string()),
             ObjectKey::PayloadVersion(key) => Key::PayloadVersion(key.into()),
+            ObjectKey::User(name) => Key::User(name),
         };
         Self { key: Some(key) }
     }
@@ -129,6 +135,7 @@ impl TryFrom<v1::ObjectKey> for ObjectKey {
             Some(Key::PayloadVersion(key)) => {
                 Ok(Self::PayloadVersion(required(Some(key), "payload_version")?))
             }
+            Some(Key::User(name)) => Ok(Self::User(name)),
             None => Err(Malformed::new("key", "is of a kind not known here")),
         }
     }

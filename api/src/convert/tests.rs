@@ -181,6 +181,7 @@ fn what_was_stored_before_there_were_networks_is_read() {
                 v1::object::Object::Stack(_)
                 | v1::object::Object::Network(_)
                 | v1::object::Object::Payload(_)
+                | v1::object::Object::User(_)
                 | v1::object::Object::PayloadVersion(_),
             )
             | None => continue,

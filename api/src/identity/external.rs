@@ -5,7 +5,7 @@
 
 use super::{
     ANY_MANAGER, IdentityError, key_digest, one_certificate,
-    peer::{Identity, Party, Validity, parse},
+    peer::{Identity, Party, Validity, key_digest_of, parse},
     tls::{provider, roots},
 };
 use rustls::{
@@ -14,13 +14,14 @@ use rustls::{
     pki_types::{CertificateDer, UnixTime},
     server::WebPkiClientVerifier,
 };
-use sha2::{Digest, Sha256};
 use shoal_core::model::{Role, WallTime};
 use std::{collections::BTreeSet, time::Duration};
 use x509_parser::{certificate::X509Certificate, extensions::GeneralName};
 
 const ROLE_UNIT: &str = "shoal-role-";
 const ISSUED_UNIT: &str = "shoal-issued-";
+/// Replaces `ISSUED_UNIT` in a user's certificate, which is valid only while the store lists its key.
+const RECORDED_UNIT: &str = "shoal-recorded-";
 
 const SECOND: i64 = 1_000_000_000;
 
@@ -85,11 +86,12 @@ impl ExternalRequest {
             Party::Admin { .. } => ("admin", Vec::new()),
         };
         let seconds = now.0 / SECOND;
+        let issued = identity.credential().map_or(ISSUED_UNIT, |_| RECORDED_UNIT);
         Ok(Self {
             csr_pem: csr_pem.to_owned(),
             common_name: identity.common_name(),
             organization: identity.cluster.to_string(),
-            units: [format!("{ROLE_UNIT}{role}"), format!("{ISSUED_UNIT}{seconds}")],
+            units: [format!("{ROLE_UNIT}{role}"), format!("{issued}{seconds}")],
             dns_names,
             identity: identity.clone(),
             key_digest: key_digest(csr_pem)?,
@@ -101,7 +103,7 @@ impl ExternalRequest {
     pub fn verify(&self, certificate_pem: &str, root_pem: &str, now: WallTime) -> Result<(), BadCertificate> {
         let der = one_certificate(certificate_pem, "a certificate")?;
         let certificate = parse(&der)?;
-        if Sha256::digest(certificate.public_key().raw)[..] != self.key_digest {
+        if key_digest_of(&certificate) != self.key_digest {
             return Err(BadCertificate::OtherKey);
         }
         if certificate.is_ca() {
@@ -201,14 +203,18 @@ pub(super) fn identity_of(certificate: &X509Certificate<'_>) -> Option<Identity>
     match unit(certificate, ROLE_UNIT)? {
         "manager" => Some(Identity::node(cluster, name.parse().ok()?, Role::Manager)),
         "worker" => Some(Identity::node(cluster, name.parse().ok()?, Role::Worker)),
-        "admin" => Some(Identity::admin(cluster, name)),
+        "admin" => {
+            let credential = unit(certificate, RECORDED_UNIT).map(|_| key_digest_of(certificate));
+            Some(Identity::client(cluster, name, credential))
+        }
         _ => None,
     }
 }
 
 /// The time of issue in a certificate's subject.
 pub(super) fn issued(certificate: &X509Certificate<'_>) -> Option<WallTime> {
-    let seconds: i64 = unit(certificate, ISSUED_UNIT)?.parse().ok()?;
+    let seconds = unit(certificate, ISSUED_UNIT).or_else(|| unit(certificate, RECORDED_UNIT))?;
+    let seconds: i64 = seconds.parse().ok()?;
     seconds.checked_mul(SECOND).map(WallTime)
 }
 

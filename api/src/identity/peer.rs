@@ -4,6 +4,7 @@
 //! holder and role is foreign, whoever signed it.
 
 use super::{BACKDATED, IdentityError, external, one_certificate};
+use sha2::{Digest, Sha256};
 use shoal_core::model::{ClusterId, NodeId, Role, WallTime};
 use x509_parser::{certificate::X509Certificate, extensions::GeneralName, prelude::FromDer};
 
@@ -11,6 +12,8 @@ const CLUSTER: &str = "shoal:cluster:";
 const NODE: &str = "shoal:node:";
 const CLIENT: &str = "shoal:client:";
 const ROLE: &str = "shoal:role:";
+/// Marks a certificate that is valid only while the store lists its key.
+const RECORDED: &str = "shoal:recorded";
 
 /// Who somebody is, by certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -25,9 +28,12 @@ pub enum Party {
         id: NodeId,
         role: Role,
     },
-    /// A client with the administrator's role; the name is for logs.
+    /// A client with the administrator's role.
     Admin {
         name: String,
+        /// The digest of the certificate's key, which must be a credential of the user `name`. Absent in legacy
+        /// certificates, which belong to no user.
+        credential: Option<[u8; 32]>,
     },
 }
 
@@ -39,16 +45,17 @@ impl Identity {
         }
     }
 
-    /// Characters that a URI or a log line would stumble over are left out of the name.
+    /// Returns the identity of a legacy administrator, who is no user.
     pub fn admin(cluster: ClusterId, name: &str) -> Self {
-        let name = name
-            .chars()
-            .filter(|c| c.is_ascii_alphanumeric() || "-_.@".contains(*c))
-            .take(64)
-            .collect();
+        Self::client(cluster, name, None)
+    }
+
+    /// Returns the identity of a user's certificate, or without a credential that of a legacy one.
+    pub fn client(cluster: ClusterId, name: &str, credential: Option<[u8; 32]>) -> Self {
+        let name = client_name(name);
         Self {
             cluster,
-            party: Party::Admin { name },
+            party: Party::Admin { name, credential },
         }
     }
 
@@ -84,6 +91,7 @@ impl Identity {
             },
             Some("admin") => Party::Admin {
                 name: after(CLIENT).unwrap_or_default().to_owned(),
+                credential: uris.contains(&RECORDED).then(|| key_digest_of(&certificate)),
             },
             Some(_) | None => {
                 return Err(IdentityError::Foreign {
@@ -94,7 +102,7 @@ impl Identity {
         Ok(Self { cluster, party })
     }
 
-    pub(super) fn uris(&self) -> [String; 3] {
+    pub(super) fn uris(&self) -> Vec<String> {
         let (holder, role) = match &self.party {
             Party::Node {
                 id,
@@ -104,19 +112,29 @@ impl Identity {
                 id,
                 role: Role::Manager,
             } => (format!("{NODE}{id}"), "manager"),
-            Party::Admin { name } => (format!("{CLIENT}{name}"), "admin"),
+            Party::Admin { name, .. } => (format!("{CLIENT}{name}"), "admin"),
         };
-        [
+        let mut uris = vec![
             format!("{CLUSTER}{}", self.cluster),
             holder,
             format!("{ROLE}{role}"),
-        ]
+        ];
+        uris.extend(self.credential().map(|_| RECORDED.to_owned()));
+        uris
+    }
+
+    /// Returns the key digest of a user's certificate.
+    pub fn credential(&self) -> Option<[u8; 32]> {
+        match self.party {
+            Party::Admin { credential, .. } => credential,
+            Party::Node { .. } => None,
+        }
     }
 
     pub(super) fn common_name(&self) -> String {
         match &self.party {
             Party::Node { id, .. } => id.to_string(),
-            Party::Admin { name } => name.clone(),
+            Party::Admin { name, .. } => name.clone(),
         }
     }
 
@@ -124,6 +142,17 @@ impl Identity {
     pub(super) fn manager_name(&self) -> String {
         format!("manager.{}.shoal", self.cluster)
     }
+}
+
+/// Returns a client's name as a certificate carries it: without the characters that are unsafe in a URI or a log line.
+pub fn client_name(name: &str) -> String {
+    let is_safe = |c: &char| c.is_ascii_alphanumeric() || "-_.@".contains(*c);
+    name.chars().filter(is_safe).take(64).collect()
+}
+
+/// Returns the SHA-256 of a certificate's public key, as `key_digest` does for its request.
+pub(super) fn key_digest_of(certificate: &X509Certificate<'_>) -> [u8; 32] {
+    Sha256::digest(certificate.public_key().raw).into()
 }
 
 /// From when to when a certificate is valid.

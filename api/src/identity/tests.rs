@@ -85,6 +85,7 @@ fn certificates_say_who_their_holder_is() {
     assert_eq!(
         admin.party,
         Party::Admin {
+            credential: None,
             name: "annsmith@laptop".to_owned()
         }
     );

@@ -186,10 +186,9 @@ impl CreateIsolation {
 
 impl UpdateIsolation {
     pub(super) fn apply(self, container: &mut ContainerSpec) {
-        container
-            .devices
-            .retain(|device| !self.device_rm.contains(&device.path));
-        container.cdi.names.retain(|name| !self.device_rm.contains(name));
+        let removed: std::collections::BTreeSet<String> = self.device_rm.into_iter().collect();
+        container.devices.retain(|device| !removed.contains(&device.path));
+        container.cdi.names.retain(|name| !removed.contains(name));
         add_devices(container, self.device_add);
         change(
             &mut container.device_rules,
@@ -203,14 +202,15 @@ impl UpdateIsolation {
 }
 
 fn add_devices(container: &mut ContainerSpec, added: Vec<DeviceArg>) {
+    let (mut of_host, mut named) = (Vec::new(), Vec::new());
     for device in added {
         match device {
-            DeviceArg::Host(device) => {
-                replace(&mut container.devices, vec![device], |device| device.path.clone());
-            }
-            DeviceArg::Cdi(name) => change(&mut container.cdi.names, &[], vec![name]),
+            DeviceArg::Host(device) => of_host.push(device),
+            DeviceArg::Cdi(name) => named.push(name),
         }
     }
+    replace(&mut container.devices, of_host, |device| device.path.clone());
+    change(&mut container.cdi.names, &[], named);
 }
 
 fn mac_address(text: &str) -> Result<MacArg, String> {

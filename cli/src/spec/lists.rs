@@ -8,7 +8,7 @@ use super::{
     mounts::mount,
     networks::{self, NetworkArg, network},
     payloads::{CreatePayloads, UpdatePayloads},
-    ports::{PortPattern, Ports, port_pattern, ports},
+    ports::{PortPattern, Ports, flatten, port_pattern, ports},
     values::{Pair, host, pair, preference, ulimit},
 };
 use crate::input::read_commented;
@@ -20,7 +20,10 @@ use anyhow::{Context, Result};
 use clap::Args;
 use shoal_core::model::{DnsSpec, Labels, Mount, Preference, ServiceSpec, Ulimit};
 use shoal_core::written::Comments;
-use std::{collections::BTreeMap, net::IpAddr};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::IpAddr,
+};
 
 #[derive(Clone, Debug, Default, Args)]
 pub(crate) struct CreateLists {
@@ -114,12 +117,7 @@ impl CreateLists {
         add_labels(&mut spec.labels, self.label);
         add_labels(&mut container.labels, self.container_label);
         add_labels(&mut container.sysctls, self.sysctl);
-        for mount in self.mount {
-            if container.mounts.iter().any(|other| other.target == mount.target) {
-                return Err(format!("--mount: {} is mounted twice", mount.target));
-            }
-            container.mounts.push(mount);
-        }
+        add_mounts(&mut container.mounts, self.mount).map_err(|error| format!("--mount: {error}"))?;
         self.payloads.apply(&mut container.payloads)?;
         self.isolation.apply(container);
         container.groups = self.group;
@@ -132,7 +130,7 @@ impl CreateLists {
         container.cap_add = self.cap_add;
         container.cap_drop = self.cap_drop;
         container.ulimits.extend(self.ulimit);
-        spec.ports = self.publish.into_iter().flat_map(|ports| ports.0).collect();
+        spec.ports = flatten("--publish", self.publish)?;
         spec.task.placement.constraints = self.constraint;
         spec.task.placement.preferences = self.placement_pref;
         networks::change(spec, &[], self.network)
@@ -253,30 +251,25 @@ impl UpdateLists {
         own: &dyn Fn(&str) -> Option<String>,
     ) -> std::result::Result<(), String> {
         let container = &mut spec.task.container;
-        container.env.retain(|name, _| !self.env_rm.contains(name));
+        remove_keys(&mut container.env, &self.env_rm);
         for Pair { key, value } in self.env_add {
             match value.or_else(|| own(&key)) {
                 Some(value) => container.env.insert(key, value),
                 None => container.env.remove(&key),
             };
         }
-        spec.labels.retain(|key, _| !self.label_rm.contains(key));
+        remove_keys(&mut spec.labels, &self.label_rm);
         add_labels(&mut spec.labels, self.label_add);
-        container
-            .labels
-            .retain(|key, _| !self.container_label_rm.contains(key));
+        remove_keys(&mut container.labels, &self.container_label_rm);
         add_labels(&mut container.labels, self.container_label_add);
-        container
-            .sysctls
-            .retain(|name, _| !has_key(&self.sysctl_rm, name));
+        remove_keys(&mut container.sysctls, keys(&self.sysctl_rm));
         add_labels(&mut container.sysctls, self.sysctl_add);
-        container
-            .ulimits
-            .retain(|name, _| !has_key(&self.ulimit_rm, name));
+        remove_keys(&mut container.ulimits, keys(&self.ulimit_rm));
         container.ulimits.extend(self.ulimit_add);
+        let unmounted: BTreeSet<String> = self.mount_rm.into_iter().collect();
         container
             .mounts
-            .retain(|mount| !self.mount_rm.contains(&mount.target));
+            .retain(|mount| !unmounted.contains(&mount.target));
         replace(&mut container.mounts, self.mount_add, |mount| {
             mount.target.clone()
         });
@@ -298,10 +291,11 @@ impl UpdateLists {
         let removed = self.publish_rm;
         spec.ports
             .retain(|port| !removed.iter().any(|pattern| pattern.matches(port)));
-        let added = self.publish_add.into_iter().flat_map(|ports| ports.0);
-        change(&mut spec.ports, &[], added.collect());
-        let reserved = &mut spec.task.generic_reservations;
-        reserved.retain(|kind, _| !has_key(&self.generic_resource_rm, kind));
+        change(&mut spec.ports, &[], flatten("--publish-add", self.publish_add)?);
+        remove_keys(
+            &mut spec.task.generic_reservations,
+            keys(&self.generic_resource_rm),
+        );
         let placement = &mut spec.task.placement;
         change(
             &mut placement.constraints,
@@ -320,21 +314,43 @@ impl UpdateLists {
 /// Updates the added or the dropped capabilities. What the `opposite` flag names leaves the list, in any spelling.
 fn change_capabilities(list: &mut Vec<String>, named: &[String], opposite: &[String]) {
     let bare = |name: &str| name.to_ascii_uppercase().trim_start_matches("CAP_").to_owned();
-    let has = |names: &[String], name: &str| names.iter().any(|other| bare(other) == bare(name));
-    if has(named, "RESET") {
+    let set = |names: &[String]| -> BTreeSet<String> { names.iter().map(|name| bare(name)).collect() };
+    if set(named).contains("RESET") {
         list.clear();
     }
-    list.retain(|name| !has(opposite, name));
-    for name in named {
-        if bare(name) != "RESET" && !has(list, name) {
-            list.push(name.clone());
-        }
+    let opposite = set(opposite);
+    list.retain(|name| !opposite.contains(&bare(name)));
+    let mut present = set(list);
+    let new = named
+        .iter()
+        .filter(|name| bare(name) != "RESET" && present.insert(bare(name)));
+    list.extend(new.cloned());
+}
+
+/// Returns the keys of values that are `KEY` or `KEY=VALUE`: Docker removes by either.
+fn keys(values: &[String]) -> impl Iterator<Item = &str> {
+    values.iter().filter_map(|text| text.split('=').next())
+}
+
+pub(crate) fn remove_keys<V>(map: &mut BTreeMap<String, V>, keys: impl IntoIterator<Item = impl AsRef<str>>) {
+    for key in keys {
+        map.remove(key.as_ref());
     }
 }
 
-/// Whether one of the values is `KEY` or `KEY=VALUE`: Docker removes by either.
-fn has_key(values: &[String], key: &str) -> bool {
-    values.iter().any(|text| text.split('=').next() == Some(key))
+/// Appends mounts, and refuses a target that is already mounted.
+pub(crate) fn add_mounts(
+    mounts: &mut Vec<Mount>,
+    added: impl IntoIterator<Item = Mount>,
+) -> Result<(), String> {
+    let mut targets: BTreeSet<String> = mounts.iter().map(|mount| mount.target.clone()).collect();
+    for mount in added {
+        if !targets.insert(mount.target.clone()) {
+            return Err(format!("{} is mounted twice", mount.target));
+        }
+        mounts.push(mount);
+    }
+    Ok(())
 }
 
 fn removed_host(text: &str) -> Result<(String, Option<String>), String> {
@@ -351,18 +367,18 @@ fn add_labels(labels: &mut Labels, pairs: Vec<Pair>) {
     }
 }
 
-pub(super) fn change<T: PartialEq>(list: &mut Vec<T>, removed: &[T], added: Vec<T>) {
+pub(super) fn change<T: Ord + Clone>(list: &mut Vec<T>, removed: &[T], added: Vec<T>) {
+    let removed: BTreeSet<&T> = removed.iter().collect();
     list.retain(|item| !removed.contains(item));
-    for item in added {
-        if !list.contains(&item) {
-            list.push(item);
-        }
-    }
+    let mut present: BTreeSet<T> = list.iter().cloned().collect();
+    list.extend(added.into_iter().filter(|item| present.insert(item.clone())));
 }
 
-pub(super) fn replace<T, K: PartialEq>(list: &mut Vec<T>, added: Vec<T>, key: impl Fn(&T) -> K) {
+pub(super) fn replace<T, K: Ord>(list: &mut Vec<T>, added: Vec<T>, key: impl Fn(&T) -> K) {
+    let mut places: BTreeMap<K, usize> = list.iter().map(&key).zip(0..).collect();
     for item in added {
-        match list.iter_mut().find(|old| key(old) == key(&item)) {
+        let place = *places.entry(key(&item)).or_insert(list.len());
+        match list.get_mut(place) {
             Some(old) => *old = item,
             None => list.push(item),
         }

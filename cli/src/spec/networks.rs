@@ -124,6 +124,8 @@ pub(crate) fn change(
         }
     }
     let wants_default = added.contains(&NetworkArg::Default);
+    let names = task.networks.iter().map(|place| place.network.clone());
+    let mut places: std::collections::BTreeMap<String, usize> = names.zip(0..).collect();
     for wanted in added {
         let joins = task.container.network == NetworkMode::Networks;
         match (wanted, (joins, task.networks.first())) {
@@ -136,7 +138,8 @@ pub(crate) fn change(
             }
             (NetworkArg::Share(service), _) if task.container.network_service == Some(service.clone()) => {}
             (NetworkArg::Join(place), (true, _)) => {
-                match task.networks.iter_mut().find(|old| old.network == place.network) {
+                let at = *places.entry(place.network.clone()).or_insert(task.networks.len());
+                match task.networks.get_mut(at) {
                     Some(old) => *old = place,
                     None => task.networks.push(place),
                 }

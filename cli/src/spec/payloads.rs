@@ -6,6 +6,7 @@ use super::{lists::replace, values::fields};
 use crate::complete::{Names, names};
 use clap::Args;
 use shoal_core::model::{PayloadKind, PayloadUse};
+use std::collections::BTreeSet;
 
 /// Where relative targets of secrets are.
 const SECRETS: &str = "/run/secrets/";
@@ -41,8 +42,9 @@ pub(super) struct UpdatePayloads {
 
 impl CreatePayloads {
     pub(super) fn apply(self, used: &mut Vec<PayloadUse>) -> Result<(), String> {
+        let mut targets: BTreeSet<String> = used.iter().map(|payload| payload.target.clone()).collect();
         for payload in self.secret.into_iter().chain(self.config) {
-            if used.iter().any(|other| other.target == payload.target) {
+            if !targets.insert(payload.target.clone()) {
                 return Err(format!(
                     "--{}: {} is there twice",
                     payload.kind.name(),
@@ -57,10 +59,11 @@ impl CreatePayloads {
 
 impl UpdatePayloads {
     pub(super) fn apply(self, used: &mut Vec<PayloadUse>) {
+        let [secrets, configs] = [self.secret_rm, self.config_rm].map(BTreeSet::from_iter);
         used.retain(|payload| {
             let removed = match payload.kind {
-                PayloadKind::Secret => &self.secret_rm,
-                PayloadKind::Config => &self.config_rm,
+                PayloadKind::Secret => &secrets,
+                PayloadKind::Config => &configs,
             };
             !removed.contains(&payload.source)
         });

@@ -3,7 +3,10 @@
 //! As in Swarm a port is published on every node unless its mode is host, and one without a published number is
 //! given one.
 
-use shoal_core::model::{PortMode, Protocol, PublishedPort};
+use shoal_core::{
+    limits::MAX_PORTS,
+    model::{PortMode, Protocol, PublishedPort},
+};
 use std::{net::IpAddr, ops::RangeInclusive};
 
 /// What one value of `--publish` asks for: several ports where it names ranges.
@@ -19,9 +22,13 @@ pub(crate) struct PortPattern {
 
 impl PortPattern {
     pub(crate) fn matches(&self, port: &PublishedPort) -> bool {
-        self.ports.iter().any(|named| {
-            named.target == port.target
-                && (self.any_protocol || named.protocol == port.protocol)
+        // The targets are a range.
+        let found = self
+            .ports
+            .binary_search_by_key(&port.target, |named| named.target);
+        found.is_ok_and(|place| {
+            let named = &self.ports[place];
+            (self.any_protocol || named.protocol == port.protocol)
                 && (named.published == 0 || named.published == port.published)
         })
     }
@@ -29,7 +36,7 @@ impl PortPattern {
 
 pub(crate) fn port_pattern(text: &str) -> Result<PortPattern, String> {
     Ok(PortPattern {
-        ports: ports(text)?.0,
+        ports: expand(text)?,
         any_protocol: !text.contains('/') && !text.contains("protocol="),
     })
 }
@@ -44,6 +51,26 @@ struct Written<'a> {
 }
 
 pub(crate) fn ports(text: &str) -> Result<Ports, String> {
+    let ports = expand(text)?;
+    check_count(ports.len())?;
+    Ok(Ports(ports))
+}
+
+/// Returns the ports of all values of a flag.
+pub(crate) fn flatten(flag: &str, values: Vec<Ports>) -> Result<Vec<PublishedPort>, String> {
+    check_count(values.iter().map(|ports| ports.0.len()).sum())
+        .map_err(|error| format!("{flag}: {error}"))?;
+    Ok(values.into_iter().flat_map(|ports| ports.0).collect())
+}
+
+fn check_count(count: usize) -> Result<(), String> {
+    match count {
+        0..=MAX_PORTS => Ok(()),
+        _ => Err(format!("expected at most {MAX_PORTS} ports, found {count}")),
+    }
+}
+
+fn expand(text: &str) -> Result<Vec<PublishedPort>, String> {
     let written = if text.contains('=') {
         long(text)?
     } else {
@@ -82,7 +109,7 @@ pub(crate) fn ports(text: &str) -> Result<Ports, String> {
         mode: written.mode,
         host_ip,
     });
-    Ok(Ports(ports.collect()))
+    Ok(ports.collect())
 }
 
 fn short(text: &str) -> Written<'_> {

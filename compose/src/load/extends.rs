@@ -2,7 +2,7 @@
 //!
 //! The rules are those of merging files. Chains end at a bound, and one that comes back to itself is named.
 
-use super::sources::{Place, Sources};
+use super::sources::{Place, Services, Sources};
 use crate::{
     chain::{self, Next},
     keys, merge, paths,
@@ -12,16 +12,16 @@ use crate::{
 use std::rc::Rc;
 
 impl Sources<'_, '_> {
-    pub(super) fn extend_all(&mut self, tree: Node, place: Place<'_>) -> Node {
+    pub(super) fn extend_all(&mut self, mut tree: Node, place: Place<'_>) -> Node {
         let extends = |entry: &Entry| entry.value.get("extends").is_some();
         match tree.get("services").map(|services| &services.value) {
             Some(Value::Mapping(services)) if services.iter().any(extends) => {}
             _ => return tree,
         }
-        let whole = Rc::new(tree);
-        let mut tree = (*whole).clone();
+        let whole = services_of(tree.clone());
         for entry in entries_of(&mut tree, "services").into_iter().flatten() {
-            if extends(entry) {
+            // Running out of room was reported.
+            if extends(entry) && self.has_room() {
                 let mut chain = vec![entry.key.clone()];
                 if let Some(service) = self.extended((&whole, ""), &entry.key, place, &mut chain) {
                     entry.value = service;
@@ -34,12 +34,12 @@ impl Sources<'_, '_> {
     /// A service of `tree` on top of what it extends; `file` is the tree's path, empty for the file in hand.
     fn extended(
         &mut self,
-        (tree, file): (&Rc<Node>, &str),
+        (tree, file): (&Rc<Services>, &str),
         name: &str,
         place: Place<'_>,
         chain: &mut Vec<String>,
     ) -> Option<Node> {
-        let service = tree.get("services")?.get(name)?;
+        let service = tree.get(name)?;
         let Some(extends) = service.get("extends").filter(|extends| !extends.is_null()) else {
             return Some(service.clone());
         };
@@ -60,11 +60,7 @@ impl Sources<'_, '_> {
             }
             return None;
         }
-        if other
-            .get("services")
-            .and_then(|services| services.get(&base))
-            .is_none()
-        {
+        if !other.contains_key(&base) {
             let file = if other_file.is_empty() {
                 "the file"
             } else {
@@ -106,7 +102,7 @@ impl Sources<'_, '_> {
         Some((service?, file.map(|file| paths::absolute(&file, folder, "/"))))
     }
 
-    fn extended_file(&mut self, field: &Field<'_>, path: &str, place: Place<'_>) -> Option<Rc<Node>> {
+    fn extended_file(&mut self, field: &Field<'_>, path: &str, place: Place<'_>) -> Option<Rc<Services>> {
         let key = (path.to_owned(), place.folder.to_owned());
         if let Some(known) = self.extended.get(&key) {
             return known.clone();
@@ -115,9 +111,21 @@ impl Sources<'_, '_> {
             let mut tree = self.with_values(tree, place.environment);
             merge::drop_resets(&mut tree);
             self.rebase(&mut tree, paths::folder_of(path), place.folder);
-            Rc::new(tree)
+            services_of(tree)
         });
         self.extended.insert(key, tree.clone());
         tree
     }
+}
+
+fn services_of(mut tree: Node) -> Rc<Services> {
+    let entries = entries_of(&mut tree, "services")
+        .map(std::mem::take)
+        .unwrap_or_default();
+    Rc::new(
+        entries
+            .into_iter()
+            .map(|entry| (entry.key, entry.value))
+            .collect(),
+    )
 }

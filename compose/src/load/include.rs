@@ -143,8 +143,10 @@ impl Sources<'_, '_> {
             let Some(own) = entries_of(tree, kind) else {
                 continue;
             };
+            let places: BTreeMap<String, usize> =
+                own.iter().map(|entry| entry.key.clone()).zip(0..).collect();
             for entry in brought {
-                match own.iter().find(|known| known.key == entry.key) {
+                match places.get(&entry.key).and_then(|place| own.get(*place)) {
                     None => own.push(entry),
                     Some(known) if same(&known.value, &entry.value) => {}
                     Some(_) => {

@@ -16,6 +16,9 @@ use std::{collections::BTreeMap, rc::Rc};
 /// Most further files of one stack; the largest known has 40.
 const MAX_FILES: usize = 200;
 
+/// The services of one file, by name.
+pub(super) type Services = BTreeMap<String, Node>;
+
 /// What a file is read with.
 #[derive(Clone, Copy)]
 pub(super) struct Place<'a> {
@@ -31,7 +34,7 @@ pub(super) struct Sources<'a, 'r> {
     pub(super) project: Option<String>,
     pub(super) skip_interpolation: bool,
     /// Files that services are extended from, by their path and the folder of the file that names them.
-    pub(super) extended: BTreeMap<(String, String), Option<Rc<Node>>>,
+    pub(super) extended: BTreeMap<(String, String), Option<Rc<Services>>>,
     pub(super) opened: usize,
     /// What extending and including copied.
     pub(super) spent: Cost,
@@ -73,12 +76,16 @@ impl Sources<'_, '_> {
         }
     }
 
+    pub(super) fn has_room(&self) -> bool {
+        self.spent.nodes <= MAX_NODES && self.spent.bytes <= MAX_ALIASED_BYTES
+    }
+
     /// Bounds what small files can grow to by naming large ones often.
     pub(super) fn spend(&mut self, field: &Field<'_>, node: &Node) -> bool {
         let cost = cost_of(node);
         self.spent.nodes = self.spent.nodes.saturating_add(cost.nodes);
         self.spent.bytes = self.spent.bytes.saturating_add(cost.bytes);
-        let fits = self.spent.nodes <= MAX_NODES && self.spent.bytes <= MAX_ALIASED_BYTES;
+        let fits = self.has_room();
         if !fits {
             let message = format!(
                 "extending and including add more than {MAX_NODES} values or {MAX_ALIASED_BYTES} bytes"

@@ -141,7 +141,7 @@ fn secrets(reader: &mut Reader<'_>, field: &Field<'_>, scope: &Scope<'_>) -> Vec
             None => {
                 let known = scope.payloads.names(PayloadKind::Secret);
                 let known = known.filter(|name| **name != source);
-                let meant = super::meant(&source, known);
+                let meant = super::meant(reader, &source, known);
                 let message = format!(
                     "not carried out: the file has no secret {source:?} with a file or a variable that is set{meant}"
                 );

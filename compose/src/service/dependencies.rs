@@ -2,14 +2,14 @@
 //!
 //! A service that others await to end, and that says nothing about restarts, runs once.
 
-use super::meant;
+use super::{by_name, meant};
 use crate::{
     keys,
     reader::{Field, Reader},
-    tree::Value,
+    tree::{Node, Value},
 };
 use shoal_core::model::{Dependency, RestartCondition, ServiceSpec, StackSpec, StartCondition};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 const CONDITIONS: &[(&str, StartCondition)] = &[
     ("service_started", StartCondition::Started),
@@ -20,6 +20,7 @@ const CONDITIONS: &[(&str, StartCondition)] = &[
 /// Settles the dependencies of the stack's services, once all of them are read.
 pub(crate) fn settle(reader: &mut Reader<'_>, services: &[(&str, Field<'_>)], stack: &mut StackSpec) {
     let mut awaited = BTreeSet::new();
+    let written = by_name(services);
     for (name, service) in services {
         let Some(depends) = service.node.get("depends_on").filter(|node| !node.is_null()) else {
             continue;
@@ -28,18 +29,18 @@ pub(crate) fn settle(reader: &mut Reader<'_>, services: &[(&str, Field<'_>)], st
             continue;
         }
         let field = Field::new(depends, format!("{}.depends_on", service.path));
-        let mut dependencies: Vec<Dependency> = Vec::new();
+        let (mut dependencies, mut seen) = (Vec::new(), BTreeSet::new());
         for (dependency, required, inner) in read(reader, &field) {
             let other = &dependency.service;
             if stack.services.contains_key(other) {
                 if dependency.condition == StartCondition::Completed {
                     awaited.insert(other.clone());
                 }
-                if !dependencies.iter().any(|known| known.service == *other) {
+                if seen.insert(other.clone()) {
                     dependencies.push(dependency);
                 }
             } else if required {
-                missing(reader, &inner, other, services);
+                missing(reader, &inner, other, &written);
             }
         }
         if let Some(spec) = stack.services.get_mut(*name) {
@@ -90,16 +91,14 @@ fn read<'a>(reader: &mut Reader<'_>, field: &Field<'a>) -> Vec<(Dependency, bool
     all
 }
 
-fn missing(reader: &mut Reader<'_>, field: &Field<'_>, name: &str, services: &[(&str, Field<'_>)]) {
-    let Some((_, other)) = services.iter().find(|(other, _)| *other == name) else {
-        let names: Vec<String> = services.iter().map(|(name, _)| (*name).to_owned()).collect();
-        let hint = meant(name, &names);
+fn missing(reader: &mut Reader<'_>, field: &Field<'_>, name: &str, services: &BTreeMap<String, &Node>) {
+    let Some(other) = services.get(name) else {
+        let hint = meant(reader, name, services.keys());
         reader.error(field, format!("there is no service {name:?} to wait for{hint}"));
         return;
     };
     // One that cannot be read has its own message.
     if other
-        .node
         .get("profiles")
         .is_some_and(|profiles| !profiles.asks_nothing())
     {

@@ -12,6 +12,7 @@ use crate::{
 use shoal_core::model::{
     BindRecursive, Bytes, ContainerSpec, Labels, Mount, MountSource, Propagation, VolumeDriver,
 };
+use std::collections::BTreeMap;
 
 /// Takes the keys of this file; says whether `key` was one of them.
 pub(super) fn take(
@@ -25,6 +26,10 @@ pub(super) fn take(
         "tmpfs" => reader.one_or_list(field),
         _ => return false,
     };
+    let places = container.mounts.iter().enumerate();
+    let mut by_target: BTreeMap<String, usize> = places
+        .map(|(place, mount)| (paths::absolute(&mount.target, "", ""), place))
+        .collect();
     for item in items {
         let mount = match key {
             "tmpfs" => short_tmpfs(reader, &item),
@@ -52,8 +57,8 @@ pub(super) fn take(
         if mount.target.split('/').any(|part| part == "..") {
             mount.target.clone_from(&target);
         }
-        let mut others = container.mounts.iter_mut();
-        if let Some(other) = others.find(|other| paths::absolute(&other.target, "", "") == target) {
+        let place = *by_target.entry(target).or_insert(container.mounts.len());
+        if let Some(other) = container.mounts.get_mut(place) {
             if (&other.source, other.read_only) == (&mount.source, mount.read_only) {
                 continue;
             }
@@ -346,7 +351,7 @@ fn declared<'s>(
 ) -> Option<&'s Volume> {
     let volume = scope.volumes.get(name);
     if volume.is_none() {
-        let hint = meant(name, scope.volumes.keys());
+        let hint = meant(reader, name, scope.volumes.keys());
         reader.error(
             field,
             format!("the volume {name:?} is not declared under `volumes:`{hint}"),

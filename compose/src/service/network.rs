@@ -11,7 +11,10 @@ use crate::{
     tree::Value,
 };
 use shoal_core::model::{Addresses, MacAddress, NetworkMode, NetworkUse, PublishedPort};
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::{
+    collections::BTreeSet,
+    net::{IpAddr, Ipv4Addr, Ipv6Addr},
+};
 
 /// The keys as they were found; what they mean depends on each other and on the file's `networks`.
 #[derive(Default)]
@@ -98,7 +101,7 @@ pub(super) fn shared(reader: &mut Reader<'_>, field: &Field<'_>, scope: &Scope<'
     if let Some(container) = text.strip_prefix("container:") {
         let service = scope.containers.get(container);
         if service.is_none() {
-            let hint = meant(container, scope.containers.keys());
+            let hint = meant(reader, container, scope.containers.keys());
             let message = format!(
                 "not supported: no service of the file has the container_name {container:?}{hint}; \
                  only services of one stack share network, processes or IPC"
@@ -282,7 +285,7 @@ fn in_networks(
         (internal(&place.name), wanted)
     });
     let alone = places.len() == 1;
-    let mut uses: Vec<NetworkUse> = Vec::new();
+    let (mut uses, mut joined) = (Vec::new(), BTreeSet::new());
     for place in places {
         match scope.networks.get(&place.name) {
             Some(Declared::Predefined(predefined)) if alone => {
@@ -294,7 +297,7 @@ fn in_networks(
                     "Docker's own networks host, none and bridge cannot be joined beside others",
                 );
             }
-            Some(Declared::Network(_)) if uses.iter().any(|other| other.network == place.name) => {
+            Some(Declared::Network(_)) if !joined.insert(place.name.clone()) => {
                 reader.error(&place.field, format!("{} is joined twice", place.name));
             }
             Some(Declared::Network(_)) => uses.push(NetworkUse {
@@ -314,7 +317,7 @@ fn undeclared(reader: &mut Reader<'_>, place: &Place<'_>, scope: &Scope<'_>) {
     let name = &place.name;
     let hint = match Predefined::named(name) {
         Some(_) => format!("; did you mean network_mode: {name}?"),
-        None => meant(name, scope.networks.keys()),
+        None => meant(reader, name, scope.networks.keys()),
     };
     let message = format!("the network {name:?} is not declared under `networks:`{hint}");
     reader.error(&place.field, message);

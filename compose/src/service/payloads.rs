@@ -9,6 +9,7 @@ use crate::{
     tree::Value,
 };
 use shoal_core::model::{ContainerSpec, PayloadKind, PayloadUse};
+use std::collections::BTreeSet;
 
 const READABLE: u32 = 0o444;
 
@@ -24,21 +25,21 @@ pub(super) fn take(
         "configs" => PayloadKind::Config,
         _ => return false,
     };
+    let mut targets: BTreeSet<String> = container
+        .payloads
+        .iter()
+        .map(|used| used.target.clone())
+        .collect();
     for item in reader.list(field) {
         let Some(payload) = read(reader, &item, kind) else {
             continue;
         };
-        let mut declared = scope.payloads.names(kind);
-        if !declared.any(|name| *name == payload.source) {
-            let hint = meant(&payload.source, scope.payloads.names(kind));
+        if !scope.payloads.declares(kind, &payload.source) {
+            let hint = meant(reader, &payload.source, scope.payloads.names(kind));
             let (word, name) = (kind.name(), &payload.source);
             let message = format!("the {word} {name:?} is not declared under `{key}:`{hint}");
             reader.error(&item, message);
-        } else if container
-            .payloads
-            .iter()
-            .any(|other| other.target == payload.target)
-        {
+        } else if !targets.insert(payload.target.clone()) {
             reader.error(&item, format!("{} is there twice", payload.target));
         } else {
             container.payloads.push(payload);

@@ -9,14 +9,18 @@ use crate::{
     reader::{Field, Reader},
     tree::Value,
 };
-use shoal_core::model::{NetworkMode, PortMode, Protocol, PublishedPort};
-use std::{net::IpAddr, ops::RangeInclusive};
+use shoal_core::{
+    limits::MAX_PORTS,
+    model::{NetworkMode, PortMode, Protocol, PublishedPort},
+};
+use std::{collections::BTreeSet, net::IpAddr, ops::RangeInclusive};
 
-/// Most ports of one service, ranges written out.
-const MAX_PORTS: usize = 1024;
+/// Ports that a service may repeat: merged files do so, and each repetition of a range takes time.
+const MAX_REPEATED: usize = 4 * MAX_PORTS;
 
 pub(super) fn read(reader: &mut Reader<'_>, field: &Field<'_>, network: NetworkMode) -> Vec<PublishedPort> {
     let mut ports: Vec<PublishedPort> = Vec::new();
+    let (mut seen, mut repeated) = (BTreeSet::new(), 0);
     for item in reader.list(field) {
         let Some(written) = (match item.is_mapping() {
             true => long(reader, &item),
@@ -25,16 +29,18 @@ pub(super) fn read(reader: &mut Reader<'_>, field: &Field<'_>, network: NetworkM
             continue;
         };
         for port in spread(reader, &item, &written) {
-            if ports.len() >= MAX_PORTS {
-                reader.error(&item, format!("more than {MAX_PORTS} ports"));
-                return ports;
-            }
             let port = match network {
                 NetworkMode::Host => on_host_network(reader, &item, port),
                 NetworkMode::Networks | NetworkMode::None | NetworkMode::Service => port,
             };
-            if !ports.contains(&port) {
+            if seen.insert(port) {
                 ports.push(port);
+            } else {
+                repeated += 1;
+            }
+            if ports.len() > MAX_PORTS || repeated > MAX_REPEATED {
+                reader.error(&item, format!("expected at most {MAX_PORTS} ports, found more"));
+                return Vec::new();
             }
         }
     }
@@ -147,21 +153,20 @@ fn spread(reader: &mut Reader<'_>, field: &Field<'_>, written: &Written) -> Vec<
     let Some(host_ip) = host_address(reader, field, written.address.as_deref()) else {
         return Vec::new();
     };
-    let count = target.len();
-    let published: Vec<u16> = match published {
-        None => vec![0; count],
-        Some(range) => range.collect(),
-    };
     // One port of a container has the first of the range that is free.
-    let (published, last) = match (count, published.as_slice()) {
-        (1, [first, .., last]) => (vec![*first], *last),
-        _ => (published, 0),
+    let last = match &published {
+        Some(range) if target.len() == 1 && range.len() > 1 => *range.end(),
+        Some(range) if range.len() != target.len() => {
+            reader.error(field, "the published range and the target's differ in length");
+            return Vec::new();
+        }
+        Some(_) | None => 0,
     };
-    if published.len() != count {
-        reader.error(field, "the published range and the target's differ in length");
-        return Vec::new();
-    }
-    let ports = published.into_iter().zip(target);
+    let ports = published
+        .into_iter()
+        .flatten()
+        .chain(std::iter::repeat(0))
+        .zip(target);
     let ports = ports.map(|(published, target)| PublishedPort {
         published_last: last,
         target,

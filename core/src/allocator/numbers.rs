@@ -36,6 +36,7 @@ pub(crate) struct Lack {
 pub(crate) struct Numbers {
     pools: BTreeMap<NetworkId, Pool>,
     dropped: Dropped,
+    pub(crate) last_ports: super::ports::LastChosen,
 }
 
 #[derive(Debug)]
@@ -56,8 +57,8 @@ struct Pool {
 impl Numbers {
     pub(crate) fn new(dropped: Dropped) -> Self {
         Self {
-            pools: BTreeMap::new(),
             dropped,
+            ..Self::default()
         }
     }
 

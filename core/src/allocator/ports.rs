@@ -8,7 +8,11 @@ use crate::{
     refusal::{Refusal, RefusalCode},
     store::StoreView,
 };
-use std::{collections::BTreeSet, net::IpAddr, ops::RangeInclusive};
+use std::{
+    collections::{BTreeMap, BTreeSet, VecDeque},
+    net::IpAddr,
+    ops::RangeInclusive,
+};
 
 /// Where ports are chosen from; Swarm's range.
 const CHOSEN: RangeInclusive<u16> = 30_000..=32_767;
@@ -19,17 +23,24 @@ pub(crate) type Going = BTreeSet<ServiceId>;
 /// Ports that another service of the same transaction names: never chosen.
 pub(crate) type Asked = BTreeSet<(Protocol, u16)>;
 
+/// The last port that a transaction chose from each range. The next search continues there.
+pub(crate) type LastChosen = BTreeMap<(Protocol, u16, u16), u16>;
+
 /// The spec's ports with every number chosen. A number chosen before is kept, unless it is asked for by now. `old` is the
 /// service as it is.
 pub(crate) fn ports(
     view: &StoreView,
     spec: &ServiceSpec,
     old: Option<&Service>,
-    going: &Going,
-    asked: &Asked,
+    (going, asked): (&Going, &Asked),
+    last_chosen: &mut LastChosen,
 ) -> Result<Vec<PublishedPort>, Refusal> {
-    let own = old.map(|service| &service.id);
-    let mut kept: Vec<PublishedPort> = old.map_or_else(Vec::new, |service| service.endpoint.ports.clone());
+    let mut kept: BTreeMap<PublishedPort, VecDeque<u16>> = BTreeMap::new();
+    for port in old.into_iter().flat_map(|service| &service.endpoint.ports) {
+        kept.entry(unnumbered(port))
+            .or_default()
+            .push_back(port.published);
+    }
     let mut resolved: Vec<PublishedPort> = Vec::with_capacity(spec.ports.len());
     let chosen = spec.ports.iter().filter(|port| port.published_last == 0);
     let mut named: Asked = chosen.map(|port| (port.protocol, port.published)).collect();
@@ -43,8 +54,12 @@ pub(crate) fn ports(
                 let key = (wanted.protocol, published);
                 named.contains(&key) || asked.contains(&key)
             };
-            let kept_for = |old: &PublishedPort| is_choice_for(old, wanted) && !taken(old.published);
-            let before = kept.iter().position(kept_for);
+            let before = kept.get_mut(&unnumbered(wanted)).and_then(|numbers| {
+                let place = numbers
+                    .iter()
+                    .position(|number| choices.contains(number) && !taken(*number));
+                numbers.remove(place?)
+            });
             let free = |published: &u16| {
                 !taken(*published)
                     && view
@@ -53,16 +68,20 @@ pub(crate) fn ports(
                         .is_none()
             };
             port.published = match before {
-                Some(place) => kept.swap_remove(place).published,
-                None => choices.clone().find(free).ok_or_else(|| none_left(n, &choices))?,
+                Some(number) => number,
+                None => {
+                    let (first, last) = (*choices.start(), *choices.end());
+                    let cursor = last_chosen.entry((wanted.protocol, first, last)).or_insert(first);
+                    let found = (*cursor..=last).chain(first..*cursor).find(free);
+                    *cursor = found.ok_or_else(|| none_left(n, &choices))?;
+                    *cursor
+                }
             };
             named.insert((port.protocol, port.published));
         }
-        if let Some(other) = conflict(view, &port, own, going) {
-            return Err(conflicts(n, &port, other));
-        }
         resolved.push(port);
     }
+    check_conflicts(view, &resolved, old.map(|service| &service.id), going)?;
     Ok(resolved)
 }
 
@@ -75,31 +94,48 @@ fn choices(port: &PublishedPort) -> Option<RangeInclusive<u16>> {
     }
 }
 
-fn is_choice_for(old: &PublishedPort, port: &PublishedPort) -> bool {
-    let asked = PublishedPort {
-        published: port.published,
-        published_last: port.published_last,
-        ..*old
-    };
-    asked == *port && choices(port).is_some_and(|choices| choices.contains(&old.published))
+/// Returns the port without its published number.
+fn unnumbered(port: &PublishedPort) -> PublishedPort {
+    PublishedPort {
+        published: 0,
+        published_last: 0,
+        ..*port
+    }
 }
 
-/// Another service that has the port on some node for sure.
-fn conflict<'a>(
-    view: &'a StoreView,
-    port: &PublishedPort,
+/// Refuses the first port that another service has on some node for sure.
+fn check_conflicts(
+    view: &StoreView,
+    ports: &[PublishedPort],
     own: Option<&ServiceId>,
     going: &Going,
-) -> Option<&'a Service> {
-    let clashes = |other: &PublishedPort| {
-        (other.protocol, other.published) == (port.protocol, port.published)
-            && (other.mode == PortMode::Ingress || port.mode == PortMode::Ingress)
-            && meet(other.host_ip, port.host_ip)
-    };
-    view.services_on_port(port.protocol, port.published)
+) -> Result<(), Refusal> {
+    let numbers: Asked = ports.iter().map(|port| (port.protocol, port.published)).collect();
+    let others: BTreeMap<&ServiceId, &Service> = numbers
+        .iter()
+        .flat_map(|(protocol, number)| view.services_on_port(*protocol, *number))
         .filter(|service| Some(&service.id) != own && !going.contains(&service.id))
-        .find(|service| service.endpoint.ports.iter().any(clashes))
-        .map(AsRef::as_ref)
+        .map(|service| (&service.id, service.as_ref()))
+        .collect();
+    let mut held: BTreeMap<(Protocol, u16), Vec<(&PublishedPort, &Service)>> = BTreeMap::new();
+    for service in others.into_values() {
+        for port in &service.endpoint.ports {
+            held.entry((port.protocol, port.published))
+                .or_default()
+                .push((port, service));
+        }
+    }
+    for (n, port) in ports.iter().enumerate() {
+        let clashes = |other: &PublishedPort| {
+            (other.mode == PortMode::Ingress || port.mode == PortMode::Ingress)
+                && meet(other.host_ip, port.host_ip)
+        };
+        let mut holders = held.get(&(port.protocol, port.published)).into_iter().flatten();
+        if let Some((_, other)) = holders.find(|(other, _)| clashes(other)) {
+            return Err(conflicts(n, port, other));
+        }
+    }
+    Ok(())
 }
 
 /// Do two ports of one number meet on these addresses of a host? No address, or the unspecified one, is all of them.

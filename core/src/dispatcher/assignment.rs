@@ -159,7 +159,7 @@ pub fn contents(view: &StoreView, node: &NodeId, id: &TaskId) -> Result<Vec<Cont
     let versions = versions?;
     let stored: Vec<&Content> = versions.iter().map(|version| &version.content).collect();
     let facts = Facts::of(view, task);
-    let payloads = placeholders::Payloads::new(&revision.task.container, &stored, Some(facts));
+    let payloads = placeholders::Payloads::new(&revision.task.container, &stored, facts);
     let filled = versions.iter().map(|version| match version.template {
         true => payloads.fill(&version.content).map_err(refused),
         false => Ok(version.content.clone()),

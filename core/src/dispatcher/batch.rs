@@ -61,7 +61,11 @@ impl Batch {
                     });
                     batch.nodes.entry(node.id.clone()).or_insert(before);
                 }
-                Object::Revision(_) | Object::Stack(_) | Object::Payload(_) | Object::PayloadVersion(_) => {}
+                Object::Revision(_)
+                | Object::Stack(_)
+                | Object::Payload(_)
+                | Object::PayloadVersion(_)
+                | Object::User(_) => {}
             }
         }
         batch

@@ -209,6 +209,9 @@ impl Names<'_> {
                 let stack = self.stack(payload.stack.as_ref());
                 described(subject, id, &spec.name, stack, &spec.labels)
             }
+            Object::User(user) => {
+                described(Subject::User, &user.name, &user.name, Vec::new(), &Labels::new())
+            }
             Object::Revision(_) | Object::PayloadVersion(_) => return None,
         })
     }
@@ -324,6 +327,9 @@ fn updated(old: &Object, new: &Object) -> Option<Attributes> {
         (Object::Stack(old), Object::Stack(new)) => stack_updated(old, new),
         (Object::Network(old), Object::Network(new)) => network_updated(old, new),
         (Object::Payload(old), Object::Payload(new)) => payload_updated(old, new),
+        (Object::User(old), Object::User(new)) => {
+            Changes::default().or_if(old.credentials != new.credentials)
+        }
         _ => None,
     }
 }

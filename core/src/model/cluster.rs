@@ -41,6 +41,8 @@ pub struct ClusterSpec {
     pub autolock: bool,
     /// Services that sign the nodes' certificates, tried in this order. Empty if the managers sign them.
     pub external_cas: Vec<ExternalCa>,
+    /// Whether managers accept client certificates of older releases, which belong to no user and cannot be revoked singly.
+    pub legacy_admins: bool,
 }
 
 /// A CFSSL signing service.
@@ -66,6 +68,7 @@ impl Default for ClusterSpec {
             max_snapshots: 0,
             autolock: false,
             external_cas: Vec::new(),
+            legacy_admins: true,
         }
     }
 }

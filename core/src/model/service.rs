@@ -169,7 +169,7 @@ pub struct Placement {
     pub platforms: Vec<Platform>,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Preference {
     /// Spread over the values of a node or engine label (`node.labels.zone`).
     Spread(String),

@@ -13,6 +13,9 @@ use std::collections::BTreeMap;
 /// it, and whose name begins with the stack's, belongs to the stack.
 pub const STACK_LABEL: &str = "com.docker.stack.namespace";
 
+/// The label in which Docker's client records a service's image as the stack's file names it.
+pub const STACK_IMAGE_LABEL: &str = "com.docker.stack.image";
+
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Stack {
     pub id: StackId,

@@ -5,14 +5,14 @@
 
 use super::{
     slot::{Standing, standing_of},
-    tasks::{Heritage, create, is_in_the_way, is_live, of_slot, stop},
+    tasks::{Heritage, create, for_each_replica, is_in_the_way, is_live, of_slot, stop},
 };
 use crate::{
     model::{DesiredState, Service, Slot, Task},
     planner::Draft,
     store::StoreView,
 };
-use std::{collections::BTreeMap, sync::Arc};
+use std::sync::Arc;
 
 /// Does the task count for the service as it is? Tasks of earlier runs of a job or a container are history.
 pub(crate) fn is_of_run(service: &Service, task: &Task) -> bool {
@@ -64,48 +64,42 @@ pub(crate) fn reconcile(
     }
     let places = places(draft.view(), service);
     let most = usize::try_from(concurrent).unwrap_or(usize::MAX);
-    let runs = places.values().filter(|place| place.is_taken && place.is_busy);
+    let runs = places.iter().filter(|(_, place)| place.is_taken && place.is_busy);
     // A task of an earlier run that still stops holds the slot's next one back, so that making it adds none that runs. There
     // may be more of them than this run may have.
     let held = places
         .iter()
-        .filter(|(number, place)| **number <= completions && !place.is_taken && place.is_busy)
+        .filter(|(number, place)| *number <= completions && !place.is_taken && place.is_busy)
         .map(|(number, _)| *number)
         .take(most.saturating_sub(runs.count()));
-    let busy = places.values().filter(|place| place.is_busy).count();
+    let busy = places.iter().filter(|(_, place)| place.is_busy).count();
     let free = most.saturating_sub(busy);
+    let mut known = places.iter().peekable();
     let is_open = |number: &u32| {
-        places
-            .get(number)
-            .is_none_or(|place| !place.is_taken && !place.is_busy)
+        let place = known.next_if(|(other, _)| other == number);
+        place.is_none_or(|(_, place)| !place.is_taken && !place.is_busy)
     };
-    let open: Vec<u32> = held.chain((1..=completions).filter(is_open).take(free)).collect();
+    let open = held.chain((1..=completions).filter(is_open).take(free));
+    // One more than the budget allows tells that some are left.
+    let open: Vec<u32> = open.take(left.saturating_add(1)).collect();
     for number in open.iter().take(left) {
         create(draft, service, &Slot::Replica(*number), Heritage::default());
     }
     open.len() <= left
 }
 
-fn places(view: &StoreView, service: &Service) -> BTreeMap<u32, Place> {
-    let mut by_slot: BTreeMap<u32, Vec<Arc<Task>>> = BTreeMap::new();
-    for task in view.tasks_of_service(&service.id) {
-        if let Slot::Replica(number) = task.slot {
-            by_slot.entry(number).or_default().push(task.clone());
-        }
-    }
-    let place = |mut tasks: Vec<Arc<Task>>| {
-        tasks.sort_by_key(|task| task.sequence);
+/// Returns the slots that have tasks, sorted by number.
+fn places(view: &StoreView, service: &Service) -> Vec<(u32, Place)> {
+    let mut places = Vec::new();
+    for_each_replica(view, service, |number, tasks| {
         let is_busy = tasks
             .iter()
             .any(|task| is_live(task) || is_in_the_way(view, task));
-        tasks.retain(|task| is_of_run(service, task));
-        let is_taken = standing_of(view, tasks.iter()) != Standing::Vacant;
-        Place { is_taken, is_busy }
-    };
-    by_slot
-        .into_iter()
-        .map(|(number, tasks)| (number, place(tasks)))
-        .collect()
+        let of_run = tasks.iter().copied().filter(|task| is_of_run(service, task));
+        let is_taken = standing_of(view, of_run) != Standing::Vacant;
+        places.push((number, Place { is_taken, is_busy }));
+    });
+    places
 }
 
 /// Removes the slots that an earlier run had beyond `completions`. False if some are left.

@@ -5,95 +5,88 @@
 
 use super::{
     slot::{Standing, standing_of},
-    tasks::{Heritage, create, is_live, stop},
+    tasks::{Heritage, create, for_each_replica, is_live, of_slot, stop},
 };
 use crate::{
-    model::{DesiredState, NodeId, Service, Slot, Task, TaskState},
+    model::{DesiredState, NodeId, Service, Slot, TaskState},
     planner::Draft,
     store::StoreView,
 };
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-};
+use std::{cmp::Ordering, collections::BTreeMap};
 
 /// Brings the number of slots to `replicas`, creating or removing at most `budget` of them. False if
 /// more remains to be done.
 pub(crate) fn reconcile(draft: &mut Draft<'_>, service: &Service, replicas: u32, budget: usize) -> bool {
     let slots = occupied(draft.view(), service);
     let wanted = usize::try_from(replicas).unwrap_or(usize::MAX);
-    if slots.len() < wanted {
-        fill(draft, service, &slots, wanted - slots.len(), budget)
-    } else {
-        remove(draft, service, slots, wanted, budget)
+    let difference = wanted.abs_diff(slots.len());
+    match slots.len().cmp(&wanted) {
+        Ordering::Equal => {}
+        Ordering::Less => {
+            for number in free_numbers(&slots, difference.min(budget)) {
+                create(draft, service, &Slot::Replica(number), Heritage::default());
+            }
+        }
+        Ordering::Greater => {
+            for number in least_useful(slots, difference.min(budget)) {
+                for task in of_slot(draft.view(), service, &Slot::Replica(number)) {
+                    stop(draft, &task, DesiredState::Remove, "its service was scaled down");
+                }
+            }
+        }
     }
+    difference <= budget
 }
 
 /// An occupied slot, as far as its usefulness goes.
 #[derive(Debug)]
-struct Occupied {
+struct Occupied<'a> {
     number: u32,
     live: bool,
     running: bool,
-    node: Option<NodeId>,
+    node: Option<&'a NodeId>,
 }
 
-fn occupied(view: &StoreView, service: &Service) -> Vec<Occupied> {
-    let mut by_slot: BTreeMap<u32, Vec<Arc<Task>>> = BTreeMap::new();
-    for task in view.tasks_of_service(&service.id) {
-        if let Slot::Replica(number) = task.slot {
-            by_slot.entry(number).or_default().push(task.clone());
-        }
-    }
-    by_slot
-        .into_iter()
-        .filter_map(|(number, mut tasks)| {
-            tasks.sort_by_key(|task| task.sequence);
-            let standing = standing_of(view, tasks.iter());
-            let live = tasks.iter().rev().find(|task| is_live(task));
-            (standing != Standing::Vacant).then(|| Occupied {
-                number,
-                live: standing == Standing::Live,
-                running: live.is_some_and(|task| task.status.state == TaskState::Running),
-                node: live.and_then(|task| task.node.clone()),
-            })
-        })
-        .collect()
+fn occupied<'a>(view: &'a StoreView, service: &Service) -> Vec<Occupied<'a>> {
+    let mut slots = Vec::new();
+    for_each_replica(view, service, |number, tasks| {
+        let standing = standing_of(view, tasks.iter().copied());
+        let live = tasks.iter().rev().find(|task| is_live(task));
+        slots.extend((standing != Standing::Vacant).then(|| Occupied {
+            number,
+            live: standing == Standing::Live,
+            running: live.is_some_and(|task| task.status.state == TaskState::Running),
+            node: live.and_then(|task| task.node.as_ref()),
+        }));
+    });
+    slots
 }
 
-fn fill(draft: &mut Draft<'_>, service: &Service, slots: &[Occupied], missing: usize, budget: usize) -> bool {
-    let taken: BTreeSet<u32> = slots.iter().map(|slot| slot.number).collect();
-    let free = (1..=u32::MAX).filter(|number| !taken.contains(number));
-    for number in free.take(missing.min(budget)) {
-        create(draft, service, &Slot::Replica(number), Heritage::default());
-    }
-    missing <= budget
+/// Returns the lowest `count` numbers that are not among `slots`, which are sorted.
+fn free_numbers(slots: &[Occupied<'_>], count: usize) -> Vec<u32> {
+    let mut taken = slots.iter().map(|slot| slot.number).peekable();
+    let free = (1..=u32::MAX).filter(|number| taken.next_if_eq(number).is_none());
+    free.take(count).collect()
 }
 
-fn remove(
-    draft: &mut Draft<'_>,
-    service: &Service,
-    mut slots: Vec<Occupied>,
-    wanted: usize,
-    budget: usize,
-) -> bool {
+/// Returns the numbers of the `count` least useful slots.
+fn least_useful(mut slots: Vec<Occupied<'_>>, count: usize) -> Vec<u32> {
     // Which of its node's slots each one is: the first of every node is worth more than any second.
-    let mut on_node: BTreeMap<Option<NodeId>, u32> = BTreeMap::new();
+    let mut on_node: BTreeMap<Option<&NodeId>, u32> = BTreeMap::new();
     slots.sort_by_key(|slot| (!slot.running, slot.number));
     let mut ranked: Vec<_> = slots
         .into_iter()
         .map(|slot| {
-            let nth = on_node.entry(slot.node.clone()).or_default();
+            let nth = on_node.entry(slot.node).or_default();
             *nth += 1;
             (!slot.live, !slot.running, *nth, slot.number)
         })
         .collect();
     ranked.sort_unstable();
-    let surplus = ranked.len().saturating_sub(wanted);
-    for (_, _, _, number) in ranked.iter().rev().take(surplus.min(budget)) {
-        for task in super::tasks::of_slot(draft.view(), service, &Slot::Replica(*number)) {
-            stop(draft, &task, DesiredState::Remove, "its service was scaled down");
-        }
-    }
-    surplus <= budget
+    ranked
+        .iter()
+        .rev()
+        .take(count)
+        .map(|(_, _, _, number)| *number)
+        .collect()
 }

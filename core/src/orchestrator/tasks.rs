@@ -202,3 +202,25 @@ pub(crate) fn stop(draft: &mut Draft<'_>, task: &Task, desired: DesiredState, wh
         (!task.status.state.is_terminal()).then(|| waiting::wait(task, WaitCode::Stopping, why, draft.now));
     draft.put_task(next);
 }
+
+/// Calls `visit` with the number and the tasks of each replica, in order and oldest task first. A service can have 100,000
+/// replicas, so nothing is allocated for each.
+pub(crate) fn for_each_replica<'a>(
+    view: &'a StoreView,
+    service: &Service,
+    mut visit: impl FnMut(u32, &[&'a Arc<Task>]),
+) {
+    let mut tasks = view.tasks_of_service(&service.id).peekable();
+    let mut slot = Vec::new();
+    while let Some(first) = tasks.next() {
+        slot.clear();
+        slot.push(first);
+        while let Some(task) = tasks.next_if(|task| task.slot == first.slot) {
+            slot.push(task);
+        }
+        if let Slot::Replica(number) = first.slot {
+            slot.sort_by_key(|task| task.sequence);
+            visit(number, &slot);
+        }
+    }
+}

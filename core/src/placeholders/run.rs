@@ -7,7 +7,7 @@ use super::parse::{Branch, Command, Node, Operand, Pipeline, at_place};
 use super::print;
 use super::types::{Field, Function, Object};
 use crate::model::Labels;
-use std::{borrow::Cow, cmp::Ordering};
+use std::{borrow::Cow, cell::Cell, cmp::Ordering};
 
 /// What one template may do, in bytes looked at: some tenths of a second, and more than any that only writes a config.
 const WORK: usize = 64 << 20;
@@ -58,11 +58,14 @@ pub(super) fn run<'v>(
         sources,
         text,
         variables: Vec::new(),
-        work: WORK,
+        work: sources.facts.work.as_ref().map_or(WORK, Cell::get).min(WORK),
         out: Vec::new(),
     };
-    run.nodes(nodes, &Value::Object(Object::Root))?;
-    Ok(run.out)
+    let result = run.nodes(nodes, &Value::Object(Object::Root));
+    if let Some(work) = &sources.facts.work {
+        work.set(run.work);
+    }
+    result.map(|_| run.out)
 }
 
 impl<'v> Run<'v> {

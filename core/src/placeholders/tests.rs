@@ -21,6 +21,8 @@ fn facts() -> Facts {
         task_id: "t1".to_owned(),
         task_name: "web.3.t1".to_owned(),
         slot: "3".to_owned(),
+        service: None,
+        work: None,
     }
 }
 
@@ -76,7 +78,7 @@ fn what_does_not_exist_is_refused_with_its_place() {
         ..ContainerSpec::default()
     };
     let mut faults = Vec::new();
-    let sample = checked(&mut faults, &spec);
+    let sample = checked(&mut faults, &spec, Labels::new());
     let found: Vec<String> = faults
         .iter()
         .map(|fault| format!("{}: {:.50}", fault.field, fault.message))
@@ -116,7 +118,7 @@ fn templates_name_other_payloads_and_the_environment() {
     };
     let content = |text: &[u8]| Content::from(text.to_vec());
     let (secret, config) = (content(b"hunter\xff"), content(b"{{env \"SLOT\"}}"));
-    let payloads = Payloads::new(&spec, &[&secret, &config], Some(facts()));
+    let payloads = Payloads::new(&spec, &[&secret, &config], facts());
     let check =
         |template: &[u8], expect: Result<&[u8], &str>| match (payloads.fill(&content(template)), expect) {
             (Ok(found), Ok(expect)) => assert_eq!(found.bytes(), expect),
@@ -147,7 +149,7 @@ fn templates_name_other_payloads_and_the_environment() {
     check(b"\xff", Err("UTF-8"));
     assert!(check_template(&config).is_ok() && check_template(&content(b"{{.X}}")).is_err());
     let large = content(&vec![b'a'; 400 << 10]);
-    let payloads = Payloads::new(&spec, &[&large, &config], None);
+    let payloads = Payloads::new(&spec, &[&large, &config], Facts::sample(Labels::new()));
     let doubled = b"{{secret \"key\"}}".repeat(3);
     assert!(
         payloads
@@ -155,4 +157,60 @@ fn templates_name_other_payloads_and_the_environment() {
             .unwrap_err()
             .contains("1000 KiB")
     );
+}
+
+#[test]
+fn the_placeholders_of_a_spec_share_one_work_limit() {
+    let faults_of = |mounts: usize| {
+        let mount = Mount {
+            source: MountSource::volume(None, false),
+            target: "/{{range 2000}}{{\"\"}}{{end}}".to_owned(),
+            read_only: false,
+        };
+        let spec = ContainerSpec {
+            mounts: vec![mount; mounts],
+            ..ContainerSpec::default()
+        };
+        let mut faults = Vec::new();
+        checked(&mut faults, &spec, Labels::new());
+        faults
+    };
+    assert_eq!(faults_of(1), []);
+    assert!(!faults_of(100).is_empty());
+}
+
+#[test]
+fn a_volume_keeps_the_name_that_it_got_without_the_stacks_labels() {
+    use crate::model::{IdGen, Meta, ServiceEndpoint, VolumeNode};
+    let mut ids = IdGen::from_number(1);
+    let mut name_with = |known: &str| {
+        let found = VolumeNode {
+            node: NodeId::mint(&mut ids),
+            volumes: [known.to_owned()].into(),
+        };
+        let service = Service {
+            id: ServiceId::mint(&mut ids),
+            meta: Meta::default(),
+            spec: ServiceSpec::default(),
+            revision: 1,
+            stack: None,
+            endpoint: ServiceEndpoint::default(),
+            update: None,
+            payloads: Vec::new(),
+            awaits_dependencies: false,
+            previous_revision: None,
+            volume_nodes: [(1, found)].into(),
+            removal: None,
+        };
+        let facts = Facts {
+            labels: labels(&service.spec, Some("shop")),
+            service: Some(Arc::new(service)),
+            ..facts()
+        };
+        facts
+            .fill_volume("data_{{index .Service.Labels \"com.docker.stack.namespace\"}}")
+            .unwrap()
+    };
+    assert_eq!(name_with("data_"), "data_");
+    assert_eq!(name_with("other"), "data_shop");
 }

@@ -38,8 +38,8 @@ pub(crate) struct Dirty {
     pub(crate) revisions: BTreeSet<ServiceId>,
     /// Whether these, whose stack was removed, have outlived what depends on them.
     pub(crate) removals: BTreeSet<ServiceId>,
-    /// All such services.
-    leaving: BTreeSet<ServiceId>,
+    /// All such services, by the dependents that they wait for.
+    leaving: BTreeMap<ServiceId, BTreeSet<ServiceId>>,
     /// Who waits for an address of these, and whether removed ones can go.
     pub(crate) networks: BTreeSet<NetworkId>,
     /// Slots whose task waits for an address, by the network that had none when the task was last looked at.
@@ -212,7 +212,11 @@ impl Dirty {
             Object::Network(network) => {
                 self.networks.insert(network.id.clone());
             }
-            Object::Revision(_) | Object::Stack(_) | Object::Payload(_) | Object::PayloadVersion(_) => {}
+            Object::Revision(_)
+            | Object::Stack(_)
+            | Object::Payload(_)
+            | Object::PayloadVersion(_)
+            | Object::User(_) => {}
         }
     }
 
@@ -234,8 +238,13 @@ impl Dirty {
         if service.awaits_dependencies {
             self.dependencies.insert(service.id.clone());
         }
-        if service.removal.is_some() {
-            self.leaving.insert(service.id.clone());
+        if let Some(removal) = &service.removal {
+            for dependent in &removal.after {
+                self.leaving
+                    .entry(dependent.clone())
+                    .or_default()
+                    .insert(service.id.clone());
+            }
             self.removals.insert(service.id.clone());
         }
         self.dependencies
@@ -258,8 +267,16 @@ impl Dirty {
     /// Its tasks and revisions are to be forgotten, and its addresses are given back.
     pub(crate) fn service_gone(&mut self, view: &StoreView, service: &Service) {
         self.awaiting.forget(&service.id);
-        self.leaving.remove(&service.id);
-        self.removals.extend(self.leaving.iter().cloned());
+        for dependent in service.removal.iter().flat_map(|removal| &removal.after) {
+            if let Some(waiting) = self.leaving.get_mut(dependent) {
+                waiting.remove(&service.id);
+                if waiting.is_empty() {
+                    self.leaving.remove(dependent);
+                }
+            }
+        }
+        self.removals
+            .extend(self.leaving.get(&service.id).into_iter().flatten().cloned());
         self.dependencies
             .extend(self.awaiting.on(&service.spec.name).cloned());
         self.sweeps.insert(service.id.clone());
@@ -303,8 +320,8 @@ impl Dirty {
             self.dependencies
                 .extend(self.awaiting.on(&service.spec.name).cloned());
         }
-        if !self.leaving.is_empty() && view.service(&task.service).is_none() {
-            self.removals.extend(self.leaving.iter().cloned());
+        if let Some(waiting) = self.leaving.get(&task.service) {
+            self.removals.extend(waiting.iter().cloned());
         }
         let offered = |side: Option<&Task>| side.and_then(sharing::offered).map(str::to_owned);
         if !self.sharers.is_empty()
@@ -350,7 +367,7 @@ impl Dirty {
     ) -> usize {
         scheduler.node_changed(node);
         // Nothing that counts runs on a node that is down.
-        self.removals.extend(self.leaving.iter().cloned());
+        self.removals.extend(self.leaving.values().flatten().cloned());
         let mut cost = 1;
         for task in view.tasks_on_node(node) {
             self.slots.insert((task.service.clone(), task.slot.clone()));

@@ -57,6 +57,7 @@ pub struct ContainerUpdate {
 }
 
 pub(super) fn create(tx: &mut Transaction<'_>, spec: &ServiceSpec, elsewhere: bool) -> Planned<Response> {
+    Refusal::of_faults(crate::limits::service(spec)).map_or(Ok(()), Err)?;
     let spec = &if elsewhere {
         placed(&tx.view, spec)?
     } else {
@@ -412,7 +413,7 @@ fn check_ports(view: &StoreView, service: &Service, own: &OwnContainer) -> Plann
             .own
             .as_ref()
             .is_some_and(|other| other.node == own.node);
-        other.id != service.id && is_here && other.endpoint.ports.iter().any(is_same) && is_up(view, other)
+        other.id != service.id && is_here && is_up(view, other) && other.endpoint.ports.iter().any(is_same)
     };
     for port in &service.endpoint.ports {
         let mut others = view.services_on_port(port.protocol, port.published);

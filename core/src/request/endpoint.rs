@@ -64,7 +64,13 @@ pub(crate) fn in_networks(
     old: Option<&Service>,
 ) -> Result<ServiceEndpoint, Refusal> {
     let view = from.view;
-    let ports = allocator::ports(view, spec, old, from.going, from.asked)?;
+    let ports = allocator::ports(
+        view,
+        spec,
+        old,
+        (from.going, from.asked),
+        &mut from.numbers.last_ports,
+    )?;
     let yielding = Yielding {
         owner: old.map(|old| &old.id),
         going: from.going,

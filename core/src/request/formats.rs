@@ -52,6 +52,9 @@ const CLUSTER_SETTINGS: u32 = 11;
 /// Since which format containers can have their own seccomp profile, and binds a choice about submounts.
 const SECCOMP_AND_SUBMOUNTS: u32 = 11;
 
+/// Since which format there are users, and legacy administrator certificates can be turned off.
+const USERS: u32 = 12;
+
 /// Since which format container ids look random.
 const RANDOM_CONTAINER_IDS: u32 = 12;
 
@@ -84,7 +87,9 @@ pub(super) fn check(changes: &[Change], version: u32) -> Result<(), Refusal> {
 
 fn needed(object: &Object) -> u32 {
     let has_links = |task: &TaskSpec| task.networks.iter().any(|used| !used.links.is_empty());
-    if matches!(object, Object::Cluster(cluster) if has_later_settings(&cluster.spec)) {
+    if is_about_users(object) {
+        USERS
+    } else if matches!(object, Object::Cluster(cluster) if has_later_settings(&cluster.spec)) {
         CLUSTER_SETTINGS
     } else if is_of_task(object, |task| task.container.needs_format_11()) {
         SECCOMP_AND_SUBMOUNTS
@@ -115,6 +120,11 @@ fn needed(object: &Object) -> u32 {
     }
 }
 
+fn is_about_users(object: &Object) -> bool {
+    matches!(object, Object::User(_))
+        || matches!(object, Object::Cluster(cluster) if !cluster.spec.legacy_admins)
+}
+
 fn restarts_with_dependency(object: &Object) -> bool {
     matches!(object, Object::Service(service) if service.spec.depends_on.iter().any(|other| other.restart))
 }
@@ -133,7 +143,8 @@ fn has_port(object: &Object, is_such: fn(&PublishedPort) -> bool) -> bool {
         | Object::Revision(_)
         | Object::Network(_)
         | Object::Payload(_)
-        | Object::PayloadVersion(_) => false,
+        | Object::PayloadVersion(_)
+        | Object::User(_) => false,
     }
 }
 
@@ -154,7 +165,8 @@ fn has_network(object: &Object, is_such: fn(&NetworkSpec) -> bool) -> bool {
         | Object::Task(_)
         | Object::Revision(_)
         | Object::Payload(_)
-        | Object::PayloadVersion(_) => false,
+        | Object::PayloadVersion(_)
+        | Object::User(_) => false,
     }
 }
 
@@ -182,7 +194,8 @@ fn is_of_own_container(object: &Object) -> bool {
         | Object::Stack(_)
         | Object::Network(_)
         | Object::Payload(_)
-        | Object::PayloadVersion(_) => false,
+        | Object::PayloadVersion(_)
+        | Object::User(_) => false,
     }
 }
 
@@ -200,7 +213,8 @@ fn is_of_task(object: &Object, is_such: fn(&TaskSpec) -> bool) -> bool {
         | Object::Task(_)
         | Object::Network(_)
         | Object::Payload(_)
-        | Object::PayloadVersion(_) => false,
+        | Object::PayloadVersion(_)
+        | Object::User(_) => false,
     }
 }
 
@@ -250,7 +264,8 @@ fn since_jobs(object: &Object) -> bool {
         | Object::Task(_)
         | Object::Network(_)
         | Object::Payload(_)
-        | Object::PayloadVersion(_) => false,
+        | Object::PayloadVersion(_)
+        | Object::User(_) => false,
     }
 }
 
@@ -274,7 +289,9 @@ fn since_payloads(object: &Object) -> bool {
         Object::Service(service) => of_service(&service.spec) || is_rollback(service),
         Object::Revision(revision) => of_container(&revision.task.container),
         Object::Stack(stack) => of_stack(stack),
-        Object::Cluster(_) | Object::Node(_) | Object::Task(_) | Object::Network(_) => false,
+        Object::Cluster(_) | Object::Node(_) | Object::Task(_) | Object::Network(_) | Object::User(_) => {
+            false
+        }
     }
 }
 

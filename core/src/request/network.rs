@@ -194,10 +194,12 @@ pub(super) fn check_room(network: &Network) -> Planned<()> {
 /// The network of that name that is on its way out and had the subnets that are asked for again: what was removed a
 /// moment ago and is deployed anew is the same network, with the last tasks of its old services still in it.
 fn came_back<'a>(view: &'a StoreView, spec: &NetworkSpec) -> Option<&'a Arc<Network>> {
+    if spec.subnets.is_empty() {
+        return None;
+    }
     let mut going = view.networks().filter(|network| network.status.removed);
-    let asked = !spec.subnets.is_empty();
     let same = |current: &NetworkSpec| fixed(current) == fixed(&with_encryption_of(current, spec.clone()));
-    going.find(|network| asked && network.spec.name == spec.name && same(&network.spec))
+    going.find(|network| network.spec.name == spec.name && same(&network.spec))
 }
 
 /// What of a network's spec cannot change while it is there.

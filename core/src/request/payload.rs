@@ -19,7 +19,7 @@ use crate::{
     store::{ObjectKey, StoreView},
     validate,
 };
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 /// What an update shall lead to.
 #[derive(Clone, Copy, Debug)]
@@ -167,6 +167,13 @@ pub(super) fn users(view: &StoreView, payload: &Payload) -> Vec<Arc<Service>> {
     view.services().filter(uses).cloned().collect()
 }
 
+/// Returns every payload that has `users`.
+pub(super) fn in_use(view: &StoreView) -> BTreeSet<PayloadId> {
+    let staying = view.services().filter(|service| service.removal.is_none());
+    let keys = staying.flat_map(|service| &service.payloads);
+    keys.map(|key| key.payload.clone()).collect()
+}
+
 /// Gives a service the newest versions of what it uses.
 fn roll(tx: &mut Transaction<'_>, service: &Service) -> Planned<()> {
     let stack = service.stack.as_ref().and_then(|id| tx.base().stack(id)).cloned();
@@ -205,7 +212,7 @@ pub(super) fn used(
         Ok(newest(payload))
     });
     let keys: Vec<PayloadKey> = found.collect::<Planned<_>>()?;
-    check_filled(view, spec, &keys)?;
+    check_filled(view, spec, stack, &keys)?;
     Ok(keys)
 }
 
@@ -218,13 +225,20 @@ fn check_template(spec: &PayloadSpec, content: &Content) -> Planned<()> {
 }
 
 /// Templates name other secrets and configs of the service, which only it can say whether it has.
-fn check_filled(view: &StoreView, spec: &ServiceSpec, keys: &[PayloadKey]) -> Planned<()> {
+fn check_filled(
+    view: &StoreView,
+    spec: &ServiceSpec,
+    stack: Option<&StackSpec>,
+    keys: &[PayloadKey],
+) -> Planned<()> {
     let versions: Vec<_> = keys.iter().filter_map(|key| view.payload_version(key)).collect();
     if versions.len() != keys.len() || !versions.iter().any(|version| version.template) {
         return Ok(());
     }
     let contents: Vec<&Content> = versions.iter().map(|version| &version.content).collect();
-    let payloads = placeholders::Payloads::new(&spec.task.container, &contents, None);
+    let labels = placeholders::labels(spec, stack.map(|stack| stack.name.as_str()));
+    let facts = placeholders::Facts::sample(labels);
+    let payloads = placeholders::Payloads::new(&spec.task.container, &contents, facts);
     for (n, version) in versions
         .iter()
         .enumerate()

@@ -9,14 +9,15 @@ use super::{
 };
 use crate::{
     model::{
-        Addresses, Meta, Mode, NetworkUse, PayloadKey, Preference, Revision, RevisionKey, Service, ServiceId,
-        ServiceSpec, StackId, StackSpec, UpdateOrder, UpdateState, UpdateStatus, Version,
+        Addresses, Meta, Mode, NetworkUse, PayloadKey, Preference, Revision, RevisionKey, STACK_LABEL,
+        Service, ServiceId, ServiceSpec, StackId, StackSpec, UpdateOrder, UpdateState, UpdateStatus, Version,
     },
     refusal::{Refusal, RefusalCode},
     resolve, rollback,
     store::{ObjectKey, StoreView},
     validate,
 };
+use std::collections::BTreeSet;
 
 /// The entry format since which services know the revision that ran before.
 const PREVIOUS_REVISIONS: u32 = 4;
@@ -30,7 +31,7 @@ pub(super) struct Wanted<'a> {
 }
 
 pub(super) fn create(tx: &mut Transaction<'_>, spec: &ServiceSpec) -> Planned<Response> {
-    check(spec)?;
+    check(spec, spec.labels.get(STACK_LABEL))?;
     if spec.own.is_some() {
         let message = "a container of a node's own is no service";
         return Err(Refusal::new(RefusalCode::Invalid, message).with_field("own"));
@@ -57,12 +58,12 @@ pub(super) fn update(
     let service = resolve::service(tx.base(), reference)?;
     refuse_container(service, "update")?;
     check_version("service", &service.spec.name, version, service.meta.version)?;
-    check(wanted.spec)?;
+    let stack = service.stack.as_ref().and_then(|id| tx.base().stack(id));
+    check(wanted.spec, stack.map(|stack| &stack.spec.name))?;
     let shared = |spec: &ServiceSpec| spec.task.container.shares_with().map(str::to_owned);
     if shared(wanted.spec) != shared(&service.spec) {
         check_shared(tx.base(), wanted.spec)?;
     }
-    let stack = service.stack.as_ref().and_then(|id| tx.base().stack(id));
     // After a rollback these are not the newest versions, which another update of the service does not bring back.
     let same = wanted.spec.task.container.payloads == service.spec.task.container.payloads;
     let payloads = (same && !wanted.force).then(|| service.payloads.clone());
@@ -125,7 +126,7 @@ pub(super) fn roll_back(
 }
 
 pub(super) fn scale(tx: &mut Transaction<'_>, scales: &[(String, u32)]) -> Planned<Response> {
-    let mut ids = Vec::new();
+    let (mut ids, mut seen) = (Vec::new(), BTreeSet::new());
     for (n, (reference, replicas)) in scales.iter().enumerate() {
         let field = format!("scales[{n}]");
         let service = resolve::service(tx.base(), reference).map_err(|refusal| refusal.with_field(&field))?;
@@ -147,8 +148,8 @@ pub(super) fn scale(tx: &mut Transaction<'_>, scales: &[(String, u32)]) -> Plann
                 .with_field(field));
             }
         }
-        check(&spec)?;
-        if ids.contains(&service.id) {
+        Refusal::of_faults(validate::scaled(&spec)).map_or(Ok(()), Err)?;
+        if !seen.insert(&service.id) {
             let name = &service.spec.name;
             return Err(
                 Refusal::new(RefusalCode::Invalid, format!("service {name:?} is named twice"))
@@ -341,8 +342,8 @@ fn is_label(text: &str) -> bool {
     names.any(|name| !name.is_empty())
 }
 
-fn check(spec: &ServiceSpec) -> Result<(), Refusal> {
-    Refusal::of_faults(validate::service(spec)).map_or(Ok(()), Err)
+fn check(spec: &ServiceSpec, stack: Option<&String>) -> Result<(), Refusal> {
+    Refusal::of_faults(validate::service_of_stack(spec, stack.map(String::as_str))).map_or(Ok(()), Err)
 }
 
 /// The service whose namespaces it shares is there, and another one.

@@ -20,7 +20,7 @@ use crate::{
     validate,
 };
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     sync::Arc,
 };
 
@@ -146,9 +146,10 @@ pub(super) fn remove(tx: &mut Transaction<'_>, reference: &str) -> Planned<Respo
             tx.put(next);
         }
     }
+    let in_use = payload::in_use(&tx.view);
     for payload in own_payloads(tx.base(), &stack.id) {
         // What services outside of the stack use stays, and is no stack's any more.
-        if payload::users(&tx.view, &payload).is_empty() {
+        if !in_use.contains(&payload.id) {
             payload::removed(tx, &payload);
         } else {
             let mut next = Payload::clone(&payload);
@@ -393,12 +394,19 @@ impl Deploy<'_> {
 
     /// Secrets and configs of the stack that the file no longer names. One that somebody uses stays.
     fn left_payloads(&self, tx: &mut Transaction<'_>, prune: bool) {
-        let named = |payload: &Payload| {
-            let mut own = self.spec.payloads(payload.spec.kind).values();
-            own.any(|own| matches!(own, StackPayload::Own { spec, .. } if spec.name == payload.spec.name))
-        };
+        if !prune {
+            return;
+        }
+        let declared = self.spec.secrets.values().chain(self.spec.configs.values());
+        let named: BTreeSet<_> = declared
+            .filter_map(|declared| match declared {
+                StackPayload::Own { spec, .. } => Some((spec.kind, &spec.name)),
+                StackPayload::External(_) => None,
+            })
+            .collect();
+        let in_use = payload::in_use(&tx.view);
         for payload in own_payloads(tx.base(), self.id) {
-            if prune && !named(&payload) && payload::users(&tx.view, &payload).is_empty() {
+            if !named.contains(&(payload.spec.kind, &payload.spec.name)) && !in_use.contains(&payload.id) {
                 payload::removed(tx, &payload);
             }
         }
@@ -406,13 +414,15 @@ impl Deploy<'_> {
 
     /// Networks of the stack that the file no longer names. One that somebody uses stays.
     fn left_networks(&mut self, tx: &mut Transaction<'_>, prune: bool) {
-        let named = |network: &Network| {
-            let mut own = self.spec.networks.values();
-            own.any(|own| matches!(own, StackNetwork::Own(spec) if spec.name == network.spec.name))
-        };
+        let named: BTreeSet<_> = (self.spec.networks.values())
+            .filter_map(|declared| match declared {
+                StackNetwork::Own(spec) => Some(&spec.name),
+                StackNetwork::External(_) => None,
+            })
+            .collect();
         let left: Vec<_> = own_networks(tx.base(), self.id)
             .into_iter()
-            .filter(|network| !named(network))
+            .filter(|network| !named.contains(&network.spec.name))
             .collect();
         for network in left {
             let users = network::users(&tx.view, &network);
@@ -477,43 +487,42 @@ impl Deploy<'_> {
         Ok(())
     }
 
-    /// Carries out `restart: true` of `depends_on`. Each round gives one more service a new revision, so the loop ends.
+    /// Carries out `restart: true` of `depends_on`. Each service gets at most one new revision, so the loop ends.
     fn restart_dependents(&mut self, tx: &mut Transaction<'_>) -> Planned<()> {
-        while let Some((service, cause)) = self.next_restart(tx) {
-            let wanted = service::Wanted {
-                spec: &service.spec,
-                force: true,
-            };
-            service::updated(tx, &service, &wanted, Some(self.spec))?;
-            if let Some(said) = self
-                .said
-                .iter_mut()
-                .find(|said| said.service == service.spec.name)
-            {
+        let mut dependents: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+        for spec in self.spec.services.values() {
+            for other in spec.depends_on.iter().filter(|other| other.restart) {
+                dependents.entry(&other.service).or_default().push(&spec.name);
+            }
+        }
+        let mut replaced: VecDeque<&str> = dependents
+            .keys()
+            .copied()
+            .filter(|name| is_replaced(tx, name))
+            .collect();
+        let mut causes = BTreeMap::new();
+        while let Some(cause) = replaced.pop_front() {
+            for name in dependents.get(cause).into_iter().flatten() {
+                let unchanged = tx.view.service_by_name(name).filter(|_| !is_replaced(tx, name));
+                let Some(service) = unchanged.cloned() else {
+                    continue;
+                };
+                let wanted = service::Wanted {
+                    spec: &service.spec,
+                    force: true,
+                };
+                service::updated(tx, &service, &wanted, Some(self.spec))?;
+                causes.insert(*name, cause);
+                replaced.push_back(name);
+            }
+        }
+        for said in &mut self.said {
+            if let Some(cause) = causes.get(said.service.as_str()) {
                 said.action = StackAction::Update;
                 said.details.push(format!("restarted with {cause}"));
             }
         }
         Ok(())
-    }
-
-    /// A service that still has its old revision, and the updated dependency that it restarts with.
-    fn next_restart(&self, tx: &Transaction<'_>) -> Option<(Arc<Service>, String)> {
-        let is_replaced = |name: &str| {
-            let revision = |view: &StoreView| {
-                view.service_by_name(name)
-                    .map(|found| (found.id.clone(), found.revision))
-            };
-            revision(tx.base()) != revision(&tx.view)
-        };
-        self.spec.services.values().find_map(|spec| {
-            let cause = spec
-                .depends_on
-                .iter()
-                .find(|other| other.restart && is_replaced(&other.service))?;
-            let service = tx.view.service_by_name(&spec.name)?;
-            (!is_replaced(&spec.name)).then(|| (service.clone(), cause.service.clone()))
-        })
     }
 
     /// What a user changed by hand since the last deploy.
@@ -544,6 +553,15 @@ impl Deploy<'_> {
             self.said.push(change(service, StackAction::Keep, vec![detail]));
         }
     }
+}
+
+/// Returns whether the transaction has created the service or given it a new revision.
+fn is_replaced(tx: &Transaction<'_>, name: &str) -> bool {
+    let revision = |view: &StoreView| {
+        view.service_by_name(name)
+            .map(|found| (found.id.clone(), found.revision))
+    };
+    revision(tx.base()) != revision(&tx.view)
 }
 
 /// Puts the place in the file before the refusal's field.

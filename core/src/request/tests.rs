@@ -3,6 +3,8 @@
 
 mod encryption;
 mod jobs;
+mod labels;
+mod limits;
 mod nodes;
 mod parts;
 mod rollbacks;
@@ -160,13 +162,24 @@ fn references_are_ids_names_and_prefixes() {
 #[test]
 fn a_transaction_has_a_bound() {
     let mut world = World::new();
-    let services = (0..MAX_CHANGES / 2).map(|n| (format!("s{n}"), web()));
+    let services = (0..MAX_CHANGES / 4).map(|n| (format!("s{n}"), web()));
+    let config = StackPayload::Own {
+        spec: PayloadSpec {
+            kind: PayloadKind::Config,
+            name: String::new(),
+            labels: Labels::new(),
+            template: false,
+        },
+        content: Some(Content::default()),
+    };
     let spec = StackSpec {
         name: "app".to_owned(),
         services: services
             .map(|(name, service)| (name.clone(), ServiceSpec { name, ..service }))
             .collect(),
-        networks: Default::default(),
+        configs: (0..MAX_CHANGES / 4)
+            .map(|n| (format!("c{n}"), config.clone()))
+            .collect(),
         ..StackSpec::default()
     };
     let refusal = world

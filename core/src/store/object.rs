@@ -5,7 +5,7 @@
 
 use crate::model::{
     Cluster, Meta, Network, NetworkId, Node, NodeId, Payload, PayloadId, PayloadKey, PayloadVersion,
-    Revision, RevisionKey, Service, ServiceId, Stack, StackId, Task, TaskId,
+    Revision, RevisionKey, Service, ServiceId, Stack, StackId, Task, TaskId, User,
 };
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -22,6 +22,7 @@ pub enum Object {
     Network(Arc<Network>),
     Payload(Arc<Payload>),
     PayloadVersion(Arc<PayloadVersion>),
+    User(Arc<User>),
 }
 
 /// Names an object of any kind; there is one cluster, so that it needs no name.
@@ -36,6 +37,7 @@ pub enum ObjectKey {
     Network(NetworkId),
     Payload(PayloadId),
     PayloadVersion(PayloadKey),
+    User(String),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -49,6 +51,7 @@ pub enum Kind {
     Network,
     Payload,
     PayloadVersion,
+    User,
 }
 
 /// One step of an entry.
@@ -72,6 +75,7 @@ impl Object {
             Self::Network(network) => ObjectKey::Network(network.id.clone()),
             Self::Payload(payload) => ObjectKey::Payload(payload.id.clone()),
             Self::PayloadVersion(version) => ObjectKey::PayloadVersion(version.key.clone()),
+            Self::User(user) => ObjectKey::User(user.name.clone()),
         }
     }
 
@@ -86,6 +90,7 @@ impl Object {
             Self::Network(_) => Kind::Network,
             Self::Payload(_) => Kind::Payload,
             Self::PayloadVersion(_) => Kind::PayloadVersion,
+            Self::User(_) => Kind::User,
         }
     }
 
@@ -100,6 +105,7 @@ impl Object {
             Self::Network(network) => network.meta,
             Self::Payload(payload) => payload.meta,
             Self::PayloadVersion(version) => version.meta,
+            Self::User(user) => user.meta,
         }
     }
 
@@ -116,6 +122,7 @@ impl Object {
             Self::Network(network) => Arc::make_mut(network).meta = meta,
             Self::Payload(payload) => Arc::make_mut(payload).meta = meta,
             Self::PayloadVersion(version) => Arc::make_mut(version).meta = meta,
+            Self::User(user) => Arc::make_mut(user).meta = meta,
         }
         self
     }
@@ -133,6 +140,7 @@ impl ObjectKey {
             Self::Network(_) => Kind::Network,
             Self::Payload(_) => Kind::Payload,
             Self::PayloadVersion(_) => Kind::PayloadVersion,
+            Self::User(_) => Kind::User,
         }
     }
 }
@@ -177,5 +185,6 @@ object_from!(
     Stack,
     Network,
     Payload,
-    PayloadVersion
+    PayloadVersion,
+    User
 );

@@ -9,7 +9,7 @@ use super::{
     view::{StoreView, hash_of},
 };
 use crate::model::{
-    Meta, Payload, PayloadId, PayloadKind, RequestId, Revision, Service, Task, Version, WallTime,
+    Meta, Network, Payload, PayloadId, PayloadKind, RequestId, Revision, Service, Task, Version, WallTime,
 };
 use std::{sync::Arc, time::Duration};
 
@@ -180,6 +180,9 @@ impl StoreView {
             Object::Node(node) => {
                 self.nodes.insert(node.id.clone(), node);
             }
+            Object::User(user) => {
+                self.users.insert(user.name.clone(), user);
+            }
             Object::Revision(revision) => {
                 if let Some(old) = self.revisions.insert(revision.key.clone(), revision.clone()) {
                     self.unindex_revision(&old);
@@ -213,16 +216,7 @@ impl StoreView {
                 }
                 self.index_task(task);
             }
-            Object::Network(network) => {
-                if let Some(old) = self.networks.insert(network.id.clone(), network.clone()) {
-                    let name = (Arc::from(old.spec.name.as_str()), old.id.clone());
-                    self.indexes.network_names.remove(&name);
-                }
-                if !network.status.removed {
-                    let name = (Arc::from(network.spec.name.as_str()), network.id.clone());
-                    self.indexes.network_names.insert(name, network);
-                }
-            }
+            Object::Network(network) => self.put_network(network),
             Object::Payload(payload) => {
                 if let Some(old) = self.payloads.insert(payload.id.clone(), payload.clone()) {
                     self.indexes.payload_names.remove(&name_of(&old));
@@ -245,10 +239,22 @@ impl StoreView {
         }
     }
 
+    fn put_network(&mut self, network: Arc<Network>) {
+        if let Some(old) = self.networks.insert(network.id.clone(), network.clone()) {
+            let name = (Arc::from(old.spec.name.as_str()), old.id.clone());
+            self.indexes.network_names.remove(&name);
+        }
+        if !network.status.removed {
+            let name = (Arc::from(network.spec.name.as_str()), network.id.clone());
+            self.indexes.network_names.insert(name, network);
+        }
+    }
+
     pub(crate) fn delete(&mut self, key: &ObjectKey) -> Option<Object> {
         match key {
             ObjectKey::Cluster => self.cluster.take().map(Object::Cluster),
             ObjectKey::Node(id) => self.nodes.remove(id).map(Object::Node),
+            ObjectKey::User(name) => self.users.remove(name).map(Object::User),
             ObjectKey::Revision(key) => {
                 let revision = self.revisions.remove(key)?;
                 self.unindex_revision(&revision);

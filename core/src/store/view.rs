@@ -12,7 +12,7 @@ use super::{
 use crate::model::{
     Cluster, Network, NetworkId, Node, NodeId, Payload, PayloadId, PayloadKey, PayloadKind, PayloadVersion,
     Protocol, RequestId, Revision, RevisionKey, Service, ServiceId, Slot, Stack, StackId, Task, TaskId,
-    Timestamp,
+    Timestamp, User,
 };
 use imbl::{OrdMap, OrdSet};
 use std::{
@@ -35,6 +35,7 @@ pub struct StoreView {
     pub(super) networks: OrdMap<NetworkId, Arc<Network>>,
     pub(super) payloads: OrdMap<PayloadId, Arc<Payload>>,
     pub(super) payload_versions: OrdMap<PayloadKey, Arc<PayloadVersion>>,
+    pub(super) users: OrdMap<String, Arc<User>>,
     pub(super) requests: OrdMap<RequestId, RequestOutcome>,
     pub(super) indexes: Indexes,
 }
@@ -359,6 +360,15 @@ impl StoreView {
             .map(|(_, version)| version)
     }
 
+    pub fn user(&self, name: &str) -> Option<&Arc<User>> {
+        self.users.get(name)
+    }
+
+    /// Returns all users, sorted by name.
+    pub fn users(&self) -> impl Iterator<Item = &Arc<User>> {
+        self.users.values()
+    }
+
     /// What became of a request, if it took effect and is not yet forgotten.
     pub fn request_outcome(&self, request: &RequestId) -> Option<&RequestOutcome> {
         self.requests.get(request)
@@ -377,6 +387,7 @@ impl StoreView {
         match key {
             ObjectKey::Cluster => self.cluster.clone().map(Object::Cluster),
             ObjectKey::Node(id) => self.nodes.get(id).cloned().map(Object::Node),
+            ObjectKey::User(name) => self.users.get(name).cloned().map(Object::User),
             ObjectKey::Service(id) => self.services.get(id).cloned().map(Object::Service),
             ObjectKey::Revision(key) => self.revisions.get(key).cloned().map(Object::Revision),
             ObjectKey::Task(id) => self.tasks.get(id).cloned().map(Object::Task),
@@ -408,6 +419,7 @@ impl StoreView {
                     .cloned()
                     .map(Object::PayloadVersion),
             )
+            .chain(self.users().cloned().map(Object::User))
     }
 }
 

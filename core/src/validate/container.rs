@@ -10,7 +10,7 @@ use crate::{
     devices::is_device_name,
     model::{
         BindRecursive, BlockIo, Bytes, ContainerSpec, CpuNanos, GpuChoice, GpuRequest, HealthCheck,
-        HealthTest, IpcMode, LogSpec, Mount, MountSource, Propagation, TaskSpec,
+        HealthTest, IpcMode, Labels, LogSpec, Mount, MountSource, Propagation, TaskSpec,
     },
     seccomp,
 };
@@ -42,8 +42,9 @@ const MIN_LOG: Bytes = Bytes(1 << 10);
 /// Each is looked at when the log is read.
 const MAX_LOG_FILES: u32 = 1000;
 
-pub(super) fn check(faults: &mut Faults, task: &TaskSpec) {
-    let spec = &crate::placeholders::checked(&mut faults.found, &task.container);
+/// `service_labels` are those that placeholders see.
+pub(super) fn check(faults: &mut Faults, task: &TaskSpec, service_labels: Labels) {
+    let spec = &crate::placeholders::checked(&mut faults.found, &task.container, service_labels);
     image(
         faults,
         ("task.container.image", &spec.image),

@@ -31,6 +31,8 @@ const MAX_DNS_ENTRIES: usize = 32;
 const MAX_HOSTS: usize = 1024;
 /// Options of a driver, which are only kept.
 const MAX_OPTIONS: usize = 64;
+/// Nodes that have options of their own for one network.
+const MAX_NODE_OPTIONS: usize = 1024;
 const MAX_POOLS: usize = 16;
 
 /// The checks of one network's spec.
@@ -96,24 +98,31 @@ fn settings(faults: &mut Faults, spec: &NetworkSpec) {
 
 /// The options of networks whose members are on a link of their host.
 fn wire(faults: &mut Faults, spec: &NetworkSpec) {
-    let of_nodes = spec.node_options.values();
-    let of_nodes = of_nodes.map(|options| {
+    if spec.node_options.len() > MAX_NODE_OPTIONS {
+        return faults.expected(
+            "node_options",
+            "those of at most 1024 nodes",
+            spec.node_options.len(),
+        );
+    }
+    for options in spec
+        .node_options
+        .values()
+        .filter(|options| options.len() > MAX_OPTIONS)
+    {
+        faults.expected("node_options", "at most 64 for a node", options.len());
+    }
+    if spec.config_only || spec.options.len() > MAX_OPTIONS {
+        return;
+    }
+    let of_nodes = spec.node_options.values().map(|options| {
         let mut all = spec.options.clone();
         all.extend(options.clone());
         all
     });
-    let mut sets: Vec<_> = of_nodes.collect();
-    if sets.len() > MAX_OPTIONS * 16 {
-        faults.expected("node_options", "those of at most 1024 nodes", sets.len());
-    }
-    if sets.is_empty() {
-        sets.push(spec.options.clone());
-    }
-    if spec.config_only {
-        return;
-    }
-    for options in &sets {
-        if let Err(error) = Wire::of(spec.driver, options) {
+    let common = spec.node_options.is_empty().then(|| spec.options.clone());
+    for options in of_nodes.chain(common) {
+        if let Err(error) = Wire::of(spec.driver, &options) {
             faults.invalid(format!("options.{}", error.option), error.message);
             return;
         }
@@ -175,8 +184,11 @@ fn reserved(subnet: IpNet) -> Option<&'static str> {
 
 /// The checks of where a cluster's subnets come from.
 pub(super) fn pools(faults: &mut Faults, pools: &AddressPools) {
-    if pools.v4.is_empty() || pools.v4.len() > MAX_POOLS {
-        faults.expected("pools.v4", "1 to 16 ranges", pools.v4.len());
+    if pools.v4.len() > MAX_POOLS {
+        return faults.expected("pools.v4", "at most 16 ranges", pools.v4.len());
+    }
+    if pools.v4.is_empty() {
+        faults.expected("pools.v4", "1 to 16 ranges", 0);
     }
     let length = pools.v4_subnet_length;
     if !(8..=29).contains(&length) {

@@ -6,19 +6,19 @@ use super::{Faults, container, labels, names};
 use crate::{
     allocator::addresses_meet,
     constraint::Constraint,
+    limits,
     model::{
-        Addresses, FailureAction, Mode, NetworkMode, OwnContainer, PortMode, Preference, PublishedPort,
-        RestartPolicy, ServiceSpec, UpdateConfig,
+        Addresses, FailureAction, Mode, NetworkMode, OwnContainer, PortMode, Preference, Protocol,
+        PublishedPort, RestartPolicy, ServiceSpec, UpdateConfig,
     },
+    placeholders,
     refusal::FieldFault,
 };
-use std::time::Duration;
-
-/// Replicas of one service: a hundred times the largest cluster that is tested.
-pub const MAX_REPLICAS: u32 = 1_000_000;
-
-/// Published ports of one service: ranges of a few hundred are in use, and each is a rule of every node.
-const MAX_PORTS: usize = 1024;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::IpAddr,
+    time::Duration,
+};
 
 /// Longest delay, window or period that makes sense to wait for.
 const MAX_WAIT: Duration = Duration::from_secs(7 * 24 * 3600);
@@ -28,40 +28,48 @@ const MAX_CREATED_WITH: usize = 256 * 1024;
 
 /// The checks of one service's spec.
 pub fn service(spec: &ServiceSpec) -> Vec<FieldFault> {
-    let mut faults = Faults::default();
-    names::check_looked_up(&mut faults, "name", &spec.name);
-    body(&mut faults, spec);
+    service_of_stack(spec, None)
+}
+
+/// The same for a service that may belong to a stack, whose name placeholders can use.
+pub(crate) fn service_of_stack(spec: &ServiceSpec, stack: Option<&str>) -> Vec<FieldFault> {
+    let mut faults = Faults {
+        found: limits::service(spec),
+    };
+    if faults.found.is_empty() {
+        names::check_looked_up(&mut faults, "name", &spec.name);
+        body(&mut faults, spec, stack);
+    }
     faults.found
 }
 
-pub(super) fn body(faults: &mut Faults, spec: &ServiceSpec) {
+/// The checks of a stored spec with a new number of replicas. The rest of it may predate a limit.
+pub(crate) fn scaled(spec: &ServiceSpec) -> Vec<FieldFault> {
+    let mut faults = Faults {
+        found: limits::mode(spec.mode).into_iter().collect(),
+    };
+    chosen_addresses(&mut faults, spec);
+    faults.found
+}
+
+/// The checks of a spec that is within `limits::service`.
+pub(super) fn body(faults: &mut Faults, spec: &ServiceSpec, stack: Option<&str>) {
     labels(faults, "labels", &spec.labels);
     match spec.mode {
-        Mode::Replicated { replicas } if replicas > MAX_REPLICAS => {
-            faults.expected("mode.replicated.replicas", "at most 1000000", replicas);
-        }
         Mode::Global | Mode::GlobalJob if spec.task.placement.max_replicas_per_node != 0 => faults.invalid(
             "task.placement.max_replicas_per_node",
             "a global service has one task a node by itself",
         ),
-        Mode::ReplicatedJob {
-            completions,
-            concurrent,
-        } => {
-            if completions > MAX_REPLICAS {
-                faults.expected("mode.replicated_job.completions", "at most 1000000", completions);
-            }
-            if concurrent == 0 {
-                faults.expected("mode.replicated_job.concurrent", "at least 1", concurrent);
-            }
+        Mode::ReplicatedJob { concurrent: 0, .. } => {
+            faults.expected("mode.replicated_job.concurrent", "at least 1", 0);
         }
-        Mode::Replicated { .. } | Mode::Global | Mode::GlobalJob => {}
+        Mode::Replicated { .. } | Mode::ReplicatedJob { .. } | Mode::Global | Mode::GlobalJob => {}
     }
     if spec.mode.is_job() {
         job(faults, spec);
     }
     chosen_addresses(faults, spec);
-    container::check(faults, &spec.task);
+    container::check(faults, &spec.task, placeholders::labels(spec, stack));
     placement(faults, spec);
     restart(faults, &spec.task.restart);
     update(faults, "update", &spec.update);
@@ -171,14 +179,12 @@ fn update(faults: &mut Faults, field: &str, config: &UpdateConfig) {
 }
 
 fn dependencies(faults: &mut Faults, spec: &ServiceSpec) {
+    let mut seen = BTreeSet::new();
     for (n, dependency) in spec.depends_on.iter().enumerate() {
         let field = format!("depends_on[{n}].service");
         if dependency.service == spec.name {
             faults.invalid(field, "a service cannot wait for itself");
-        } else if spec.depends_on[..n]
-            .iter()
-            .any(|other| other.service == dependency.service)
-        {
+        } else if !seen.insert(&dependency.service) {
             faults.invalid(field, format!("service {:?} is named twice", dependency.service));
         }
     }
@@ -186,9 +192,7 @@ fn dependencies(faults: &mut Faults, spec: &ServiceSpec) {
 
 fn ports(faults: &mut Faults, spec: &ServiceSpec) {
     let network = spec.task.container.network;
-    if spec.ports.len() > MAX_PORTS {
-        faults.expected("ports", "at most 1024", spec.ports.len());
-    }
+    let mut addresses: BTreeMap<(Protocol, u16), Vec<Option<IpAddr>>> = BTreeMap::new();
     for (n, port) in spec.ports.iter().enumerate() {
         let PublishedPort {
             published_last: last,
@@ -216,11 +220,13 @@ fn ports(faults: &mut Faults, spec: &ServiceSpec) {
             NetworkMode::Networks | NetworkMode::None | NetworkMode::Service => {}
             NetworkMode::Host => host_network(faults, n, port),
         }
-        let twice = spec.ports[..n].iter().any(|other| {
-            (other.protocol, other.published, other.published_last) == (protocol, published, 0)
-                && addresses_meet(other.host_ip, host_ip)
-        });
-        if published != 0 && last == 0 && twice {
+        if published == 0 || last != 0 {
+            continue;
+        }
+        let earlier = addresses.entry((protocol, published)).or_default();
+        let twice = earlier.iter().any(|other| addresses_meet(*other, host_ip));
+        earlier.push(host_ip);
+        if twice {
             faults.invalid(
                 format!("ports[{n}].published"),
                 format!("port {published} is published twice"),

@@ -3,17 +3,22 @@
 //! Fields are named `services.<name>.…`. A service names what the file declares, so that nothing outside of it is meant by
 //! accident.
 
-use super::{Faults, names, network, payload, service::body};
+use super::{Faults, cycles::Components, names, network, payload, service::body};
 use crate::{
+    limits,
     model::{PayloadKind, ServiceSpec, StackNetwork, StackPayload, StackSpec},
     refusal::FieldFault,
 };
-use std::collections::BTreeSet;
 
 /// The checks of a stack's spec; fields are named `services.<name>.…`.
 pub fn stack(spec: &StackSpec) -> Vec<FieldFault> {
+    let exceeded = limits::stack(spec);
+    if !exceeded.is_empty() {
+        return exceeded;
+    }
     let mut faults = Faults::default();
     names::check(&mut faults, "name", &spec.name);
+    let waits = Components::of(waits(spec));
     for (name, service) in &spec.services {
         let mut own = Faults::default();
         let stored = format!("{}_{name}", spec.name);
@@ -25,10 +30,10 @@ pub fn stack(spec: &StackSpec) -> Vec<FieldFault> {
         if service.name != stored && service.name != *name {
             own.expected("name", &format!("{stored:?}"), format!("{:?}", service.name));
         }
-        body(&mut own, service);
+        body(&mut own, service, Some(&spec.name));
         stack_uses(&mut own, spec, service);
-        dependencies(&mut own, spec, (name, service));
-        shared_namespaces(&mut own, spec, (name, service));
+        dependencies(&mut own, (spec, &waits), (name, service));
+        shared_namespaces(&mut own, (spec, &waits), (name, service));
         faults.found.extend(own.found.into_iter().map(|fault| FieldFault {
             field: format!("services.{name}.{}", fault.field),
             ..fault
@@ -108,13 +113,17 @@ fn stack_uses(faults: &mut Faults, stack: &StackSpec, service: &ServiceSpec) {
 }
 
 /// Each dependency is another service of the stack that does not wait for this one in its turn.
-fn dependencies(faults: &mut Faults, stack: &StackSpec, (name, service): (&str, &ServiceSpec)) {
+fn dependencies(
+    faults: &mut Faults,
+    (stack, waits): (&StackSpec, &Components<'_>),
+    (name, service): (&str, &ServiceSpec),
+) {
     for (n, dependency) in service.depends_on.iter().enumerate() {
         let field = format!("depends_on[{n}].service");
         let other = within(stack, &dependency.service);
         if !stack.services.contains_key(other) {
             faults.invalid(field, format!("service {other:?} is not in the stack"));
-        } else if reaches(stack, other, name) {
+        } else if waits.is_on_cycle(name, other) {
             faults.invalid(
                 field,
                 format!("service {name:?} waits for {other:?}, which waits for it in its turn"),
@@ -124,7 +133,11 @@ fn dependencies(faults: &mut Faults, stack: &StackSpec, (name, service): (&str, 
 }
 
 /// The service that it shares namespaces with is another one of the stack that does not wait for this one.
-fn shared_namespaces(faults: &mut Faults, stack: &StackSpec, (name, service): (&str, &ServiceSpec)) {
+fn shared_namespaces(
+    faults: &mut Faults,
+    (stack, waits): (&StackSpec, &Components<'_>),
+    (name, service): (&str, &ServiceSpec),
+) {
     let container = &service.task.container;
     for (field, what, other) in [
         ("network", "network", &container.network_service),
@@ -136,7 +149,7 @@ fn shared_namespaces(faults: &mut Faults, stack: &StackSpec, (name, service): (&
         let field = format!("task.container.{field}");
         if !stack.services.contains_key(other) {
             faults.invalid(field, format!("service {other:?} is not in the stack"));
-        } else if reaches(stack, other, name) {
+        } else if waits.is_on_cycle(name, other) {
             faults.invalid(
                 field,
                 format!("service {name:?} shares the {what} of {other:?}, which waits for it in its turn"),
@@ -154,20 +167,17 @@ fn within<'a>(stack: &StackSpec, name: &'a str) -> &'a str {
         .unwrap_or(name)
 }
 
-/// Does `from` wait for `to`, directly or through others?
-fn reaches(stack: &StackSpec, from: &str, to: &str) -> bool {
-    let (mut seen, mut next) = (BTreeSet::new(), vec![from]);
-    while let Some(name) = next.pop() {
-        if name == to {
-            return true;
-        }
-        if seen.insert(name) {
-            let service = stack.services.get(name);
-            let depends_on = service.into_iter().flat_map(|service| &service.depends_on);
-            let others = depends_on.map(|dependency| dependency.service.as_str());
-            let shared = service.and_then(|service| service.task.container.shares_with());
-            next.extend(others.chain(shared).map(|other| within(stack, other)));
-        }
-    }
-    false
+/// Returns each service with each one that it waits for: its dependencies, and those whose namespaces it shares.
+fn waits(stack: &StackSpec) -> impl Iterator<Item = (&str, &str)> {
+    stack.services.iter().flat_map(move |(name, service)| {
+        let container = &service.task.container;
+        let shared = [
+            &container.network_service,
+            &container.pid_service,
+            &container.ipc_service,
+        ];
+        let depends_on = service.depends_on.iter().map(|dependency| &dependency.service);
+        let others = depends_on.chain(shared.into_iter().flatten());
+        others.map(move |other| (name.as_str(), within(stack, other)))
+    })
 }

@@ -14,6 +14,7 @@ pub fn nearest<'a>(word: &str, candidates: impl IntoIterator<Item = &'a str>) ->
     let most = (lower.chars().count() / 3).max(1);
     candidates
         .into_iter()
+        .filter(|candidate| candidate.chars().count().abs_diff(lower.chars().count()) <= most)
         .map(|candidate| {
             (
                 distance(&lower, &candidate.to_ascii_lowercase().replace('-', "_")),

@@ -172,3 +172,29 @@ fn who_waits_for_an_address_costs_nothing_while_it_waits() {
     let live = placed(&world).into_iter().filter(|task| task.id != ended.id);
     assert_eq!(live.count(), 5);
 }
+
+#[test]
+fn tasks_that_no_node_takes_are_held_back_within_the_budget() {
+    let mut world = cluster(1);
+    world.budget = 50;
+    let mut spec = world::service("web", Mode::Replicated { replicas: 500 });
+    spec.task
+        .placement
+        .constraints
+        .push("node.labels.no==where".to_owned());
+    create(&mut world, spec);
+    let pending = |world: &World| {
+        world
+            .view()
+            .tasks()
+            .filter(|task| task.status.state == TaskState::Pending)
+            .count()
+    };
+    let mut has_work = true;
+    while has_work {
+        let before = pending(&world);
+        has_work = world.turn();
+        assert!(pending(&world) - before <= world.budget);
+    }
+    assert_eq!(pending(&world), 500);
+}

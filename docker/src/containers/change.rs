@@ -23,6 +23,7 @@ use shoal_api::{
     v1::{self, ContainerCondition},
 };
 use shoal_core::model::{ContainerSpec, INGRESS, MountSource, REMOVE_AT_END, RestartPolicy, Service};
+use std::collections::BTreeSet;
 
 /// What a shell says of a program that is not there, or may not be run. Clients end with these codes.
 const NOT_EXECUTABLE: i32 = 126;
@@ -117,13 +118,18 @@ async fn add_mounts(app: &App, text: &str, container: &mut ContainerSpec) -> Res
     let image = app.shoald.local().image_inspect(asked).await.ok();
     let image = image.map(|found| serde_json::from_slice(&found.into_inner().config_json));
     let image: serde_json::Value = image.and_then(Result::ok).unwrap_or_default();
+    let mut targets: BTreeSet<String> = container
+        .mounts
+        .iter()
+        .map(|mount| mount.target.clone())
+        .collect();
     for mut mount in mounts::all(&other.id, &spec, &image) {
         let is_shared = matches!(
             mount.source,
             MountSource::Bind { .. } | MountSource::Volume { .. }
         );
         mount.read_only |= read_only;
-        if is_shared && !container.mounts.iter().any(|own| own.target == mount.target) {
+        if is_shared && targets.insert(mount.target.clone()) {
             container.mounts.push(mount);
         }
     }

@@ -18,7 +18,16 @@ use shoal_core::model::{
     ContainerSpec, EndpointMode, Mode, Mount, MountSource, NetworkMode, PortMode, Protocol, PublishedPort,
     REMOVE_AT_END, ServiceSpec,
 };
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+/// The managers' limit on a container's links in one network.
+const MAX_LINKS: usize = 64;
+
+/// Containers whose mounts one container takes.
+const MAX_VOLUMES_FROM: usize = 256;
 
 /// A container as it was asked for.
 #[derive(Clone, Debug)]
@@ -100,6 +109,7 @@ pub(super) fn asked(name: &str, body: Value) -> Result<Asked, Refusal> {
     if host.all_ports {
         publish_all(&mut spec, exposed.keys())?;
     }
+    check_limits(&spec, &host.links, &host.volumes_from)?;
     Ok(Asked {
         spec,
         unless_stopped: host.unless_stopped,
@@ -110,10 +120,37 @@ pub(super) fn asked(name: &str, body: Value) -> Result<Asked, Refusal> {
     })
 }
 
+/// Refuses a request that is too large before its links and `VolumesFrom` are looked up one by one.
+fn check_limits(
+    spec: &ServiceSpec,
+    links: &[(String, String)],
+    volumes_from: &[String],
+) -> Result<(), Refusal> {
+    for (field, count, max) in [
+        ("HostConfig.Links", links.len(), MAX_LINKS),
+        ("HostConfig.VolumesFrom", volumes_from.len(), MAX_VOLUMES_FROM),
+    ] {
+        if count > max {
+            return Err(Refusal::bad(format!(
+                "{field}: expected at most {max}, found {count}"
+            )));
+        }
+    }
+    match shoal_core::limits::service(spec).first() {
+        Some(fault) => Err(Refusal::bad(format!("{}: {}", fault.field, fault.message))),
+        None => Ok(()),
+    }
+}
+
 /// A volume of the container's own on each path that nothing else is mounted on.
 fn mount_anonymous(container: &mut ContainerSpec, paths: impl Iterator<Item = String>) {
+    let mounted: BTreeSet<String> = container
+        .mounts
+        .iter()
+        .map(|mount| mount.target.clone())
+        .collect();
     for target in paths {
-        if !container.mounts.iter().any(|mount| mount.target == target) {
+        if !mounted.contains(&target) {
             container.mounts.push(Mount {
                 source: MountSource::volume(None, false),
                 target,
@@ -151,10 +188,14 @@ pub(super) fn publish_all<'a>(
     spec: &mut ServiceSpec,
     exposed: impl Iterator<Item = &'a String>,
 ) -> Result<(), Refusal> {
+    let mut targets: BTreeSet<_> = spec
+        .ports
+        .iter()
+        .map(|port| (port.target, port.protocol))
+        .collect();
     for text in exposed {
         let (target, protocol) = port(text)?;
-        let is_there = |port: &PublishedPort| port.target == target && port.protocol == protocol;
-        if !spec.ports.iter().any(is_there) {
+        if targets.insert((target, protocol)) {
             spec.ports.push(published(target, protocol));
         }
     }

@@ -139,9 +139,10 @@ fn variables(
     // Later ones win.
     let mut environment: Vec<(&str, &str)> = inherited.chain(given).collect();
     environment.reverse();
+    let mut seen = std::collections::BTreeSet::new();
     for (key, value) in environment.into_iter().filter(|(key, _)| !PRIVATE.contains(key)) {
         let key = format!("{prefix}_ENV_{key}");
-        if !all.iter().any(|(known, _)| *known == key) {
+        if seen.insert(key.clone()) {
             all.push((key, value.to_owned()));
         }
     }

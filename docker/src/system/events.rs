@@ -153,7 +153,7 @@ fn translated(event: &v1::ClusterEvent, container: Option<Container>) -> Option<
     let is_task = event.r#type == "task";
     let kind = match event.r#type.as_str() {
         "task" => "container",
-        "cluster" | "stack" => return None,
+        "cluster" | "stack" | "user" => return None,
         other => other,
     };
     let action = match (kind, event.action.as_str()) {

@@ -47,8 +47,11 @@ pub const MAX_SYSTEM_ENTRY_BYTES: usize = 512 << 10;
 /// Changes in a user's transaction.
 pub const MAX_USER_CHANGES: usize = 10_000;
 
-/// Steps of one planning turn: about 5 ms, so that ticks and Raft messages come through in time.
-const TURN_STEPS: usize = 2_000;
+/// Steps of one planning turn: a few milliseconds, so that ticks and Raft messages come through in time.
+const TURN_STEPS: usize = 1_000;
+
+/// A leader that is never idle still plans a turn of its backlog this often.
+pub(crate) const MAX_BACKLOG_PAUSE: Duration = Duration::from_millis(20);
 
 /// Turns within one call of `step`: what one turn plans, the next may build on (a task is created, then
 /// placed), and all of it shares one sync.

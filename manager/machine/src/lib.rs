@@ -68,6 +68,7 @@ pub struct Machine {
     store: Store,
     leadership: Leadership,
     requests: RequestQueue,
+    backlog: turns::Backlog,
     reports: ReportTickets,
     sessions: OpenSessions,
     snapshots: Snapshots,
@@ -123,6 +124,7 @@ impl Machine {
             store,
             leadership: Leadership::None,
             requests: RequestQueue::default(),
+            backlog: turns::Backlog::None,
             reports: ReportTickets::default(),
             digests: apply::Digests::default(),
             peers: Peers::default(),
@@ -249,7 +251,7 @@ impl Machine {
         let Leadership::Leading(leading) = &self.leadership else {
             return None;
         };
-        if !self.may_propose() {
+        if !self.may_propose() || self.backlog_waits_for_disk() {
             return None;
         }
         // Requests that wait for the disk are looked at when it answers.
@@ -267,7 +269,7 @@ impl Machine {
                 self.member.tick();
                 self.consider_snapshot(now);
             }
-            Input::Wake => {}
+            Input::Wake => self.resume_backlog(),
             Input::Raft(message) => self.receive(*message, now),
             Input::Persisted { number } => {
                 self.handover.write_ended(number);

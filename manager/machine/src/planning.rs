@@ -120,7 +120,6 @@ impl Planning for CorePlanning {
             if !changes.is_empty() {
                 return Plan {
                     changes,
-                    more: true,
                     ..Plan::default()
                 };
             }

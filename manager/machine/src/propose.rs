@@ -322,7 +322,11 @@ fn response_again(outcome: &RequestOutcome) -> Response {
             services: Vec::new(),
         },
         Some(
-            ObjectKey::Cluster | ObjectKey::Revision(_) | ObjectKey::Task(_) | ObjectKey::PayloadVersion(_),
+            ObjectKey::Cluster
+            | ObjectKey::Revision(_)
+            | ObjectKey::Task(_)
+            | ObjectKey::PayloadVersion(_)
+            | ObjectKey::User(_),
         )
         | None => Response::Done,
     }

@@ -1,5 +1,6 @@
 //! One member alone, with a disk that syncs when told to.
 
+mod backlog;
 mod members;
 mod settings;
 mod upgrade;

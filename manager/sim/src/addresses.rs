@@ -35,7 +35,8 @@ pub(super) fn check(view: &StoreView, events: &[&Event]) -> Result<(), String> {
             | Object::Revision(_)
             | Object::Stack(_)
             | Object::Payload(_)
-            | Object::PayloadVersion(_) => {}
+            | Object::PayloadVersion(_)
+            | Object::User(_) => {}
         }
     }
     first(if addresses {

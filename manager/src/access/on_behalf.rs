@@ -17,7 +17,10 @@ impl Peer {
             Self::Socket { uid: None } => "socket".to_owned(),
             Self::Socket { uid: Some(uid) } => format!("socket {uid}"),
             Self::Certified { identity, issued } => match &identity.party {
-                Party::Admin { name } => format!("admin {} {name}", issued.0),
+                Party::Admin { name, credential } => match credential {
+                    Some(key) => format!("user {} {} {name}", issued.0, hex::encode(key)),
+                    None => format!("admin {} {name}", issued.0),
+                },
                 Party::Node { id, role } => {
                     let role = match role {
                         Role::Worker => "worker",
@@ -40,6 +43,11 @@ impl Peer {
                 return Some(Self::Socket { uid });
             }
             "admin" => Identity::admin(cluster.clone(), third?),
+            "user" => {
+                let (key, name) = third?.split_once(' ')?;
+                let key = hex::decode(key).ok()?.try_into().ok()?;
+                Identity::client(cluster.clone(), name, Some(key))
+            }
             "worker" => node(Role::Worker)?,
             "manager" => node(Role::Manager)?,
             _ => return None,
@@ -74,6 +82,10 @@ mod tests {
                 issued,
             },
             Peer::Certified {
+                identity: Identity::client(cluster.clone(), "ann", Some([7; 32])),
+                issued,
+            },
+            Peer::Certified {
                 identity: Identity::admin(cluster.clone(), ""),
                 issued,
             },
@@ -92,6 +104,8 @@ mod tests {
             "worker 5 x",
             "socket x",
             "admin x ann",
+            "user 5 ann",
+            "user 5 07 ann",
         ] {
             assert_eq!(Peer::parse(text, &cluster), None, "{text}");
         }

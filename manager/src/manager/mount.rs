@@ -17,6 +17,7 @@ use crate::{
         images::ImagesService,
         members::MembersService,
         payloads::PayloadsService,
+        users::UsersService,
         watch::WatchService,
     },
     streams::{ExecService, LogsService, StreamsService},
@@ -29,7 +30,7 @@ use shoal_api::{
         dispatcher_server::DispatcherServer, exec_server::ExecServer, host_paths_server::HostPathsServer,
         images_server::ImagesServer, logs_server::LogsServer, members_server::MembersServer,
         payloads_server::PayloadsServer, raft_server::RaftServer, streams_server::StreamsServer,
-        watch_server::WatchServer,
+        users_server::UsersServer, watch_server::WatchServer,
     },
 };
 use shoal_core::model::IdGen;
@@ -94,6 +95,7 @@ pub(super) fn services(parts: &Parts, guard: &Guard, mounted: Mounted) -> Routes
         .add_service(bounded!(ImagesServer::new(images)))
         .add_service(bounded!(HostPathsServer::new(host_paths)))
         .add_service(bounded!(PayloadsServer::new(PayloadsService::new(handle()))))
+        .add_service(bounded!(UsersServer::new(UsersService::new(handle()))))
         // Anyone may ask it, without a certificate.
         .add_service(
             CaServer::new(ca)

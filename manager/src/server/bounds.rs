@@ -59,7 +59,7 @@ impl Bounds {
             } => {
                 let name = match party {
                     Party::Node { id, .. } => format!("node {id}"),
-                    Party::Admin { name } => format!("administrator {name}"),
+                    Party::Admin { name, .. } => format!("administrator {name}"),
                 };
                 self.take(Who::Member(name), MOST_OF_ONE)
             }

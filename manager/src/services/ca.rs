@@ -3,10 +3,11 @@
 //! The authority signs; this file decides nothing but who a certificate names, by token or by the store.
 
 mod claims;
+mod client;
 
 use super::{members::managers, read_failed, write_failed};
 use crate::{
-    access::{Caller, Peer, caller_node},
+    access::caller_node,
     authority::{Authority, AuthorityError},
     driver::{Handle, wall_now},
     found::pools::route_into,
@@ -348,15 +349,10 @@ impl Ca for CaService {
         &self,
         request: Request<v1::IssueAdminRequest>,
     ) -> Result<Response<v1::IssueAdminResponse>, Status> {
-        let by: Option<Peer> = request
-            .extensions()
-            .get::<Caller>()
-            .map(|caller| caller.peer.clone());
+        let issued_by = client::requester(request.extensions());
         let message = request.into_inner();
         let (cluster, root_certificate) = self.authority.cluster().map_err(failed)?;
-        let identity = Identity::admin(cluster.clone(), &message.name);
-        let certificate = self.issue(&message.csr, &identity).await?;
-        tracing::info!(?identity.party, ?by, "an administrator's certificate was issued");
+        let certificate = self.issue_client(&cluster, &message, issued_by).await?;
         Ok(Response::new(v1::IssueAdminResponse {
             certificate,
             root_certificate,

@@ -340,6 +340,7 @@ impl Control for ControlService {
         &self,
         request: Request<v1::UpdateClusterRequest>,
     ) -> Answer<v1::UpdateClusterResponse> {
+        write::refuse_lockout(&request)?;
         self.change_cluster(request.into_inner()).await.map(Response::new)
     }
 

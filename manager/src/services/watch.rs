@@ -131,7 +131,8 @@ impl Filter {
             | Object::Stack(_)
             | Object::Network(_)
             | Object::Payload(_)
-            | Object::PayloadVersion(_) => (None, None, None),
+            | Object::PayloadVersion(_)
+            | Object::User(_) => (None, None, None),
             Object::Node(node) => (None, Some(node.id.as_str()), None),
             Object::Service(service) => (Some(service.id.as_str()), None, None),
             Object::Revision(revision) => (Some(revision.key.service.as_str()), None, None),
@@ -148,9 +149,11 @@ impl Filter {
             Object::Revision(revision) => stack_of(view, &revision.key.service),
             Object::Task(task) => stack_of(view, &task.service),
             Object::Payload(payload) => payload.stack.as_ref().map(ToString::to_string),
-            Object::Cluster(_) | Object::Node(_) | Object::PayloadVersion(_) => None,
+            Object::Cluster(_) | Object::Node(_) | Object::PayloadVersion(_) | Object::User(_) => None,
         };
-        (self.kinds.is_empty() || self.kinds.contains(&object.kind()))
+        // Older clients cannot decode users, so users are sent only on request.
+        let is_default = self.kinds.is_empty() && object.kind() != Kind::User;
+        (is_default || self.kinds.contains(&object.kind()))
             && within(&self.services, service)
             && within(&self.nodes, node)
             && within(&self.tasks, task)
@@ -173,7 +176,8 @@ impl Filter {
             | Object::Revision(_)
             | Object::Stack(_)
             | Object::Payload(_)
-            | Object::PayloadVersion(_) => false,
+            | Object::PayloadVersion(_)
+            | Object::User(_) => false,
         }
     }
 }

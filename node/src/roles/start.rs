@@ -36,6 +36,7 @@ pub(super) struct Running {
     pub(super) member: watch::Receiver<Member>,
     /// For workers and for managers, where this node is one.
     pub(super) tokens: (String, String),
+    pub(super) managers: Managers,
     worker: Worker,
     stop: CancellationToken,
     keeper: JoinHandle<()>,
@@ -102,7 +103,7 @@ impl Roles {
         let keeper = Keeper {
             site,
             live,
-            managers,
+            managers: managers.clone(),
             heard: worker.membership(),
             role,
             member: watch::Sender::new(member(&identity, &manager)),
@@ -115,6 +116,7 @@ impl Roles {
         Ok(Running {
             member: keeper.member.subscribe(),
             tokens,
+            managers,
             worker,
             keeper: tokio::spawn(keeper.run(stop.clone())),
             stop,

@@ -6,7 +6,12 @@ use super::{api_command, docker};
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 use shoal_tests::{Host, HostOptions, PATIENCE, until};
-use std::{fs, path::Path, process::Output};
+use std::{
+    fs,
+    io::{BufRead, BufReader},
+    path::Path,
+    process::{Command, Output, Stdio},
+};
 
 const PLACE: &str = "127.0.0.1:2376";
 
@@ -47,12 +52,17 @@ fn certificates(host: &Host, folder: &Path) -> Result<()> {
 }
 
 fn remote(host: &Host, certificates: &Path, words: &[&str]) -> Result<Output> {
+    Ok(remote_command(host, certificates, words).output()?)
+}
+
+fn remote_command(host: &Host, certificates: &Path, words: &[&str]) -> Command {
     let mut command = api_command(host, "docker");
     command
         .env("DOCKER_HOST", format!("tcp://{PLACE}"))
         .env("DOCKER_TLS_VERIFY", "1")
         .env("DOCKER_CERT_PATH", certificates);
-    Ok(command.args(words).output()?)
+    command.args(words);
+    command
 }
 
 #[test]
@@ -119,5 +129,68 @@ fn other_machines_need_a_certificate_and_watchers_none() -> Result<()> {
         ensure!(said.contains("is for reading"), "{refused}: {said}");
     }
     docker(&host, &["rm", "-f", "web"])?;
+    host.finish()
+}
+
+/// Writes the certificate and key of a new context as Docker's client reads them, and returns the cluster's root.
+fn cluster_certificate(host: &Host, folder: &Path) -> Result<String> {
+    let context = host.shoal(&[
+        "cluster",
+        "client-cert",
+        "--name",
+        "ann",
+        "--manager",
+        "127.0.0.1",
+    ])?;
+    let context: toml::Table = context.parse()?;
+    let pem = |key: &str| context[key].as_str().context("no PEM in the context");
+    fs::write(folder.join("cert.pem"), pem("cert")?)?;
+    fs::write(folder.join("key.pem"), pem("key")?)?;
+    Ok(pem("ca")?.to_owned())
+}
+
+#[test]
+fn a_revoked_client_certificate_loses_dockers_api() -> Result<()> {
+    let mut host = Host::new("revoked", HostOptions::default())?;
+    let folder = host.folder().join("certificates");
+    certificates(&host, &folder)?;
+    let (server, client) = (folder.join("server"), folder.join("client"));
+    host.set_daemon_args(&[
+        "--docker-listen",
+        PLACE,
+        "--docker-certs-dir",
+        &server.display().to_string(),
+    ]);
+    host.start_daemon()?;
+    fs::write(server.join("ca.pem"), cluster_certificate(&host, &client)?)?;
+    let users = host.shoal(&["user", "ls", "--format", "{{.Name}} {{.Role}} {{.Certificates}}"])?;
+    ensure!(users.trim() == "ann admin 1", "{users}");
+    until("the certificate is accepted", PATIENCE, || {
+        let output = remote(&host, &client, &["ps"])?;
+        ensure!(output.status.success(), "{output:?}");
+        Ok(())
+    })?;
+
+    let mut events = remote_command(&host, &client, &["events", "--since", "1"])
+        .stdout(Stdio::piped())
+        .spawn()?;
+    host.shoal(&["network", "create", "seen"])?;
+    let mut lines = BufReader::new(events.stdout.take().context("no output")?).lines();
+    lines.next().context("no event arrived")??;
+    let id = host.shoal(&["user", "certs", "--quiet", "ann"])?;
+    host.shoal(&["user", "revoke", id.trim()])?;
+    let refused = remote(&host, &client, &["ps"])?;
+    ensure!(
+        String::from_utf8_lossy(&refused.stderr).contains("was revoked"),
+        "{refused:?}"
+    );
+    until("the open stream ends", PATIENCE, || {
+        events.try_wait()?.context("it is open")
+    })?;
+
+    let credentials = host.shoal(&["user", "inspect", "--format", "{{json .Credentials}}", "ann"])?;
+    ensure!(credentials.trim() == "[]", "{credentials}");
+    host.shoal(&["user", "rm", "ann"])?;
+    host.shoal_fails(1, &["user", "inspect", "ann"])?;
     host.finish()
 }

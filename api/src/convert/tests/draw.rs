@@ -149,6 +149,7 @@ impl Draw {
                 snapshot_interval: self.number(),
                 max_snapshots: self.small(),
                 autolock: self.flag(),
+                legacy_admins: self.flag(),
                 external_cas: self.list(|d| shoal_core::model::ExternalCa {
                     url: d.text(),
                     certificate: d.text(),
@@ -692,6 +693,19 @@ impl Draw {
     }
 
     /// One of each kind.
+    fn user(&mut self) -> shoal_core::model::User {
+        shoal_core::model::User {
+            name: self.text(),
+            meta: self.meta(),
+            credentials: self.list(|d| shoal_core::model::Credential {
+                key_digest: d.random.random(),
+                issued_at: d.meta().created_at,
+                expires_at: d.meta().updated_at,
+                issued_by: d.text(),
+            }),
+        }
+    }
+
     pub(super) fn objects(&mut self) -> Vec<Object> {
         vec![
             self.cluster().into(),
@@ -703,6 +717,7 @@ impl Draw {
             self.network().into(),
             self.payload().into(),
             self.payload_version().into(),
+            self.user().into(),
         ]
     }
 

@@ -9,16 +9,20 @@ use crate::{
     failure::{hinted, usage},
     output::{note, print},
     verb::node::list_nodes,
+    view::short_id,
     wire::refused,
 };
 use anyhow::{Context as _, Result};
 use jiff::Timestamp;
-use shoal_api::{identity::NewKey, v1};
+use shoal_api::{
+    identity::{Identity, NewKey, Party},
+    v1,
+};
 use std::path::PathBuf;
 
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct ClientCertArgs {
-    /// Who it is for, as the managers' logs shall call them
+    /// User that the certificate belongs to; created if there is none
     #[arg(long, default_value = "admin")]
     name: String,
     /// Manager that the client shall ask (the address that this one advertises if not given)
@@ -51,6 +55,7 @@ pub(crate) async fn run(client: &Client, args: ClientCertArgs) -> Result<()> {
         .into_inner();
     let credentials = key.certified(issued.certificate, issued.root_certificate);
     let until = credentials.validity()?.not_after;
+    let revocation = revocation(&credentials.identity()?);
     // A client that knows them all finds one that answers.
     let nodes = list_nodes(&connection).await?.into_iter();
     let managers = nodes.filter_map(|summary| Some(summary.node.manager?.address));
@@ -72,10 +77,24 @@ pub(crate) async fn run(client: &Client, args: ClientCertArgs) -> Result<()> {
         .map(|at| at.to_string())
         .unwrap_or_default();
     note(&format!(
-        "Whoever has this may do everything until {until}. Where it shall be used: `shoal context import NAME FILE`, \
-         then `shoal --context NAME …`."
+        "This certificate grants administrator access until {until}. To use it, run `shoal context import NAME FILE`, \
+         then `shoal --context NAME …`.\n{revocation}"
     ));
     Ok(())
+}
+
+/// Describes how the certificate is revoked.
+fn revocation(identity: &Identity) -> String {
+    let Party::Admin {
+        name,
+        credential: Some(key),
+    } = &identity.party
+    else {
+        return "It belongs to no user and cannot be revoked singly, because a manager runs an older release.".to_owned();
+    };
+    let id: String = key.iter().map(|byte| format!("{byte:02x}")).collect();
+    let id = short_id(&id, false);
+    format!("It belongs to user {name}; `shoal user revoke {id}` revokes it.")
 }
 
 /// Where the manager that answers says it can be reached.

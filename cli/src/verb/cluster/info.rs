@@ -94,6 +94,7 @@ fn cluster_json(answer: &v1::GetClusterResponse) -> Result<Value> {
             "SnapshotInterval": settings.snapshot_interval,
             "KeepOldSnapshots": settings.max_snapshots,
             "AutoLockManagers": settings.autolock,
+            "LegacyAdmins": settings.legacy_admins,
             "ExternalCAs": cas,
         },
         "DataPathPort": settings.data_path_port,
@@ -155,6 +156,7 @@ fn cluster_rows(answer: &v1::GetClusterResponse) -> Result<Vec<(&'static str, St
     };
     let (interval, kept) = (settings.snapshot_interval, settings.max_snapshots.max(1));
     let autolock = if settings.autolock { "on" } else { "" };
+    let legacy = if settings.legacy_admins { "accepted" } else { "" };
     Ok(vec![
         ("ID", cluster.id.clone()),
         ("Name", spec.name),
@@ -170,6 +172,7 @@ fn cluster_rows(answer: &v1::GetClusterResponse) -> Result<Vec<(&'static str, St
             format!("every {interval} log entries; the newest and {kept} more are kept"),
         ),
         ("Autolock", autolock.to_owned()),
+        ("Legacy admins", legacy.to_owned()),
         ("Privileged", privileged.to_owned()),
     ])
 }

@@ -18,12 +18,15 @@ use anyhow::{Context, Result};
 use shoal_api::v1;
 
 #[derive(Clone, Debug, clap::Args)]
-#[command(group = clap::ArgGroup::new("change").required(true).multiple(true).args(["allow_privileged", "task_history_limit", "cert_expiry", "dispatcher_heartbeat", "snapshot_interval", "max_snapshots", "autolock", "external_ca"]))]
+#[command(group = clap::ArgGroup::new("change").required(true).multiple(true).args(["allow_privileged", "legacy_admins", "task_history_limit", "cert_expiry", "dispatcher_heartbeat", "snapshot_interval", "max_snapshots", "autolock", "external_ca"]))]
 pub(crate) struct UpdateArgs {
     /// Whether services may be privileged or have like powers over their nodes: host devices, the host's PID or IPC
     /// namespace, no seccomp or AppArmor profile, further capabilities. What runs goes on
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     allow_privileged: Option<bool>,
+    /// Whether managers accept client certificates of older releases, which belong to no user (`shoal user ls`)
+    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    legacy_admins: Option<bool>,
     #[command(flatten)]
     settings: SettingArgs,
 }
@@ -45,6 +48,7 @@ async fn update(connection: &Connection, args: &UpdateArgs) -> Result<()> {
         let cluster = cluster(connection).await?;
         let mut spec = cluster.spec.unwrap_or_default();
         spec.allow_privileged = args.allow_privileged.or(spec.allow_privileged);
+        spec.legacy_admins = args.legacy_admins.or(spec.legacy_admins);
         args.settings.apply(&mut spec);
         let request = v1::UpdateClusterRequest {
             version: cluster.meta.unwrap_or_default().version,
@@ -54,9 +58,13 @@ async fn update(connection: &Connection, args: &UpdateArgs) -> Result<()> {
         Ok(connection.control().update_cluster(request).await)
     })
     .await?;
+    let stored = cluster(connection).await?.spec.unwrap_or_default();
+    let accepts_legacy = stored.legacy_admins.unwrap_or(true);
+    let legacy = args.legacy_admins.filter(|wanted| *wanted != accepts_legacy);
     if let Some(flag) = args
         .settings
-        .ignored(&cluster(connection).await?.spec.unwrap_or_default())
+        .ignored(&stored)
+        .or(legacy.map(|_| "--legacy-admins"))
     {
         return Err(hinted(
             format!("the leader has ignored {flag}"),

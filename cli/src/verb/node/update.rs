@@ -42,7 +42,7 @@ pub(crate) async fn run(client: &Client, args: UpdateArgs) -> Result<()> {
 }
 
 fn apply(args: &UpdateArgs, spec: &mut v1::NodeSpec) {
-    spec.labels.retain(|key, _| !args.label_rm.contains(key));
+    crate::spec::remove_keys(&mut spec.labels, &args.label_rm);
     for Pair { key, value } in &args.label_add {
         spec.labels.insert(key.clone(), value.clone().unwrap_or_default());
     }

@@ -62,7 +62,7 @@ pub(super) async fn run<N: Noun>(client: &Client, args: UpdateArgs<N>) -> Result
 }
 
 fn changed(mut labels: Labels, added: &[Pair], removed: &[String]) -> Labels {
-    labels.retain(|key, _| !removed.contains(key));
+    crate::spec::remove_keys(&mut labels, removed);
     let added = added.iter().cloned();
     labels.extend(added.map(|Pair { key, value }| (key, value.unwrap_or_default())));
     labels

@@ -179,12 +179,7 @@ pub(super) fn service(args: CreateArgs, env: BTreeMap<String, String>) -> Result
     container.oom_score_adj = args.oom_score_adj;
     args.isolation.apply(container);
     args.log.apply(container);
-    for mount in args.volume.into_iter().chain(args.tmpfs) {
-        if container.mounts.iter().any(|other| other.target == mount.target) {
-            return Err(format!("{} is mounted twice", mount.target));
-        }
-        container.mounts.push(mount);
-    }
+    crate::spec::add_mounts(&mut container.mounts, args.volume.into_iter().chain(args.tmpfs))?;
     container.stop_signal = args.stop_signal;
     container.stop_grace = args.stop_timeout.map(Duration::from_secs);
     if args.rm {

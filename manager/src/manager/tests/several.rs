@@ -6,6 +6,7 @@ mod members;
 mod recovery;
 mod relay;
 mod sessions;
+mod users;
 
 use super::*;
 use crate::testing::{until, wait_for};

@@ -13,7 +13,9 @@ use shoal_api::{
     v1::ErrorCode,
 };
 use shoal_core::{
+    limits,
     model::{Content, ServiceSpec, StackSpec, TaskSpec, project_digest},
+    refusal::{FieldFault, Refusal},
     store::StoreView,
 };
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
@@ -71,6 +73,7 @@ impl Images {
         spec: &mut ServiceSpec,
         old: Option<&ServiceSpec>,
     ) -> Result<(), Status> {
+        within_limits(limits::service(spec))?;
         self.pin_own(&mut spec.task, old).await?;
         let container = &mut spec.task.container;
         for (image, digest) in container.mounted_images_mut() {
@@ -187,6 +190,11 @@ impl Images {
             )),
         }
     }
+}
+
+/// Refuses a spec that exceeds a limit, before any registry is asked about its images.
+pub(super) fn within_limits(exceeded: Vec<FieldFault>) -> Result<(), Status> {
+    Refusal::of_faults(exceeded).map_or(Ok(()), |refusal| Err(super::refused(refusal)))
 }
 
 /// Gives the services of a stack that have the same image already the digest that they have.

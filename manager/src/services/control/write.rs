@@ -4,12 +4,13 @@
 //! `Done`. The rest of such an answer comes from the state.
 
 use super::{ControlService, images, refused, write_failed};
+use crate::access::{Caller, Peer};
 use shoal_api::{access::FIRST_TRY, convert::Malformed, v1};
 use shoal_core::{
     allocator::Dropped,
     dispatcher::Position,
     model::{ClusterSpec, IdGen, RequestId, Service, ServiceSpec, StackSpec, Version},
-    refusal::Refusal,
+    refusal::{Refusal, RefusalCode},
     request::{self, Request, RequestContext, Response},
     resolve,
     store::{Change, ENTRY_VERSION, StoreView},
@@ -50,6 +51,20 @@ impl Tries {
             false => Self::Unknown,
         }
     }
+}
+
+/// Refuses to turn legacy certificates off for a caller who uses one.
+pub(super) fn refuse_lockout(request: &tonic::Request<v1::UpdateClusterRequest>) -> Result<(), Status> {
+    let spec = request.get_ref().spec.as_ref();
+    let peer = request.extensions().get::<Caller>().map(|caller| &caller.peer);
+    let is_legacy = matches!(peer, Some(Peer::Certified { identity, .. }) if identity.credential().is_none());
+    if !is_legacy || spec.and_then(|spec| spec.legacy_admins) != Some(false) {
+        return Ok(());
+    }
+    let message = "this would revoke the legacy certificate that the request was made with";
+    let hint = "get a new one with `shoal cluster client-cert --name NAME`, and repeat the command with it";
+    let refusal = Refusal::new(RefusalCode::InUse, message).with_field("legacy_admins");
+    Err(refused(refusal.with_hint(hint)))
 }
 
 /// An answer that does not fit its request: the machine never gives one.
@@ -205,6 +220,7 @@ impl ControlService {
         tries: Tries,
     ) -> Result<v1::DeployStackResponse, Status> {
         let mut spec: StackSpec = spec(message.spec)?;
+        images::within_limits(shoal_core::limits::stack(&spec))?;
         if message.no_resolve_image || message.resolve_changed_images {
             images::keep_digests(&mut spec, &self.handle.view());
         }
@@ -323,6 +339,7 @@ impl ControlService {
             given.snapshot_interval = given.snapshot_interval.or(current.snapshot_interval);
             given.max_snapshots = given.max_snapshots.or(current.max_snapshots);
             given.autolock = given.autolock.or(current.autolock);
+            given.legacy_admins = given.legacy_admins.or(current.legacy_admins);
             given.external_cas = given.external_cas.take().or(current.external_cas);
         }
         let spec: ClusterSpec = spec(given)?;

@@ -1,0 +1,150 @@
+//! `shoal user …`: lists users and their client certificates, and revokes them.
+//!
+//! `shoal cluster client-cert` creates both.
+
+use super::{
+    Client, now, request_id,
+    several::{Found, InspectFormat, each},
+};
+use crate::{
+    complete::{Names, names},
+    connect::Connection,
+    failure::hinted,
+    output::{ListArgs, note, print},
+    view::user::{ROLE, certificate_listing, json, listing},
+    wire::refused,
+};
+use anyhow::Result;
+use shoal_api::v1;
+use shoal_core::model::User;
+
+#[derive(Clone, Debug, clap::Subcommand)]
+#[command(defer = true)]
+pub(crate) enum Verb {
+    /// List users
+    #[command(visible_alias = "list")]
+    Ls(ListArgs),
+    /// Display detailed information on users
+    Inspect(InspectArgs),
+    /// List client certificates
+    Certs(CertsArgs),
+    /// Revoke client certificates and close their connections
+    Revoke(RevokeArgs),
+    /// Remove users and revoke all their certificates
+    #[command(visible_alias = "remove")]
+    Rm(RmArgs),
+}
+
+#[derive(Clone, Debug, clap::Args)]
+pub(crate) struct InspectArgs {
+    /// Names of users
+    #[arg(required = true, value_name = "USER", add = names(Names::Users))]
+    users: Vec<String>,
+    /// A template such as '{{.Spec.Name}}', or json
+    #[arg(
+        short,
+        long,
+        value_name = "FORMAT",
+        default_value = "json",
+        hide_default_value = true
+    )]
+    format: InspectFormat,
+}
+
+#[derive(Clone, Debug, clap::Args)]
+pub(crate) struct CertsArgs {
+    /// Only the certificates of this user
+    #[arg(add = names(Names::Users))]
+    user: Option<String>,
+    /// Do not truncate ids
+    #[arg(long)]
+    no_trunc: bool,
+    #[command(flatten)]
+    list: ListArgs,
+}
+
+#[derive(Clone, Debug, clap::Args)]
+pub(crate) struct RevokeArgs {
+    /// Ids as `shoal user certs` shows them, or unique prefixes
+    #[arg(required = true, value_name = "CERTIFICATE")]
+    certificates: Vec<String>,
+}
+
+#[derive(Clone, Debug, clap::Args)]
+pub(crate) struct RmArgs {
+    /// Names of users
+    #[arg(required = true, value_name = "USER", add = names(Names::Users))]
+    users: Vec<String>,
+}
+
+pub(crate) async fn run(client: &Client, verb: Verb) -> Result<()> {
+    let connection = client.connect().await?;
+    let (users, legacy_admins) = list_users(&connection).await?;
+    if legacy_admins && !matches!(verb, Verb::Inspect(_)) {
+        note(
+            "Certificates of older releases belong to no user and are still accepted. \
+             `shoal cluster update --legacy-admins=false` revokes them.",
+        );
+    }
+    match verb {
+        Verb::Ls(list) => print(&listing(&users, now()).render(&list)?),
+        Verb::Inspect(args) => {
+            let found = Found::of(args.users, async |name| find(&users, &name).cloned()).await;
+            found.show(&args.format, json)
+        }
+        Verb::Certs(args) => {
+            let shown = match &args.user {
+                Some(name) => std::slice::from_ref(find(&users, name)?),
+                None => users.as_slice(),
+            };
+            print(&certificate_listing(shown, now(), args.no_trunc).render(&args.list)?)
+        }
+        Verb::Revoke(args) => each(&args.certificates, async |id| revoke(&connection, id).await).await,
+        Verb::Rm(args) => each(&args.users, async |name| remove(&connection, name).await).await,
+    }
+}
+
+/// Returns the candidates for shell completion.
+pub(crate) async fn names_and_roles(connection: &Connection) -> Result<Vec<(String, String)>> {
+    let (users, _) = list_users(connection).await?;
+    Ok(users
+        .into_iter()
+        .map(|user| (user.name, ROLE.to_owned()))
+        .collect())
+}
+
+/// Returns the users, and whether the cluster accepts legacy certificates.
+async fn list_users(connection: &Connection) -> Result<(Vec<User>, bool)> {
+    let response = connection.users().list_users(v1::ListUsersRequest {}).await;
+    let response = response.map_err(refused)?.into_inner();
+    let users: Result<_, _> = response.users.into_iter().map(User::try_from).collect();
+    Ok((users?, response.legacy_admins))
+}
+
+fn find<'a>(users: &'a [User], name: &str) -> Result<&'a User> {
+    let found = users.iter().find(|user| user.name == name);
+    found.ok_or_else(|| {
+        hinted(
+            format!("there is no user {name:?}"),
+            "`shoal user ls` lists the users.",
+        )
+    })
+}
+
+async fn revoke(connection: &Connection, reference: &str) -> Result<()> {
+    let request = v1::RevokeCertificateRequest {
+        reference: reference.to_owned(),
+        request_id: request_id(),
+    };
+    let response = connection.users().revoke_certificate(request).await;
+    response.map(drop).map_err(refused)
+}
+
+async fn remove(connection: &Connection, name: &str) -> Result<()> {
+    let request = v1::RemoveUserRequest {
+        name: name.to_owned(),
+        request_id: request_id(),
+    };
+    let response = connection.users().remove_user(request).await;
+    response.map(drop).map_err(refused)
+}

@@ -1,0 +1,92 @@
+//! Users and their client certificates, as rows and as JSON.
+//!
+//! An expired certificate stays in the list until its user gets a new one.
+
+use super::{meta_json, short_id};
+use crate::{
+    output::{Column, Listing},
+    units::{ago, rfc3339},
+};
+use serde_json::{Value, json};
+use shoal_core::model::{Credential, User, WallTime};
+
+/// The role of every user.
+pub(crate) const ROLE: &str = "admin";
+
+const USER_COLUMNS: &[Column] = &[
+    Column::new("Name", "NAME"),
+    Column::new("Role", "ROLE"),
+    Column::new("Certificates", "CERTIFICATES"),
+    Column::new("CreatedAt", "CREATED"),
+    Column::new("ExpiresAt", "EXPIRES"),
+];
+
+const CERTIFICATE_COLUMNS: &[Column] = &[
+    Column::new("ID", "ID"),
+    Column::new("User", "USER"),
+    Column::new("Status", "STATUS"),
+    Column::new("IssuedAt", "ISSUED"),
+    Column::new("IssuedBy", "ISSUED BY"),
+    Column::new("ExpiresAt", "EXPIRES"),
+];
+
+/// Lists users with the number of their valid certificates and the expiry of the last one.
+pub(crate) fn listing(users: &[User], now: WallTime) -> Listing {
+    let mut listing = Listing::new(USER_COLUMNS);
+    for user in users {
+        let expiries = user.credentials.iter().map(|credential| credential.expires_at);
+        listing.push(vec![
+            user.name.as_str().into(),
+            ROLE.into(),
+            expiries.clone().filter(|expiry| *expiry > now).count().into(),
+            ago(user.meta.created_at, now).into(),
+            expiries.max().map(rfc3339).unwrap_or_default().into(),
+        ]);
+    }
+    listing
+}
+
+pub(crate) fn certificate_listing(users: &[User], now: WallTime, no_trunc: bool) -> Listing {
+    let mut listing = Listing::new(CERTIFICATE_COLUMNS);
+    for user in users {
+        for credential in &user.credentials {
+            let status = if credential.expires_at > now {
+                "valid"
+            } else {
+                "expired"
+            };
+            listing.push(vec![
+                short_id(&credential.id(), no_trunc).into(),
+                user.name.as_str().into(),
+                status.into(),
+                ago(credential.issued_at, now).into(),
+                issuer(credential).into(),
+                rfc3339(credential.expires_at).into(),
+            ]);
+        }
+    }
+    listing
+}
+
+pub(crate) fn json(user: &User) -> Value {
+    let credentials = user.credentials.iter().map(|credential| {
+        json!({
+            "ID": credential.id(),
+            "Type": "certificate",
+            "IssuedAt": rfc3339(credential.issued_at),
+            "IssuedBy": issuer(credential),
+            "ExpiresAt": rfc3339(credential.expires_at),
+        })
+    });
+    let mut object = meta_json(&user.name, &user.meta);
+    object.insert("Spec".to_owned(), json!({"Name": user.name, "Role": ROLE}));
+    object.insert("Credentials".to_owned(), credentials.collect());
+    Value::Object(object)
+}
+
+fn issuer(credential: &Credential) -> &str {
+    match credential.issued_by.as_str() {
+        "" => "local socket",
+        user => user,
+    }
+}

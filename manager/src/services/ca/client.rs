@@ -1,0 +1,71 @@
+//! Client certificates: signed, then recorded as a credential of their user.
+//!
+//! A certificate that was not recorded is never returned, except while the managers are being upgraded.
+
+use super::{CaService, unreadable, write_failed};
+use crate::{
+    access::{Caller, Peer},
+    driver::WriteError,
+};
+use shoal_api::{
+    identity::{Identity, Party, Validity, client_name, key_digest},
+    v1,
+};
+use shoal_core::{
+    model::{ClusterId, Credential},
+    refusal::RefusalCode,
+    request::{Request as Write, UserChange},
+};
+use shoal_machine::ProposeError;
+use tonic::Status;
+
+/// The user of a certificate that was requested without a usable name.
+const DEFAULT_USER: &str = "admin";
+
+impl CaService {
+    pub(super) async fn issue_client(
+        &self,
+        cluster: &ClusterId,
+        request: &v1::IssueAdminRequest,
+        issued_by: String,
+    ) -> Result<String, Status> {
+        let name = Some(client_name(&request.name)).filter(|name| !name.is_empty());
+        let name = name.unwrap_or_else(|| DEFAULT_USER.to_owned());
+        let key_digest = key_digest(&request.csr).map_err(unreadable)?;
+        let identity = Identity::client(cluster.clone(), &name, Some(key_digest));
+        let certificate = self.issue(&request.csr, &identity).await?;
+        let validity = Validity::from_pem(&certificate).map_err(unreadable)?;
+        let change = UserChange::AddCredential {
+            name: name.clone(),
+            credential: Credential {
+                key_digest,
+                issued_at: validity.issued(),
+                expires_at: validity.not_after,
+                issued_by: issued_by.clone(),
+            },
+        };
+        let certificate = match self.handle.propose(Write::ChangeUser(change), None).await {
+            Ok(_) => certificate,
+            // A manager of an older release cannot store users, and accepts legacy certificates.
+            Err(WriteError::Propose(ProposeError::Refused(refusal)))
+                if refusal.code == RefusalCode::Unsupported =>
+            {
+                self.issue(&request.csr, &Identity::admin(cluster.clone(), &name))
+                    .await?
+            }
+            Err(error) => return Err(write_failed(error)),
+        };
+        tracing::info!(user = name, issued_by, "a client certificate was issued");
+        Ok(certificate)
+    }
+}
+
+/// Returns the name in the caller's client certificate; empty for the local socket.
+pub(super) fn requester(extensions: &tonic::Extensions) -> String {
+    if let Some(Peer::Certified { identity, .. }) = extensions.get::<Caller>().map(|caller| &caller.peer)
+        && let Party::Admin { name, .. } = &identity.party
+    {
+        return name.clone();
+    }
+    String::new()
+}

@@ -1,0 +1,46 @@
+//! Asks a manager whether a client certificate is revoked, on behalf of this node's Docker API.
+//!
+//! The node's own certificate authenticates the call, so it works on workers too.
+
+use super::Roles;
+use crate::identity::Identity as NodeIdentity;
+use shoal_api::convert::{Details, Malformed, status};
+use shoal_api::identity::Identity;
+use shoal_api::v1::{self, ErrorCode, users_client::UsersClient};
+use tonic::{Code, Status};
+
+impl Roles {
+    pub(crate) async fn check_certificate(
+        &self,
+        request: v1::CheckCertificateRequest,
+    ) -> Result<v1::CheckCertificateResponse, Status> {
+        let unavailable = |message: String| status(Details::of(ErrorCode::Unavailable, message));
+        let identity = Identity::from_der(&request.certificate);
+        let identity = identity.map_err(|error| Malformed::new("certificate", error))?;
+        let managers = match self.running.lock().await.as_ref() {
+            Some(running) => {
+                let is_issuer = running.member.borrow().membership.cluster == identity.cluster;
+                is_issuer.then(|| running.managers.clone())
+            }
+            None if matches!(NodeIdentity::load(&self.config.state("node"), None), Ok(None)) => None,
+            None => return Err(unavailable("this node is starting or locked".to_owned())),
+        };
+        let Some(managers) = managers else {
+            return Ok(v1::CheckCertificateResponse::default());
+        };
+        let connection = managers.connect().await;
+        let connection = connection.map_err(|error| unavailable(crate::chain(&error)))?;
+        match UsersClient::new(connection.channel)
+            .check_certificate(request)
+            .await
+        {
+            Ok(response) => Ok(response.into_inner()),
+            // Nothing can be revoked while a manager of an older release is a member.
+            Err(error) if error.code() == Code::Unimplemented => Ok(v1::CheckCertificateResponse::default()),
+            Err(error) => {
+                managers.avoid(&connection.address);
+                Err(error)
+            }
+        }
+    }
+}
