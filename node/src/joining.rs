@@ -76,7 +76,8 @@ impl JoinError {
                 "set the clock that is wrong, best by a time service on both machines, and join again"
             }
             Self::Unreachable(_) => {
-                "is it a manager's address, does shoald run there, and does every firewall between let its port (2377) pass?"
+                "is it a manager's address, does shoald run there, and does every firewall between let its port (2377) pass? \
+                 A manager also cannot answer an address that lies in a subnet of one of its networks (`shoal network inspect ingress`)"
             }
             Self::Refused(_) | Self::Malformed(_) | Self::Identity(_) => "",
         }

@@ -8,13 +8,33 @@ use std::{
     net::{IpAddr, Ipv4Addr, Ipv6Addr},
 };
 
-/// Every destination of the main tables but those of the loopback device. What cannot be read is not there: a
-/// host without IPv6 has no such file.
+/// Returns every destination of the main tables but those of the loopback device, and the host's addresses that none of them
+/// covers, as on Google Cloud. What cannot be read is not there: a host without IPv6 has no such file.
 pub(crate) fn host_routes() -> Vec<IpNet> {
     let read = |path| fs::read_to_string(path).unwrap_or_default();
     let v4 = parse_v4(&read("/proc/net/route"));
     let v6 = parse_v6(&read("/proc/net/ipv6_route"));
-    v4.into_iter().chain(v6).collect()
+    with_addresses(v4.into_iter().chain(v6).collect(), own_addresses())
+}
+
+fn own_addresses() -> impl Iterator<Item = IpAddr> {
+    let links = nix::ifaddrs::getifaddrs().into_iter().flatten();
+    links.filter_map(|link| {
+        let address = link.address?;
+        let v4 = address.as_sockaddr_in().map(|socket| IpAddr::V4(socket.ip()));
+        v4.or_else(|| address.as_sockaddr_in6().map(|socket| IpAddr::V6(socket.ip())))
+    })
+}
+
+/// Adds the addresses, unless a subnet's route has them. Pools may overlap routes of /16 and shorter, so those do not count.
+fn with_addresses(mut routes: Vec<IpNet>, addresses: impl Iterator<Item = IpAddr>) -> Vec<IpNet> {
+    for address in addresses.filter(|address| !address.is_loopback()) {
+        let covers = |route: &IpNet| route.prefix_len() > 16 && route.contains(&address);
+        if !routes.iter().any(covers) {
+            routes.push(address.into());
+        }
+    }
+    routes
 }
 
 /// An address that lies on this host's way out by IPv4: the next router, or without one somebody in its first network.
@@ -68,6 +88,14 @@ mod tests {
 
     fn texts(ranges: &[IpNet]) -> Vec<String> {
         ranges.iter().map(ToString::to_string).collect()
+    }
+
+    #[test]
+    fn addresses_without_a_subnet_route_are_added() {
+        let routes = ["0.0.0.0/0", "192.0.2.0/24"].map(|route| route.parse().unwrap());
+        let addresses = ["127.0.0.1", "192.0.2.7", "10.132.0.5"].map(|address| address.parse().unwrap());
+        let all = with_addresses(routes.to_vec(), addresses.into_iter());
+        assert_eq!(texts(&all), ["0.0.0.0/0", "192.0.2.0/24", "10.132.0.5/32"]);
     }
 
     #[cfg(target_endian = "little")]

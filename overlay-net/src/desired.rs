@@ -58,7 +58,7 @@ pub struct Revision {
 /// What is the node's own.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodeNet {
-    /// The cluster's ranges: what is in them goes to the router, and what leaves them gets the host's address.
+    /// The ranges that subnets come from. Only the subnets of this node's networks are routed to the router.
     pub pools: Vec<Prefix>,
     /// The host's own addresses towards containers; in no network's subnet.
     pub host: Addresses,
@@ -270,6 +270,13 @@ impl Tables {
             port.draining.retain(|backend| !dead.contains(&backend.ip()));
         }
         left
+    }
+
+    /// Returns the subnets of the networks that this node knows.
+    pub(crate) fn subnets(&self) -> impl Iterator<Item = Prefix> {
+        self.networks
+            .values()
+            .flat_map(|network| network.subnets.iter().copied())
     }
 
     /// Whether a backend has this address, with or without new connections.

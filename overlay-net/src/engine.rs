@@ -169,13 +169,17 @@ impl Engine {
         let watch = Watch::open(&kernel)?;
         let forgetter = Forgetter::start(&kernel.host.namespace, &kernel.router.namespace)?;
         let fast_path = FastPath::start(&kernel.router.namespace)?;
+        let observed = Observed {
+            timeout_policies: kernel.timeout_policies,
+            ..Observed::default()
+        };
         let mut engine = Self {
             kernel,
             fast_path,
             forgetter,
             watch,
             desired: Desired::default(),
-            observed: Observed::default(),
+            observed,
             status: NetStatus::default(),
             unfound: BTreeMap::new(),
             refused: BTreeMap::new(),

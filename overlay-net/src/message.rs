@@ -84,7 +84,7 @@ pub struct Update {
     pub last: bool,
     /// Of the tables.
     pub revision: Revision,
-    /// The cluster's ranges, if they changed: nobody outside is asked for names of addresses in them.
+    /// The subnets of the node's networks, if they changed: nobody outside is asked for names of addresses in them.
     pub pools: Option<Vec<Prefix>>,
     /// Networks; whether they are internal.
     pub networks: Vec<(NetworkId, Option<bool>)>,

@@ -7,6 +7,7 @@
 mod dump;
 mod expression;
 mod operation;
+mod timeouts;
 mod transaction;
 mod value;
 pub(crate) mod wire;

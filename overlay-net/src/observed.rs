@@ -49,6 +49,8 @@ pub struct Observed {
     pub foreign: Vec<ForeignChain>,
     /// Families of which `iptables-legacy` drops what passes through the host from or to our link.
     pub legacy: BTreeSet<Family>,
+    /// Whether the kernel has conntrack timeout policies (`CONFIG_NF_CONNTRACK_TIMEOUT`).
+    pub timeout_policies: bool,
     /// Which WireGuard this node has; none if it has no key.
     pub wireguard: Option<Kind>,
     /// What the WireGuard device has, if it is there and answers.

@@ -5,9 +5,11 @@
 
 mod across;
 pub(crate) mod crossed;
+mod data_ports;
 mod endpoints;
 mod firewall;
 mod foreign;
+mod from_host;
 mod host;
 mod links;
 pub(crate) mod mesh;

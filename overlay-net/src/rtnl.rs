@@ -79,6 +79,8 @@ pub enum Via {
     Gateway(u32, IpAddr),
     /// The same, with the longest packet that gets through on that way.
     Narrow(u32, IpAddr, u32),
+    /// Like [`Via::Gateway`], with a high metric: other programs can still add a route to the same destination.
+    Fallback(u32, IpAddr),
     /// Answered with "unreachable".
     Unreachable,
 }
@@ -87,7 +89,9 @@ impl Via {
     /// The link that packets leave by.
     pub fn link(&self) -> Option<u32> {
         match self {
-            Self::Link(link) | Self::Gateway(link, _) | Self::Narrow(link, ..) => Some(*link),
+            Self::Link(link) | Self::Gateway(link, _) | Self::Narrow(link, ..) | Self::Fallback(link, _) => {
+                Some(*link)
+            }
             Self::Unreachable => None,
         }
     }

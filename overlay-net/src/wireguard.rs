@@ -6,9 +6,9 @@
 //! one step, and one that nobody has any more goes by way of a spare peer, which every WireGuard understands.
 
 mod device;
+mod kernel;
 mod key;
 mod keys;
-mod netlink;
 mod uapi;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -73,7 +73,7 @@ pub struct PeerState {
 
 /// Whether the kernel has WireGuard.
 pub(crate) fn is_in_the_kernel() -> bool {
-    matches!(netlink::Family::find(), Ok(Some(_)))
+    kernel::is_available()
 }
 
 /// When peers last agreed about keys.

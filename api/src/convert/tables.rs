@@ -259,6 +259,7 @@ impl From<TableNode> for v1::TableNode {
             address: node.address.to_string(),
             key: node.key.map_or_else(Vec::new, |key| key.0.to_vec()),
             next_key: node.next_key.map_or_else(Vec::new, |key| key.0.to_vec()),
+            down: node.down,
         }
     }
 }
@@ -271,6 +272,7 @@ impl TryFrom<v1::TableNode> for TableNode {
             address: parsed(&node.address, "address")?,
             key: maybe_public_key(&node.key, "key")?,
             next_key: maybe_public_key(&node.next_key, "next_key")?,
+            down: node.down,
         })
     }
 }

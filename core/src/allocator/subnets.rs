@@ -7,7 +7,7 @@ use crate::{
     store::StoreView,
 };
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
-use std::net::{Ipv4Addr, Ipv6Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 /// A /7 or shorter is no network somebody lives in but a way out, cut in pieces by a VPN's client.
 const SHORTEST_ROUTE: u8 = 8;
@@ -117,14 +117,17 @@ fn pools(view: &StoreView) -> Vec<IpNet> {
         .map_or_else(Vec::new, |cluster| cluster.spec.pools.iter().collect())
 }
 
-/// Every node's own routes, but for those to everywhere.
+/// Every node's own routes, but for those to everywhere, and its address: in some clouds no route covers that.
 fn routes(view: &StoreView) -> impl Iterator<Item = (&NodeId, IpNet)> {
     view.nodes().flat_map(|node| {
         let described = node.description.iter();
-        let routes = described.flat_map(|description| &description.routes);
+        let routes = described.flat_map(|description| {
+            let address = description.address.parse::<IpAddr>().ok();
+            description.routes.iter().copied().chain(address.map(IpNet::from))
+        });
         routes
             .filter(|route| route.prefix_len() >= SHORTEST_ROUTE)
-            .map(|route| (&node.id, *route))
+            .map(|route| (&node.id, route))
     })
 }
 

@@ -123,6 +123,7 @@ pub(super) fn table_node(node: &Node) -> Option<TableNode> {
         address: described.address.parse().ok()?,
         key: described.encryption.map(|encryption| encryption.key),
         next_key: described.encryption.and_then(|encryption| encryption.next_key),
+        down: !is_up(node),
     })
 }
 

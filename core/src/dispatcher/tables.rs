@@ -40,6 +40,9 @@ pub struct TableNode {
     /// The one that it is about to use instead.
     #[serde(default)]
     pub next_key: Option<PublicKey>,
+    /// Whether the managers have marked it as down.
+    #[serde(default)]
+    pub down: bool,
 }
 
 /// A task's addresses from its assignment until its container has ended.

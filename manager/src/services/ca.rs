@@ -20,8 +20,8 @@ use shoal_api::{
     v1::{self, ErrorCode, ca_server::Ca},
 };
 use shoal_core::model::{
-    AddressPools, Availability, IdGen, Labels, Meta, Node, NodeId, NodeSpec, NodeState, NodeStatus,
-    RequestId, Role, Timestamp,
+    Availability, IdGen, Labels, Meta, Node, NodeId, NodeSpec, NodeState, NodeStatus, RequestId, Role,
+    Timestamp,
 };
 use shoal_core::request::Request as Write;
 use shoal_core::store::StoreView;
@@ -177,31 +177,28 @@ fn refuse_without_port(address: &str) -> Result<(), Status> {
 }
 
 /// A network that is in the way of a host's route, or the other way round, would cut the host or its containers off.
+/// The host's addresses are among the routes. The rest of a pool may overlap them: new networks avoid the routes of nodes.
 fn refuse_routes(view: &StoreView, routes: &[String]) -> Result<(), Status> {
     let routes: Result<Vec<IpNet>, _> = routes.iter().map(|route| route.parse()).collect();
     let routes = routes.map_err(|error| Malformed::new("routes", error))?;
-    let pools = view.cluster().map(|cluster| cluster.spec.pools.clone());
-    let pools = pools.iter().flat_map(AddressPools::iter);
-    let pools = pools.map(|pool| (pool, format!("address pool {pool}")));
     let carried = view
         .networks()
         .filter(|network| !network.spec.driver.is_on_wire());
-    let networks = carried.flat_map(|network| {
+    let mut networks = carried.flat_map(|network| {
         let name = |subnet| (subnet, format!("network {} ({subnet})", network.spec.name));
         network.status.ranges().map(name)
     });
-    let found = pools
-        .chain(networks)
-        .find_map(|(range, what)| Some((what, route_into(&range, &routes)?)));
+    let found = networks.find_map(|(range, what)| Some((what, route_into(&range, &routes)?)));
     let Some((what, route)) = found else {
         return Ok(());
     };
-    let message = format!("the cluster's {what} overlaps {route}, to which this machine has a route");
+    let message =
+        format!("the cluster's {what} overlaps {route}, which is an address or a route of this machine");
     Err(status(
         Details::of(ErrorCode::Conflict, message)
             .with_field("routes")
             .with_hint(
-                "take the route away if nothing needs it; a cluster's pools are chosen by `shoal cluster init --default-addr-pool`",
+                "create that network again with another `--subnet` (`shoal network create --ingress` replaces ingress), or remove the route; a cluster's pools are chosen by `shoal cluster init --default-addr-pool`",
             ),
     ))
 }

@@ -18,6 +18,8 @@ pub struct OtherNodes {
     /// Containers' addresses in networks that are not encrypted, by the address of the node that they live on. Packets of
     /// the tunnel are taken from these nodes only.
     pub nodes: BTreeMap<IpAddr, Arc<BTreeSet<IpAddr>>>,
+    /// The nodes that the managers have marked as down. That they do not answer is no fault of the network.
+    pub down: BTreeSet<IpAddr>,
     /// The longest packet that gets through to a node, where that is less than the tunnel's link takes. Found out by this
     /// crate, whatever the caller says.
     pub narrow: BTreeMap<IpAddr, u32>,
@@ -125,6 +127,7 @@ impl OtherNodes {
                 .peers()
                 .map(|(node, ..)| (in_the_mesh(node), there(node)))
                 .collect(),
+            down: self.down.iter().copied().map(in_the_mesh).collect(),
             narrow: self.narrow.clone(),
             ..Self::default()
         }

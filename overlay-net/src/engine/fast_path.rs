@@ -2,7 +2,7 @@
 //!
 //! `bpf/fast_path.c` says which connections and why that is safe. This thread loads the programs, attaches them to the
 //! router's links and tells them what changed. Nobody waits for it, and where the kernel refuses, packets take the normal
-//! path.
+//! path. Conntrack sees few packets of these connections, and needs the timeouts of `nft/timeouts.rs` for them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;

@@ -17,12 +17,12 @@ use rustix::io::Errno;
 use crate::desired::{EndpointId, Tag};
 use crate::namespace::{Namespace, NamespaceError, NamespaceId};
 use crate::netlink::{Failure, Listener, NetlinkError, Protocol};
-use crate::nft::NftSocket;
+use crate::nft::{Family, NftSocket, Operation, TableName};
 use crate::observed::{Side, Where};
 use crate::plan::mesh::MESH_LINK;
 use crate::plan::{self, Change, Setting};
 use crate::rtnl::{Request, RouteSocket};
-use crate::wireguard::{Device, DeviceError, End, PeerChange};
+use crate::wireguard::{Device, DeviceError, End, Kind, PeerChange};
 
 /// The two namespaces that are always there, and where to find the others.
 #[derive(Debug)]
@@ -38,6 +38,8 @@ pub(super) struct Kernel {
     pub(super) carriers: Listener,
     /// This node's end of the encrypted mesh, if it has a key.
     pub(super) device: Option<Device>,
+    /// Whether the kernel has conntrack timeout policies.
+    pub(super) timeout_policies: bool,
 }
 
 /// The kernel needs microseconds; when the machine is busy, as long as it takes until its worker has its turn.
@@ -119,6 +121,18 @@ impl Sockets {
         namespace.enter(open)?.map_err(failed)
     }
 
+    /// Tries to create a timeout policy in the guard table, which is removed with this socket.
+    fn has_timeout_policies(&mut self, guard: &str) -> bool {
+        let table = TableName {
+            family: Family::V4.into(),
+            name: guard.to_owned(),
+        };
+        let created = self.tables.commit([(&table, &Operation::AddIdleTimeouts)]);
+        created
+            .inspect_err(|error| tracing::info!(%error, "no conntrack timeout policies"))
+            .is_ok()
+    }
+
     /// The numbers by which notifications name what these sockets did.
     pub(super) fn port_ids(&self) -> Result<[u32; 2], ChangeError> {
         let ids = || -> Result<_, NetlinkError> { Ok([self.links.port_id()?, self.tables.port_id()?]) };
@@ -135,12 +149,14 @@ impl Kernel {
         let guard = format!("{}-guard", plan::host_link(&tag));
         // RTNLGRP_LINK.
         let carriers = router.enter(|| Listener::open(Protocol::Route, &[1]))?;
-        let device = mesh.map(|end| router.enter(|| Device::new(end)));
+        let device = mesh.map(|end| Device::new(end, router.clone()));
+        let mut router_sockets = Sockets::open(router, &guard)?;
         Ok(Self {
             tag,
-            device: device.transpose()?,
+            timeout_policies: router_sockets.has_timeout_policies(&guard),
+            device,
             host: Sockets::open(&host, &guard)?,
-            router: Sockets::open(router, &guard)?,
+            router: router_sockets,
             endpoints: BTreeMap::new(),
             inside: above_all_processes()?,
             carriers: carriers.map_err(|source| ChangeError::Netlink {
@@ -186,10 +202,18 @@ impl Kernel {
 
     fn peers(&mut self, changes: &[PeerChange]) -> Result<(), ChangeError> {
         let link = self.mesh_link()?;
-        match (&mut self.device, link) {
-            (Some(device), Some(link)) => Ok(device.change(link, changes)?),
-            _ => Err(ChangeError::Ended),
+        let (Some(device), Some(link)) = (&mut self.device, link) else {
+            return Err(ChangeError::Ended);
+        };
+        let (changed, kind) = (device.change(changes), device.kind());
+        // If the link was deleted meanwhile, `wireguard-control` has created one whose UDP socket is in the router.
+        if kind == Kind::Kernel
+            && let Some(stray) = self.mesh_link()?.filter(|now| *now != link)
+        {
+            self.links(&Where::Side(Side::Router), &[Request::RemoveLink(stray)])?;
+            return Err(ChangeError::Ended);
         }
+        Ok(changed?)
     }
 
     /// The number of the mesh's link, if it is there.

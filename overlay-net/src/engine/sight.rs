@@ -84,13 +84,12 @@ impl Kernel {
 
     /// What the device of the encrypted mesh has; nothing while it does not answer.
     pub(super) fn look_at_mesh(&mut self, observed: &mut Observed) -> Handshakes {
-        let link = observed.router.named(MESH_LINK).map(|link| link.index);
         observed.wireguard = self.device.as_ref().map(Device::kind);
         observed.mesh = None;
-        let (Some(device), Some(link)) = (&mut self.device, link) else {
+        let (Some(device), Some(_)) = (&mut self.device, observed.router.named(MESH_LINK)) else {
             return Handshakes::new();
         };
-        match device.state(link) {
+        match device.state() {
             Ok((state, handshakes)) => {
                 observed.mesh = Some(state);
                 handshakes

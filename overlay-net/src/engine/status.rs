@@ -305,8 +305,8 @@ fn silence_problem(node: SocketAddr, silence: Silence) -> Problem {
              there or on the way drops UDP port {port}"
         ),
         Silence::Complete => format!(
-            "nothing goes through to the node {node} or comes from it: a firewall here, there or on the way drops UDP \
-             port {port}"
+            "nothing goes through to the node {node} or comes from it: unless that node has just failed, a firewall \
+             here, there or on the way drops UDP port {port}"
         ),
     };
     let remedy = format!("have the firewalls of both hosts accept UDP port {port} from the cluster's nodes");
@@ -440,7 +440,7 @@ impl Engine {
         problems
     }
 
-    /// The host's other routes that take addresses out of the pools.
+    /// The host's other routes that take addresses out of the subnets in use.
     pub(super) fn crossing_routes(&self) -> BTreeSet<Route> {
         let routes = plan::crossed::routes(&self.kernel.tag, &self.desired, &self.observed);
         routes.copied().collect()

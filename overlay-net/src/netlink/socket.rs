@@ -36,8 +36,6 @@ pub enum Protocol {
     Netfilter,
     /// Sockets of processes.
     SocketDiag,
-    /// Parts of the kernel that have a name instead of a number.
-    Generic,
 }
 
 /// A request could not be sent, or its answers not be understood.
@@ -320,7 +318,6 @@ pub(super) fn open(protocol: Protocol, port_id: u32, groups: u32) -> Result<Owne
         Protocol::Route => None,
         Protocol::Netfilter => Some(kinds::NETFILTER),
         Protocol::SocketDiag => Some(kinds::SOCK_DIAG),
-        Protocol::Generic => Some(kinds::GENERIC),
     };
     let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
     let descriptor = rustix::net::socket_with(AddressFamily::NETLINK, SocketType::RAW, flags, protocol)

@@ -2,10 +2,11 @@
 //!
 //! Registers are the kernel's sixteen of four bytes; an address of IPv6 takes four of them in a row.
 
+use super::timeouts;
 use super::value::{Family, Verdict, Word};
 use super::wire::{
-    NFT_META_IIFNAME, NFT_META_OIFNAME, NFTA_DATA_VALUE, NFTA_DATA_VERDICT, NFTA_VERDICT_CHAIN,
-    NFTA_VERDICT_CODE,
+    NFT_META_IIFNAME, NFT_META_OIFNAME, NFT_OBJECT_CT_TIMEOUT, NFTA_DATA_VALUE, NFTA_DATA_VERDICT,
+    NFTA_VERDICT_CHAIN, NFTA_VERDICT_CODE,
 };
 use crate::netlink::{Batch, Message};
 
@@ -31,6 +32,8 @@ pub enum Meta {
     OutputName,
     /// TCP, UDP, …
     Protocol,
+    /// Owner of the sending socket. A rule that loads it skips packets that the kernel itself sends.
+    SocketOwner,
 }
 
 /// How a register compares.
@@ -140,6 +143,11 @@ impl Expression {
         Self::network(offset, family.length(), into)
     }
 
+    /// The source port of TCP or UDP.
+    pub fn source_port(into: Register) -> Self {
+        Self::transport(0, 2, into)
+    }
+
     /// The destination port of TCP or UDP.
     pub fn destination_port(into: Register) -> Self {
         Self::transport(2, 2, into)
@@ -151,6 +159,7 @@ impl Expression {
             Meta::InputName => NFT_META_IIFNAME,
             Meta::OutputName => NFT_META_OIFNAME,
             Meta::Protocol => 16,
+            Meta::SocketOwner => 10,
         };
         Self::new("meta", |m| {
             m.u32_be(2, key).u32_be(1, into.number());
@@ -192,6 +201,13 @@ impl Expression {
             m.u32_be(2, NFT_CT_ZONE)
                 .u8(3, IP_CT_DIR_ORIGINAL)
                 .u32_be(4, from.number());
+        })
+    }
+
+    /// Applies the table's timeout policy to a new TCP connection.
+    pub fn idle_timeouts() -> Self {
+        Self::new("objref", |m| {
+            m.u32_be(1, NFT_OBJECT_CT_TIMEOUT).text(2, timeouts::NAME);
         })
     }
 
@@ -333,6 +349,18 @@ impl Expression {
     /// The source address of the link that the packet leaves by.
     pub fn masquerade() -> Self {
         Self::new("masq", |_| {})
+    }
+
+    /// Masquerades with a source port from `first` to `last`.
+    pub fn masquerade_to_ports(first: u16, last: u16) -> [Self; 3] {
+        let load = |port: u16, into| Self::load(Word::new(&port.to_be_bytes()), into);
+        // The flag is NF_NAT_RANGE_PROTO_SPECIFIED.
+        let masquerade = Self::new("masq", |m| {
+            m.u32_be(1, 2)
+                .u32_be(2, Register(0).number())
+                .u32_be(3, Register(1).number());
+        });
+        [load(first, Register(0)), load(last, Register(1)), masquerade]
     }
 
     /// What routing says.

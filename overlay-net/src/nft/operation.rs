@@ -85,6 +85,8 @@ pub enum Operation {
         /// The kernel's number of it.
         handle: u64,
     },
+    /// Creates the timeout policy that [`Expression::idle_timeouts`] refers to, unless it exists.
+    AddIdleTimeouts,
     /// Makes a set or map.
     AddSet {
         /// Its name.

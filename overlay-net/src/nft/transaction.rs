@@ -5,6 +5,7 @@
 
 use super::expression::{Expression, Register, write_verdict};
 use super::operation::{Base, Operation, Rule, SetDefinition, SetValue, TableName};
+use super::timeouts;
 use super::value::{Data, Key};
 use super::wire::{self, nft};
 use crate::netlink::{Batch, Message, NetlinkError, Protocol, Socket};
@@ -137,6 +138,7 @@ fn write(batch: &mut Batch, table: &TableName, operation: &Operation, sets: &mut
                 .text(wire::NFTA_RULE_CHAIN, chain);
             m.u64_be(wire::NFTA_RULE_HANDLE, *handle);
         }),
+        Operation::AddIdleTimeouts => put(wire::NFT_MSG_NEWOBJ, wire::CREATE, &|m| timeouts::write(m, name)),
         Operation::AddSet { set, definition } => {
             *sets += 1;
             let id = *sets;

@@ -224,7 +224,9 @@ impl Talk {
             Input::Wake => {}
         }
         self.due(now, &mut outputs);
-        let silent = self.silent(now);
+        let is_up = |node: &IpAddr| !self.tables.others.down.contains(node);
+        let mut silent = self.silent(now);
+        silent.retain(|node, _| is_up(node));
         if silent != self.silent {
             self.silent.clone_from(&silent);
             outputs.push(Output::Silent(silent));
@@ -235,7 +237,10 @@ impl Talk {
             self.narrow.clone_from(&narrow);
             outputs.push(Output::Narrow(narrow));
         }
-        let defects = self.nodes.iter().filter(|(_, path)| !path.is_silent());
+        let defects = self
+            .nodes
+            .iter()
+            .filter(|(node, path)| is_up(node) && !path.is_silent());
         let defective = defects.filter_map(|(node, path)| Some((*node, path.quality.defect(now)?)));
         let defective: BTreeMap<_, _> = defective.collect();
         if defective != self.defective {
@@ -278,6 +283,12 @@ impl Talk {
     }
 
     fn become_(&mut self, tables: Arc<Tables>, now: Instant, outputs: &mut Vec<Output>) {
+        // Probes that were lost while a node was down are no evidence against its path.
+        for returned in self.tables.others.down.difference(&tables.others.down) {
+            if self.nodes.get(returned).is_some_and(Path::is_silent) {
+                self.nodes.remove(returned);
+            }
+        }
         self.tables = tables;
         let others = &self.tables.others;
         let reached = others.tunnel().map_or_else(BTreeSet::new, |tunnel| {
@@ -652,6 +663,21 @@ mod tests {
         let number = talk.nodes[&NODE].number;
         let heard = talk.handle(says(Message::Heard { number, step }), now);
         assert_eq!(heard, [Output::Silent(BTreeMap::new())]);
+    }
+
+    #[test]
+    fn the_silence_of_a_node_that_is_down_is_no_fault() {
+        let (mut talk, start) = (Talk::default(), Instant::now());
+        talk.handle(tables(&[]), start);
+        let (outputs, now) = rounds(&mut talk, &[], start + UNANSWERED);
+        assert_eq!(outputs, [Output::Silent([(NODE, Silence::Complete)].into())]);
+        let mut down = Tables::clone(&talk.tables);
+        down.others.down.insert(NODE);
+        let outputs = talk.handle(Input::Tables(Arc::new(down)), now);
+        assert_eq!(outputs.last(), Some(&Output::Silent(BTreeMap::new())));
+        let (outputs, now) = rounds(&mut talk, &[], now);
+        assert_eq!(outputs, []);
+        assert_eq!(talk.handle(tables(&[]), now), tests(1), "it is probed anew");
     }
 
     #[test]

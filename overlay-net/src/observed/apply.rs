@@ -348,6 +348,7 @@ impl TableState {
     fn apply(&mut self, operation: &Operation) -> Outcome {
         match operation {
             Operation::AddTable | Operation::RemoveTable => refuse("not within a table"),
+            Operation::AddIdleTimeouts => Ok(()),
             Operation::AddChain { chain, base } => match self.chains.get(chain) {
                 Some(there) if there.base != *base => refuse(format!("chain {chain} hangs elsewhere")),
                 Some(_) => Ok(()),

@@ -12,14 +12,14 @@ use super::firewall::{
     goes_out_by_any, not_from, then, to,
 };
 use super::mesh::{DIRECT, MESH_LINK};
-use super::router::{address_type, intervals};
+use super::router::{address_type, intervals, subnet_set};
 use super::ruleset::Ruleset;
 use super::tunnel::{ALL_LINKS, INNER_LINK, TUNNEL_LINK, in_the_mesh};
-use super::{ROUTER_LINK, host};
+use super::{ROUTER_LINK, data_ports};
 use crate::address::Prefix;
 use crate::desired::{Desired, Network, NetworkId, Protocol};
 use crate::nft::{
-    Base, ChainType, Compare, Data, Expression, Family, Fib, Hook, Meta, Register, SetDefinition, SetValue,
+    Base, ChainType, Compare, Expression, Family, Fib, Hook, Meta, Register, SetDefinition, SetValue,
     Verdict, Word,
 };
 
@@ -41,7 +41,14 @@ const ENCRYPTED: &str = "encrypted";
 
 /// Hooks and sets that a table has with other nodes only. They come and go in the table that is there: a new one would be
 /// half a change to packets that are being looked at.
-pub(super) const WITH_OTHER_NODES: [&str; 5] = [THROUGH, TO_NODES, SEALED, ENCRYPTED, host::NODES];
+pub(super) const WITH_OTHER_NODES: [&str; 6] = [
+    THROUGH,
+    TO_NODES,
+    SEALED,
+    ENCRYPTED,
+    data_ports::NODES,
+    data_ports::OUTPUT,
+];
 
 /// Rules that are there with other nodes only: a node alone pays nothing for them.
 pub(super) struct Across {
@@ -83,7 +90,7 @@ impl Across {
         if !self.others {
             return;
         }
-        encrypted_subnets(rules, family, desired);
+        subnet_set(rules, ENCRYPTED, family, desired, |network| network.encrypted);
         let base = |hook, priority| {
             Some(Base {
                 kind: ChainType::Filter,
@@ -187,13 +194,6 @@ fn zone_by_node(family: Family, desired: &Desired) -> Vec<Expression> {
         containers.map(not_from).unwrap_or_default(),
         zone,
     ])
-}
-
-fn encrypted_subnets(rules: &mut Ruleset, family: Family, desired: &Desired) {
-    let mut set = SetDefinition::new(address_type(family), family.length(), SetValue::None);
-    set.intervals = true;
-    let bounds = intervals(family, desired, |network| network.encrypted, |_| String::new()).into_keys();
-    rules.set(ENCRYPTED, set, bounds.map(|key| (key, Data::None)).collect());
 }
 
 /// The chain of the sender's network, if that is encrypted.

@@ -1,4 +1,4 @@
-//! Routes of others that lead a part of the pools elsewhere, as a VPN's may that came later.
+//! The host's routes to the router, and routes of others that lead a part of the subnets elsewhere, as a VPN's may that came later.
 //!
 //! The kernel prefers the longer prefix, so the addresses that are in use get routes of their own, the longest there are.
 //! What published ports lead to has them at any time, so that no connection is lost until the other route is noticed;
@@ -14,7 +14,7 @@ use crate::desired::{Desired, NetworkId, Tag};
 use crate::observed::Observed;
 use crate::rtnl::Route;
 
-/// The routes of others in the host that come before those for the pools.
+/// Returns the routes of others in the host that lie within a pool and overlap a subnet in use.
 pub(crate) fn routes<'a>(
     tag: &Tag,
     desired: &'a Desired,
@@ -23,7 +23,8 @@ pub(crate) fn routes<'a>(
     let own = observed.host.named(&host_link(tag)).map(|link| link.index);
     let within = |route: &&Route| {
         let mut pools = desired.tables.node.pools.iter();
-        pools.any(|pool| pool.length() <= route.to.length() && pool.contains(route.to.address()))
+        pools.any(|pool| covers(*pool, route.to))
+            && desired.tables.subnets().any(|subnet| subnet.meets(&route.to))
     };
     let other = move |route: &&Route| route.via.link().is_none_or(|link| Some(link) != own);
     observed.host.others_routes.iter().filter(other).filter(within)
@@ -36,16 +37,36 @@ pub(crate) fn networks<'a>(desired: &'a Desired, route: &'a Route) -> impl Itera
     met.map(|(id, _)| id)
 }
 
-/// Addresses that need a route of their own: those behind published ports, and all others in use that would be led
-/// elsewhere. One that has another program's route for itself alone is left to it: there is no longer prefix.
-pub(super) fn addresses(tag: &Tag, desired: &Desired, observed: &Observed) -> BTreeSet<IpAddr> {
+/// Returns the destinations that the host routes to the router: the subnets that no other route claims, the addresses behind
+/// published ports, and all others in use that would be led elsewhere. An address that has another program's route for itself
+/// alone is left to it: there is no longer prefix.
+pub(super) fn destinations(tag: &Tag, desired: &Desired, observed: &Observed) -> BTreeSet<Prefix> {
     let crossing: Vec<Prefix> = routes(tag, desired, observed).map(|route| route.to).collect();
+    let subnets: Vec<Prefix> = desired.tables.subnets().collect();
+    let within = |ranges: &[Prefix], address: IpAddr| ranges.iter().any(|range| range.contains(address));
     let mut addresses: BTreeSet<IpAddr> = published(desired).collect();
+    // The proxy of the loopback device connects to backends directly, also in networks that only other nodes have.
+    let ports = desired.tables.ports.values();
+    let backends = ports.flat_map(|port| port.backends.iter().chain(&port.draining));
+    addresses.extend(
+        backends
+            .map(SocketAddr::ip)
+            .filter(|backend| !within(&subnets, *backend)),
+    );
     if !crossing.is_empty() {
-        addresses.extend(in_use(desired).filter(|address| crossing.iter().any(|to| to.contains(*address))));
-        addresses.retain(|address| !crossing.contains(&Prefix::host(*address)));
+        addresses.extend(in_use(desired).filter(|address| within(&crossing, *address)));
     }
-    addresses
+    let mut destinations: BTreeSet<Prefix> = addresses.into_iter().map(Prefix::host).collect();
+    for route in &observed.host.others_routes {
+        destinations.remove(&route.to);
+    }
+    let is_claimed = |subnet: &Prefix| crossing.iter().any(|route| covers(*route, *subnet));
+    destinations.extend(subnets.into_iter().filter(|subnet| !is_claimed(subnet)));
+    destinations
+}
+
+fn covers(outer: Prefix, inner: Prefix) -> bool {
+    outer.length() <= inner.length() && outer.contains(inner.address())
 }
 
 /// Where the host sends what comes in at published ports: to a VIP, or straight to a backend.

@@ -27,11 +27,6 @@ pub(super) fn goes_out_by(link: &str) -> Vec<Expression> {
     by(Meta::OutputName, Compare::Equal, link)
 }
 
-/// Goes on only with packets that go out by another link.
-pub(super) fn goes_out_by_other(link: &str) -> Vec<Expression> {
-    by(Meta::OutputName, Compare::NotEqual, link)
-}
-
 /// Goes on only with packets that came in by a link whose name begins so.
 pub(super) fn comes_in_by_any(links: &str) -> Vec<Expression> {
     begins(Meta::InputName, Compare::Equal, links)
@@ -84,12 +79,6 @@ fn bits(load: Expression, bits: u32) -> Vec<Expression> {
         Expression::mask(Register(0), &bits.to_ne_bytes()),
         Expression::compare(Register(0), Compare::NotEqual, &0_u32.to_ne_bytes()),
     ]
-}
-
-/// Goes on only with packets from a range.
-pub(super) fn from(prefix: Prefix) -> Vec<Expression> {
-    let family = Family::of(prefix.address());
-    within(Expression::source(family, Register(0)), prefix, Compare::Equal)
 }
 
 /// Goes on only with packets from addresses outside a range.

@@ -5,14 +5,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
-use super::firewall::{
-    all, comes_in_by, from, goes_out_by, goes_out_by_other, known, not_to, redirected, refuse, then,
-};
-use super::router::{BEFORE_OTHERS_NAT, OTHERS_NAT_OUT, address_type, backend};
+use super::data_ports::{DataPortRules, OUTPUT};
+use super::firewall::{all, comes_in_by, goes_out_by, known, not_to, redirected, refuse, then};
+use super::router::{BEFORE_OTHERS_NAT, OTHERS_NAT_OUT, address_type, backend, subnet_set};
 use super::ruleset::Ruleset;
 use super::{Phases, host_link, table};
 use crate::address::Prefix;
-use crate::desired::{Desired, PortKey, Protocol, Published, Tag};
+use crate::desired::{Desired, PortKey, Published, Tag};
 use crate::nft::wire::{TYPE_PROTOCOL, TYPE_SERVICE};
 use crate::nft::{
     Base, ChainType, Compare, Data, Expression, Family, Fib, Hook, KIND_LOCAL, Key, Meta, Register,
@@ -23,8 +22,8 @@ use crate::observed::{Observed, Side};
 const PUBLISHED: &str = "published";
 const PUBLISHED_AT: &str = "published-at";
 const OPEN: &str = "open";
-/// Who may send to the tunnel.
-pub(super) const NODES: &str = "nodes";
+/// The set of the subnets of this node's networks.
+pub(super) const SUBNETS: &str = "subnets";
 
 /// A little before other tools' filters: what is refused here need not be looked at there.
 const BEFORE_OTHERS_FILTER: i32 = -5;
@@ -74,62 +73,37 @@ fn ruleset(tag: &Tag, family: Family, desired: &Desired) -> Ruleset {
         base(ChainType::Nat, Hook::Output, BEFORE_OTHERS_NAT),
         own,
     );
-    rules.chain(
-        "leave",
-        base(ChainType::Nat, Hook::Postrouting, OTHERS_NAT_OUT),
-        leave(&link, family, &desired.tables.node.pools),
-    );
-    rules.chain(
-        "forward",
-        base(ChainType::Filter, Hook::Forward, BEFORE_OTHERS_FILTER),
-        vec![
-            then(all([goes_out_by(&link), known()]), &Verdict::Accept),
-            then(all([goes_out_by(&link), redirected()]), &Verdict::Accept),
-            then(goes_out_by(&link), &Verdict::Drop),
-        ],
-    );
+    let mut guards = DataPortRules::new(&mut rules, &link, family, desired);
+    // Out into the world, and back in to a published port of the same host: under the host's own address either way.
+    guards
+        .masquerade
+        .push(all([from_container(family), vec![Expression::masquerade()]]));
+    let leave = base(ChainType::Nat, Hook::Postrouting, OTHERS_NAT_OUT);
+    rules.chain("leave", leave, guards.masquerade);
+    let filter = |hook| base(ChainType::Filter, hook, BEFORE_OTHERS_FILTER);
+    guards.forward.extend([
+        then(all([goes_out_by(&link), known()]), &Verdict::Accept),
+        then(all([goes_out_by(&link), redirected()]), &Verdict::Accept),
+        then(goes_out_by(&link), &Verdict::Drop),
+    ]);
+    rules.chain("forward", filter(Hook::Forward), guards.forward);
+    if !guards.output.is_empty() {
+        rules.chain(OUTPUT, filter(Hook::Output), guards.output);
+    }
     let open = all([
         comes_in_by(&link),
         protocol_and_port(),
         vec![Expression::member(OPEN, Register(0))],
     ]);
-    let mut input = strangers(&mut rules, family, desired);
+    let mut input = guards.input;
     input.extend([
         then(all([comes_in_by(&link), known()]), &Verdict::Accept),
         then(open, &Verdict::Accept),
     ]);
     let refused = refuse(Expression::prohibited(family));
     input.extend(refused.into_iter().map(|rule| all([comes_in_by(&link), rule])));
-    rules.chain(
-        "input",
-        base(ChainType::Filter, Hook::Input, BEFORE_OTHERS_FILTER),
-        input,
-    );
+    rules.chain("input", filter(Hook::Input), input);
     rules
-}
-
-/// Packets for the tunnel between nodes that are not from one of them are dropped.
-fn strangers(rules: &mut Ruleset, family: Family, desired: &Desired) -> Vec<Vec<Expression>> {
-    let others = &desired.tables.others;
-    let ours = others
-        .tunnel()
-        .filter(|tunnel| Family::of(tunnel.address) == family);
-    let Some(tunnel) = ours else {
-        return Vec::new();
-    };
-    let nodes = others.nodes.keys().filter(|node| Family::of(**node) == family);
-    let elements = nodes.map(|node| (Key::plain((*node).into()), Data::None));
-    let set = SetDefinition::new(address_type(family), family.length(), SetValue::None);
-    rules.set(NODES, set, elements.collect());
-    let steps = vec![
-        Expression::meta(Meta::Protocol, Register(0)),
-        Expression::compare(Register(0), Compare::Equal, &[Protocol::Udp.number()]),
-        Expression::destination_port(Register(0)),
-        Expression::compare(Register(0), Compare::Equal, &tunnel.port.to_be_bytes()),
-        Expression::source(family, Register(0)),
-        Expression::no_member(NODES, Register(0)),
-    ];
-    vec![then(steps, &Verdict::Drop)]
 }
 
 fn loopback(family: Family) -> Prefix {
@@ -140,6 +114,7 @@ fn loopback(family: Family) -> Prefix {
 }
 
 fn sets(rules: &mut Ruleset, family: Family, desired: &Desired) {
+    subnet_set(rules, SUBNETS, family, desired, |_| true);
     let address = address_type(family);
     let value = SetValue::Word {
         kind: concatenated(&[address, TYPE_SERVICE]),
@@ -234,14 +209,10 @@ fn any_address(family: Family) -> Vec<Expression> {
     ])
 }
 
-/// Out into the world, and back in to a published port of the same host: under the host's own address either way.
-fn leave(link: &str, family: Family, pools: &[Prefix]) -> Vec<Vec<Expression>> {
-    let ours = pools.iter().filter(|pool| Family::of(pool.address()) == family);
-    let mut rules = Vec::new();
-    for pool in ours {
-        for way in [goes_out_by_other(link), goes_out_by(link)] {
-            rules.push(all([from(*pool), way, vec![Expression::masquerade()]]));
-        }
-    }
-    rules
+/// Matches packets from an address of one of this node's networks.
+pub(super) fn from_container(family: Family) -> Vec<Expression> {
+    vec![
+        Expression::source(family, Register(0)),
+        Expression::member(SUBNETS, Register(0)),
+    ]
 }

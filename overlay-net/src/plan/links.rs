@@ -1,4 +1,4 @@
-//! The link between host and router: one veth pair, an address on each end, routes for the pools.
+//! The link between host and router: one veth pair, an address on each end, routes for the subnets in use.
 //!
 //! Both ends know each other's link address for good, so that neither asks nor answers.
 
@@ -7,7 +7,7 @@ use std::net::IpAddr;
 
 use super::{Change, ROUTER_LINK, Scope, crossed, host_link};
 use crate::address::{Mac, Prefix};
-use crate::desired::{Desired, GATEWAY_V4, GATEWAY_V6, NodeNet, Tag};
+use crate::desired::{Desired, GATEWAY_V4, GATEWAY_V6, NodeNet, Tables, Tag};
 use crate::nft::Family;
 use crate::observed::{Observed, Place, Side, Where};
 use crate::rtnl::{LinkAddress, Neighbour, Request, Route, VethEnd, Via};
@@ -39,7 +39,7 @@ pub(super) fn plan(
     if !scope.rules && !scope.ports && !crossed {
         return;
     }
-    let single = crossed::addresses(tag, desired, observed);
+    let routed = crossed::destinations(tag, desired, observed);
     let pair = Pair::find(tag, desired, observed, changes);
     let node = &desired.tables.node;
     let mut host = Requests::new(&observed.host, pair.host);
@@ -53,7 +53,7 @@ pub(super) fn plan(
     if !pair.fresh {
         host.set_mtu(pair.host, mtu);
     }
-    host.become_(&of_host(node, &single, pair.host, observed.has_v6(Side::Host)));
+    host.become_(&of_host(node, &routed, pair.host, observed.has_v6(Side::Host)));
     let mut router = Requests::new(&observed.router, pair.router);
     router.with_link(ROUTES_OF_THE_PLACE);
     router.bring_up(LOOPBACK, "", false, false);
@@ -66,8 +66,14 @@ pub(super) fn plan(
     if !pair.fresh {
         router.set_mtu(pair.router, mtu);
     }
-    router.become_(&of_router(node, pair.router, observed.has_v6(Side::Router)));
-    for (side, requests) in [(Side::Router, router.list), (Side::Host, host.list)] {
+    router.become_(&of_router(
+        &desired.tables,
+        pair.router,
+        observed.has_v6(Side::Router),
+    ));
+    for (side, mut requests) in [(Side::Router, router.list), (Side::Host, host.list)] {
+        // A route is removed after the narrower or wider ones that replace it are there.
+        requests.sort_by_key(|request| matches!(request, Request::RemoveRoute(_)));
         if !requests.is_empty() {
             let place = Where::Side(side);
             changes.push(Change::Links { place, requests });
@@ -138,7 +144,7 @@ impl Pair {
     }
 }
 
-fn of_host(node: &NodeNet, single: &BTreeSet<IpAddr>, link: u32, v6: bool) -> Wanted {
+fn of_host(node: &NodeNet, routed: &BTreeSet<Prefix>, link: u32, v6: bool) -> Wanted {
     let mut wanted = Wanted::default();
     let spoken = |address: &IpAddr| v6 || address.is_ipv4();
     for address in node.host.iter().filter(spoken) {
@@ -155,22 +161,21 @@ fn of_host(node: &NodeNet, single: &BTreeSet<IpAddr>, link: u32, v6: bool) -> Wa
             address: gateway,
             mac,
         });
-        let ways = node
-            .router
-            .iter()
-            .map(Prefix::host)
-            .chain(node.pools.iter().copied())
-            .chain(single.iter().copied().map(Prefix::host));
+        let ways = node.router.iter().map(Prefix::host).chain(routed.iter().copied());
         for to in ways.filter(|to| Family::of(to.address()) == family) {
             let source = node.host.iter().find(|address| Family::of(*address) == family);
-            let via = Via::Gateway(link, gateway);
+            let via = match to == Prefix::host(to.address()) {
+                true => Via::Gateway(link, gateway),
+                false => Via::Fallback(link, gateway),
+            };
             wanted.routes.insert(Route { to, via, source });
         }
     }
     wanted
 }
 
-fn of_router(node: &NodeNet, link: u32, v6: bool) -> Wanted {
+fn of_router(tables: &Tables, link: u32, v6: bool) -> Wanted {
+    let node = &tables.node;
     let mut wanted = Wanted::default();
     let spoken = |address: &IpAddr| v6 || address.is_ipv4();
     for address in node.router.iter().filter(spoken) {
@@ -194,11 +199,11 @@ fn of_router(node: &NodeNet, link: u32, v6: bool) -> Wanted {
             });
         }
     }
-    // Addresses of the pools that nobody has here must not go back to where they came from; nor does anything that belongs
+    // Addresses of the subnets that nobody has here must not go back to where they came from; nor does anything that belongs
     // into the encrypted mesh leave in plain.
     let mesh = Prefix::containing(super::mesh::RANGE.into(), super::mesh::RANGE_LENGTH);
-    let pools = node.pools.iter().filter(|pool| spoken(&pool.address()));
-    for to in pools.copied().chain([mesh]) {
+    let subnets = tables.subnets().filter(|subnet| spoken(&subnet.address()));
+    for to in subnets.chain([mesh]) {
         wanted.routes.insert(Route {
             to,
             via: Via::Unreachable,

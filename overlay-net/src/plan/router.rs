@@ -7,10 +7,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
 use super::across::Across;
-use super::firewall::{all, comes_in_by, goes_out_by, goes_out_by_any, known, refuse, then, to};
+use super::firewall::{all, goes_out_by, goes_out_by_any, known, refuse, then, to};
 use super::ruleset::Ruleset;
 use super::slots::{self, Keys, Spread};
-use super::{Phases, ROUTER_LINK, Scope, table};
+use super::{Phases, ROUTER_LINK, Scope, from_host, table};
 use crate::address::Addresses;
 use crate::desired::{Desired, Network, NetworkId, PortKey, Tag};
 use crate::nft::wire::{TYPE_IPV4, TYPE_IPV6, TYPE_MARK, TYPE_PROTOCOL, TYPE_SERVICE};
@@ -60,8 +60,8 @@ pub(super) fn plan(
     scope: &Scope,
 ) -> Phases {
     let there = observed.tables.get(&(Side::Router, family));
-    let mut phases = if scope.rules || there.is_none() {
-        ruleset(tag, family, desired).compare(there)
+    let mut phases = if scope.rules || scope.ports || there.is_none() {
+        ruleset(tag, family, desired, observed).compare(there)
     } else {
         Phases::default()
     };
@@ -118,10 +118,11 @@ pub(super) fn address_type(family: Family) -> u32 {
     }
 }
 
-fn ruleset(tag: &Tag, family: Family, desired: &Desired) -> Ruleset {
+fn ruleset(tag: &Tag, family: Family, desired: &Desired, observed: &Observed) -> Ruleset {
     let others = vec![vips(family).chain, doors(family).chain];
     let mut rules = Ruleset::new(table(tag, family).name, others);
     sets(&mut rules, family, desired);
+    from_host::sets(&mut rules, family, desired);
     let base = |kind, hook, priority| Some(Base { kind, hook, priority });
     let across = Across::of(desired);
     across.chains(&mut rules, family, desired);
@@ -161,7 +162,9 @@ fn ruleset(tag: &Tag, family: Family, desired: &Desired) -> Ruleset {
             .iter()
             .filter(|s| network.meet && Family::of(s.address()) == family)
         {
-            inner.push(then(to(*subnet), &Verdict::Accept));
+            let mut rule = to(*subnet);
+            rule.extend(observed.timeout_policies.then(Expression::idle_timeouts));
+            inner.push(then(rule, &Verdict::Accept));
         }
         if !network.internal {
             inner.push(then(goes_out_by(ROUTER_LINK), &Verdict::Accept));
@@ -244,6 +247,20 @@ pub(super) fn intervals(
     elements
 }
 
+/// Adds a set of the subnets of the wanted networks.
+pub(super) fn subnet_set(
+    rules: &mut Ruleset,
+    name: &str,
+    family: Family,
+    desired: &Desired,
+    wanted: impl Fn(&Network) -> bool,
+) {
+    let mut set = SetDefinition::new(address_type(family), family.length(), SetValue::None);
+    set.intervals = true;
+    let bounds = intervals(family, desired, wanted, |_| String::new()).into_keys();
+    rules.set(name, set, bounds.map(|key| (key, Data::None)).collect());
+}
+
 fn hairpins(family: Family, desired: &Desired) -> BTreeMap<Key, Data> {
     let attachments = desired.endpoints.values().flat_map(|endpoint| endpoint.routed());
     let addresses = attachments.flat_map(|attachment| attachment.addresses.iter());
@@ -262,9 +279,10 @@ fn forward(family: Family, across: &Across) -> Vec<Vec<Expression>> {
         Expression::source(family, Register(0)),
         Expression::verdict_of(NETWORKS, Register(0)),
     ];
-    let mut rules = vec![then(known(), &Verdict::Accept)];
+    let mut rules = vec![from_host::no_return(family), then(known(), &Verdict::Accept)];
     rules.extend(across.refused());
-    rules.extend([networks, then(comes_in_by(ROUTER_LINK), &Verdict::Accept)]);
+    rules.push(networks);
+    rules.extend(from_host::new_connections(family));
     rules.extend(across.accepted());
     rules.push(vec![Expression::verdict(&Verdict::Drop)]);
     rules

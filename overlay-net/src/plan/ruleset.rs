@@ -5,11 +5,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::Phases;
 use super::across::WITH_OTHER_NODES;
+use super::{Phases, from_host, host};
 use crate::nft::{
     Base, ChainState, Data, Expression, Key, Operation, Rule, SetDefinition, SetState, TableState,
 };
+
+/// Sets that the tables of earlier releases lack. They are added to the existing table.
+const ADDED_ON_UPGRADE: [&str; 3] = [host::SUBNETS, from_host::SUBNETS, from_host::PORTS];
 
 /// What a table shall be.
 #[derive(Debug, Default)]
@@ -90,7 +93,8 @@ impl Ruleset {
 
     /// Whether the table can become the one it shall be without being made anew.
     fn fits(&self, observed: &TableState) -> bool {
-        let comes_and_goes = |name: &str| WITH_OTHER_NODES.contains(&name);
+        let comes_and_goes =
+            |name: &str| WITH_OTHER_NODES.contains(&name) || ADDED_ON_UPGRADE.contains(&name);
         let chains = self
             .chains
             .iter()
@@ -131,9 +135,19 @@ impl Ruleset {
     }
 
     fn rules(&self, there: &TableState, phases: &mut Phases) {
+        let mut operations = Vec::new();
         for (name, (_, rules)) in &self.chains {
-            chain_rules(name, rules, there.chains.get(name), &mut phases.make);
+            chain_rules(name, rules, there.chains.get(name), &mut operations);
         }
+        // The policy need not be observed: the kernel refuses to remove it while a rule refers to it.
+        let reference = Expression::idle_timeouts();
+        let needs_policy = operations.iter().any(|operation| {
+            matches!(operation, Operation::AppendRule { rule, .. } if rule.expressions.contains(&reference))
+        });
+        phases
+            .make
+            .extend(needs_policy.then_some(Operation::AddIdleTimeouts));
+        phases.make.extend(operations);
     }
 
     fn leftovers(&self, there: &TableState, phases: &mut Phases) {

@@ -20,6 +20,8 @@ pub enum Setting {
     Redirects(String),
     /// IPv6 is switched off.
     NoV6,
+    /// The conntrack timeout of this TCP state.
+    TcpTimeout(&'static str),
 }
 
 impl Setting {
@@ -31,13 +33,14 @@ impl Setting {
             Self::Announcements(link) => format!("ipv6/conf/{link}/accept_ra"),
             Self::ReversePath(link) => format!("ipv4/conf/{link}/rp_filter"),
             Self::Redirects(link) => format!("ipv4/conf/{link}/send_redirects"),
+            Self::TcpTimeout(state) => format!("netfilter/nf_conntrack_tcp_timeout_{state}"),
             Self::NoV6 => "ipv6/conf/all/disable_ipv6".to_owned(),
         }
     }
 }
 
 /// Settings of the router that are the same for all its links.
-pub(crate) fn of_router() -> [Setting; 7] {
+pub(crate) fn of_router() -> [Setting; 9] {
     let all = || "all".to_owned();
     let new = || "default".to_owned();
     [
@@ -47,6 +50,8 @@ pub(crate) fn of_router() -> [Setting; 7] {
         Setting::ReversePath(new()),
         Setting::Redirects(all()),
         Setting::Redirects(new()),
+        Setting::TcpTimeout("unacknowledged"),
+        Setting::TcpTimeout("max_retrans"),
         Setting::NoV6,
     ]
 }
@@ -77,7 +82,9 @@ pub(super) fn plan(tag: &Tag, desired: &Desired, observed: &Observed) -> Vec<Cha
         match setting {
             Setting::Forward(_) => want(Side::Router, setting, "1"),
             Setting::ReversePath(_) | Setting::Redirects(_) => want(Side::Router, setting, "0"),
-            Setting::Announcements(_) | Setting::NoV6 => {}
+            // Five days. The fast path needs them for all connections if a policy cannot select its own.
+            Setting::TcpTimeout(_) if !observed.timeout_policies => want(Side::Router, setting, "432000"),
+            Setting::TcpTimeout(_) | Setting::Announcements(_) | Setting::NoV6 => {}
         }
     }
     want(Side::Host, Setting::Redirects(host_link(tag)), "0");

@@ -400,3 +400,48 @@ fn what_belongs_into_the_mesh_has_no_other_way() {
     let left: Vec<_> = observed.router.routes_to(to).map(|route| route.via).collect();
     assert_eq!(left, [Via::Unreachable]);
 }
+
+#[test]
+fn the_route_of_a_whole_pool_goes_after_its_subnets_have_theirs() {
+    let desired = generate::example();
+    let mut observed = in_sync(&desired);
+    let subnet = *observed
+        .host
+        .routes
+        .iter()
+        .find(|route| matches!(route.via, Via::Fallback(..)))
+        .unwrap();
+    let pool = Route {
+        to: desired.tables.node.pools[0],
+        ..subnet
+    };
+    observed.host.routes.remove(&subnet);
+    observed.host.routes.insert(pool);
+    let expect = Change::Links {
+        place: Where::Side(Side::Host),
+        requests: vec![Request::SetRoute(subnet), Request::RemoveRoute(pool)],
+    };
+    assert_eq!(plan(&tag(), &desired, &observed, &Scope::whole()), [expect]);
+}
+
+#[test]
+fn a_kernel_without_timeout_policies_gets_longer_defaults() {
+    let desired = generate::example();
+    let key = (Side::Router, super::Setting::TcpTimeout("unacknowledged"));
+    for (timeout_policies, expect) in [(true, "300"), (false, "432000")] {
+        let mut observed = Observed {
+            timeout_policies,
+            ..base(&desired)
+        };
+        observed.settings.insert(key.clone(), "300".to_owned());
+        let changes = plan(&tag(), &desired, &observed, &Scope::whole());
+        assert_eq!(
+            format!("{changes:?}").contains("AddIdleTimeouts"),
+            timeout_policies
+        );
+        assert_eq!(
+            carry_out(&observed, &changes).pop().unwrap().settings[&key],
+            expect
+        );
+    }
+}

@@ -41,9 +41,10 @@ impl Told {
         let fresh = before.is_none();
         let before = before.unwrap_or(&nothing);
         let mut parts = Parts::new(number, fresh, self);
-        let pools = &self.names.node.pools;
-        if fresh || before.names.node.pools != *pools {
-            parts.add(pools).pools = Some(pools.clone());
+        // Reverse lookups for the rest of a pool are forwarded: other hosts may have those addresses.
+        if fresh || before.names.subnets().ne(self.names.subnets()) {
+            let subnets: Vec<_> = self.names.subnets().collect();
+            parts.add(&subnets).pools = Some(subnets.clone());
         }
         if fresh || !Arc::ptr_eq(&before.names, &self.names) {
             let (before, now) = (&before.names, &self.names);

@@ -10,11 +10,11 @@ use std::os::fd::{AsFd, BorrowedFd, RawFd};
 use rustix::io::Errno;
 
 use super::request::{
-    IF_OPER_UP, IFA_ADDRESS, IFA_LOCAL, IFF_UP, IFLA_ADDRESS, IFLA_IFALIAS, IFLA_IFNAME, IFLA_INFO_KIND,
-    IFLA_LINK_NETNSID, IFLA_LINKINFO, IFLA_MTU, IFLA_OPERSTATE, NDA_DST, NDA_LLADDR, NUD_PERMANENT,
-    RT_TABLE_LOCAL, RT_TABLE_MAIN, RTA_DST, RTA_GATEWAY, RTA_METRICS, RTA_OIF, RTA_PREFSRC, RTA_TABLE,
-    RTAX_MTU, RTM_GETADDR, RTM_GETLINK, RTM_GETNEIGH, RTM_GETROUTE, RTN_LOCAL, RTN_UNICAST, RTN_UNREACHABLE,
-    Request, link_header,
+    FALLBACK_METRIC, IF_OPER_UP, IFA_ADDRESS, IFA_LOCAL, IFF_UP, IFLA_ADDRESS, IFLA_IFALIAS, IFLA_IFNAME,
+    IFLA_INFO_KIND, IFLA_LINK_NETNSID, IFLA_LINKINFO, IFLA_MTU, IFLA_OPERSTATE, NDA_DST, NDA_LLADDR,
+    NUD_PERMANENT, RT_TABLE_LOCAL, RT_TABLE_MAIN, RTA_DST, RTA_GATEWAY, RTA_METRICS, RTA_OIF, RTA_PREFSRC,
+    RTA_PRIORITY, RTA_TABLE, RTAX_MTU, RTM_GETADDR, RTM_GETLINK, RTM_GETNEIGH, RTM_GETROUTE, RTN_LOCAL,
+    RTN_UNICAST, RTN_UNREACHABLE, Request, link_header,
 };
 use super::tunnel::{AF_BRIDGE, RTM_GETRULE};
 use super::{
@@ -290,11 +290,13 @@ pub(crate) fn read_route(body: &[u8]) -> Option<AnyRoute> {
     let gateway = list.clone().get(RTA_GATEWAY).and_then(address_of);
     let metrics = attributes(list.clone().get(RTA_METRICS).unwrap_or_default());
     let mtu = metrics.get(RTAX_MTU).and_then(u32_ne);
+    let metric = list.clone().get(RTA_PRIORITY).and_then(u32_ne);
     let ours = header[5] == ROUTES_OF_SHOAL;
     let via = match (header[7], link, gateway) {
         (RTN_UNREACHABLE, ..) => Via::Unreachable,
         (RTN_UNICAST, Some(link), Some(gateway)) => match mtu {
             Some(mtu) if ours => Via::Narrow(link, gateway, mtu),
+            _ if ours && metric == Some(FALLBACK_METRIC) => Via::Fallback(link, gateway),
             _ => Via::Gateway(link, gateway),
         },
         (RTN_UNICAST, Some(link), None) => Via::Link(link),

@@ -56,6 +56,7 @@ const IFA_F_NODAD: u8 = 2;
 pub(super) const RTA_DST: u16 = 1;
 pub(super) const RTA_OIF: u16 = 4;
 pub(super) const RTA_GATEWAY: u16 = 5;
+pub(super) const RTA_PRIORITY: u16 = 6;
 pub(super) const RTA_PREFSRC: u16 = 7;
 pub(super) const RTA_METRICS: u16 = 8;
 pub(super) const RTAX_MTU: u16 = 2;
@@ -68,6 +69,9 @@ pub(super) const RTN_UNREACHABLE: u8 = 7;
 const RT_SCOPE_UNIVERSE: u8 = 0;
 pub(super) const RT_SCOPE_LINK: u8 = 253;
 pub(super) const RTNH_F_ONLINK: u32 = 4;
+
+/// The metric of [`Via::Fallback`]: above the defaults of the kernel and of network managers.
+pub(super) const FALLBACK_METRIC: u32 = 8300;
 
 pub(super) const NDA_DST: u16 = 1;
 pub(super) const NDA_LLADDR: u16 = 2;
@@ -323,7 +327,9 @@ fn write_address(batch: &mut Batch, kind: u16, flags: u16, address: &LinkAddress
 fn write_route(batch: &mut Batch, kind: u16, flags: u16, route: &Route) {
     let (action, scope, on_link) = match route.via {
         Via::Link(_) => (RTN_UNICAST, RT_SCOPE_LINK, 0),
-        Via::Gateway(..) | Via::Narrow(..) => (RTN_UNICAST, RT_SCOPE_UNIVERSE, RTNH_F_ONLINK),
+        Via::Gateway(..) | Via::Narrow(..) | Via::Fallback(..) => {
+            (RTN_UNICAST, RT_SCOPE_UNIVERSE, RTNH_F_ONLINK)
+        }
         Via::Unreachable => (RTN_UNREACHABLE, RT_SCOPE_UNIVERSE, 0),
     };
     let family = Family::of(route.to.address());
@@ -345,11 +351,14 @@ fn write_route(batch: &mut Batch, kind: u16, flags: u16, route: &Route) {
             Via::Link(link) => {
                 m.u32_ne(RTA_OIF, link);
             }
-            Via::Gateway(link, gateway) | Via::Narrow(link, gateway, _) => {
+            Via::Gateway(link, gateway) | Via::Narrow(link, gateway, _) | Via::Fallback(link, gateway) => {
                 put_address(m, RTA_GATEWAY, gateway);
                 m.u32_ne(RTA_OIF, link);
             }
             Via::Unreachable => {}
+        }
+        if let Via::Fallback(..) = route.via {
+            m.u32_ne(RTA_PRIORITY, FALLBACK_METRIC);
         }
         if let Via::Narrow(.., mtu) = route.via {
             m.nest(RTA_METRICS, |metrics| {

@@ -7,11 +7,12 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::time::{Duration, SystemTime};
 
-use super::netlink::Family;
-use super::{DeviceState, End, Handshakes, KeyError, Keys, Kind, PeerChange, PeerState, PublicKey, uapi};
-use crate::netlink::NetlinkError;
+use super::{
+    DeviceState, End, Handshakes, KeyError, Keys, Kind, PeerChange, PeerState, PublicKey, kernel, uapi,
+};
+use crate::namespace::{Namespace, NamespaceError};
 
-/// Addresses in one message: the kernel refuses one with some 120.
+/// Addresses in one message: `wireguard-control` refuses a peer that exceeds 8 KiB, some 200 IPv6 addresses.
 const PORTION: usize = 60;
 
 /// WireGuard's `REJECT_AFTER_TIME`: a peer whose last handshake is older has no session.
@@ -24,9 +25,11 @@ const SPARE: PublicKey = PublicKey(*b"shoal: the peer of no addresses.");
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum DeviceError {
     #[error("WireGuard of the kernel")]
-    Kernel(#[from] NetlinkError),
+    Kernel(#[source] io::Error),
+    #[error(transparent)]
+    Namespace(#[from] NamespaceError),
     #[error("WireGuard of shoal-net")]
-    Userspace(#[from] io::Error),
+    Userspace(#[source] io::Error),
 }
 
 /// What is said of one peer in one message.
@@ -59,8 +62,9 @@ pub(super) struct FoundPeer {
 pub(crate) struct Device {
     end: End,
     own: PublicKey,
-    /// Of a kernel that has WireGuard.
-    family: Option<Family>,
+    kind: Kind,
+    /// The namespace of the device's link.
+    router: Namespace,
     /// Where peers were said to be.
     told: BTreeMap<PublicKey, SocketAddr>,
     /// Peers that an earlier process configured and that have a session. They may have roamed, and keep their endpoints.
@@ -68,27 +72,24 @@ pub(crate) struct Device {
 }
 
 impl Device {
-    /// Finds out whose WireGuard it is. Called in the router's namespace.
-    pub(crate) fn new(end: End) -> Self {
-        let family = Family::find().unwrap_or_else(|error| {
-            tracing::debug!(%error, "the kernel does not say whether it has WireGuard");
-            None
-        });
+    /// Finds out whose WireGuard it is.
+    pub(crate) fn new(end: End, router: Namespace) -> Self {
+        let kind = match kernel::is_available() {
+            true => Kind::Kernel,
+            false => Kind::Userspace,
+        };
         Self {
             own: end.keys.own().public(),
             end,
-            family,
+            kind,
+            router,
             told: BTreeMap::new(),
             inherited: BTreeSet::new(),
         }
     }
 
     pub(crate) fn kind(&self) -> Kind {
-        if self.family.is_some() {
-            Kind::Kernel
-        } else {
-            Kind::Userspace
-        }
+        self.kind
     }
 
     pub(crate) fn key(&self) -> PublicKey {
@@ -112,11 +113,11 @@ impl Device {
         Ok(())
     }
 
-    /// What the device with this link has, and when its peers were heard.
-    pub(crate) fn state(&mut self, link: u32) -> Result<(DeviceState, Handshakes), DeviceError> {
-        let mut found = match &mut self.family {
-            Some(family) => family.get(link)?,
-            None => uapi::get(&self.end.socket)?,
+    /// What the device has, and when its peers were heard.
+    pub(crate) fn state(&mut self) -> Result<(DeviceState, Handshakes), DeviceError> {
+        let mut found = match self.kind {
+            Kind::Kernel => self.router.enter(kernel::get)?.map_err(DeviceError::Kernel)?,
+            Kind::Userspace => uapi::get(&self.end.socket).map_err(DeviceError::Userspace)?,
         };
         found.peers.remove(&SPARE);
         let mut handshakes = Handshakes::new();
@@ -139,19 +140,19 @@ impl Device {
     }
 
     /// Carries out changes, in their order.
-    pub(crate) fn change(&mut self, link: u32, changes: &[PeerChange]) -> Result<(), DeviceError> {
+    pub(crate) fn change(&mut self, changes: &[PeerChange]) -> Result<(), DeviceError> {
         let listens = changes.iter().rev().find_map(|change| match change {
             PeerChange::Listen(port) => Some(*port),
             _ => None,
         });
         if let Some(port) = listens {
-            self.set(link, Some(port), &[])?;
+            self.set(Some(port), &[])?;
         }
         for mut portion in portions(changes) {
             for setting in &mut portion {
                 setting.endpoint.take_if(|_| self.inherited.remove(&setting.key));
             }
-            self.set(link, None, &portion)?;
+            self.set(None, &portion)?;
         }
         for change in changes {
             match change {
@@ -163,13 +164,15 @@ impl Device {
         Ok(())
     }
 
-    fn set(&mut self, link: u32, port: Option<u16>, peers: &[Setting]) -> Result<(), DeviceError> {
+    fn set(&self, port: Option<u16>, peers: &[Setting]) -> Result<(), DeviceError> {
         let own = port.map(|port| (self.end.keys.own(), port));
-        match &mut self.family {
-            Some(family) => family.set(link, own, peers)?,
-            None => uapi::set(&self.end.socket, own, peers)?,
+        match self.kind {
+            Kind::Kernel => self
+                .router
+                .enter(|| kernel::set(own, peers))?
+                .map_err(DeviceError::Kernel),
+            Kind::Userspace => uapi::set(&self.end.socket, own, peers).map_err(DeviceError::Userspace),
         }
-        Ok(())
     }
 }
 

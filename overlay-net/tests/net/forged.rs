@@ -10,14 +10,14 @@ use shoal_overlay_net::rtnl::{LinkAddress, Request, RouteSocket};
 use shoal_overlay_net::wireguard::PublicKey;
 
 use crate::cluster::{MESH_PORT, TUNNEL_PORT, in_a_cluster};
-use crate::nodes::wrapped;
+use crate::nodes::{as_first_node, wrapped};
 use crate::sealed::{Capture, reaches};
 use crate::world::{Conversation, DEADLINE, ask};
 
 /// Ethernet, IPv4 and UDP.
 const HEADERS: usize = 42;
 
-fn udp(namespace: &Namespace, port: u16) -> UdpSocket {
+pub(crate) fn udp(namespace: &Namespace, port: u16) -> UdpSocket {
     let socket = namespace
         .enter(|| UdpSocket::bind(("0.0.0.0", port)))
         .unwrap()
@@ -26,7 +26,7 @@ fn udp(namespace: &Namespace, port: u16) -> UdpSocket {
     socket
 }
 
-fn next_text(socket: &UdpSocket) -> String {
+pub(crate) fn next_text(socket: &UdpSocket) -> String {
     let mut bytes = [0; 100];
     let length = socket.recv(&mut bytes).unwrap();
     String::from_utf8_lossy(&bytes[..length]).into_owned()
@@ -61,7 +61,7 @@ fn a_nodes_address_gives_no_access_to_an_encrypted_network() {
         server.serve(80, "server");
         reaches(&client.namespace, server.v4()).await;
         let (inbox, plain_inbox) = (udp(&server.namespace, 90), udp(&plain.namespace, 90));
-        let sender = udp(&cluster.nodes[0].host, 0);
+        let sender = as_first_node(&cluster);
         for (from, to) in client.addresses.iter().zip([&server, &plain]) {
             let packet = wrapped(&cluster, from.v4.unwrap().into(), to);
             sender

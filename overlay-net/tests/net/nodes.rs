@@ -262,6 +262,17 @@ pub(crate) fn wrapped(cluster: &Cluster, from: IpAddr, to: &Container) -> Vec<u8
     bytes
 }
 
+/// Returns a socket on the machine outside that sends with the first node's address.
+pub(crate) fn as_first_node(cluster: &Cluster) -> UdpSocket {
+    let open = || {
+        std::fs::write("/proc/sys/net/ipv4/ip_nonlocal_bind", "1").unwrap();
+        UdpSocket::bind((cluster.nodes[0].underlay, 0)).unwrap()
+    };
+    let socket = cluster.outside.enter(open).unwrap();
+    nix::sys::socket::setsockopt(&socket, nix::sys::socket::sockopt::IpTransparent, &true).unwrap();
+    socket
+}
+
 #[test]
 fn the_tunnel_takes_packets_from_nodes_alone() {
     in_a_cluster(2, 0, |mut cluster| async move {
@@ -277,8 +288,11 @@ fn the_tunnel_takes_packets_from_nodes_alone() {
         let to = SocketAddr::new(cluster.nodes[1].underlay, TUNNEL_PORT);
         let mut received = [0; 10];
         // A stranger's would be here first.
-        for (from, arrives) in [(&cluster.outside, false), (&cluster.nodes[0].host, true)] {
-            let socket = from.enter(|| UdpSocket::bind("0.0.0.0:0")).unwrap().unwrap();
+        let stranger = cluster.outside.enter(|| UdpSocket::bind("0.0.0.0:0"));
+        for (socket, arrives) in [
+            (stranger.unwrap().unwrap(), false),
+            (as_first_node(&cluster), true),
+        ] {
             socket.send_to(&packet, to).unwrap();
             let got = heard.recv_from(&mut received);
             assert_eq!(got.is_ok(), arrives, "{got:?}");
@@ -448,7 +462,7 @@ fn a_container_is_not_stopped_during_a_handshake() {
 }
 
 /// Rules of another firewall of the host's, by the program that people have for it.
-fn nft(host: &shoal_overlay_net::namespace::Namespace, rules: &str) {
+pub(crate) fn nft(host: &shoal_overlay_net::namespace::Namespace, rules: &str) {
     let run = || std::process::Command::new("nft").arg(rules).status().unwrap();
     assert!(host.enter(run).unwrap().success(), "{rules}");
 }

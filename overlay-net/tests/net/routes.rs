@@ -1,4 +1,4 @@
-//! Routes of others that come later and lead a part of our networks elsewhere, as a VPN's.
+//! The host routes only subnets in use to the router; and routes of others that come later and lead a part of our networks elsewhere, as a VPN's.
 
 use std::net::IpAddr;
 use std::os::fd::{AsFd as _, AsRawFd as _};
@@ -8,6 +8,7 @@ use shoal_overlay_net::desired::{PortKey, Protocol};
 use shoal_overlay_net::rtnl::{Request, Route, RouteSocket, VethEnd, Via};
 
 use crate::dns::a;
+use crate::guards::ip;
 use crate::world::{Container, Conversation, HOST, OUTSIDE, World, ask, in_a_host, serve, until, vip};
 
 /// Number of the host's link into the VPN.
@@ -162,5 +163,32 @@ fn a_vpn_over_a_network_of_ours_comes_and_goes() {
         }
         // Where it counted as damage, the next route would be followed a second later.
         assert_eq!(world.net().status().borrow().healed, 0);
+    });
+}
+
+#[test]
+fn other_hosts_may_have_the_unused_addresses_of_a_pool() {
+    in_a_host(|mut world| async move {
+        let server = world.container(11, &["blue"]).await;
+        server.serve(80, "server");
+        serve(&world.outside, 81, "outside");
+        let key = PortKey {
+            protocol: Protocol::Tcp,
+            address: None,
+            port: 8080,
+        };
+        world.publish(key, Some(100), &[(&server, 80)]).await;
+        // The subnets of `red` are free once it has left the node.
+        world.change(|tables| drop(tables.networks.remove("red"))).await;
+        for text in ["10.132.0.5", "fd00:1:0:99::5", "10.128.2.5"] {
+            let other: IpAddr = text.parse().unwrap();
+            let host: IpAddr = HOST[usize::from(other.is_ipv6())].parse().unwrap();
+            ip(&world.outside, &format!("address add {other} dev lo"));
+            for from in [&world.host, &server.namespace] {
+                assert_eq!(ask(from, other, 81).await.unwrap(), format!("outside {host}"));
+            }
+            let client = Conversation::open_from(&world.outside, (other, 0).into(), (host, 8080).into());
+            assert_eq!(client.await.unwrap().greeting, format!("server {other}"));
+        }
     });
 }

@@ -569,6 +569,14 @@ impl Conversation {
 }
 
 impl Conversation {
+    /// Closes the sending direction, and returns the rest of the answer.
+    pub(crate) async fn finish(mut self) -> io::Result<String> {
+        self.stream.get_mut().shutdown().await?;
+        let mut rest = String::new();
+        tokio::time::timeout(DEADLINE, self.stream.read_to_string(&mut rest)).await??;
+        Ok(rest)
+    }
+
     /// Says so many bytes and hears them back.
     pub(crate) async fn echo_much(&mut self, bytes: usize) -> io::Result<()> {
         let said: Vec<u8> = (0..bytes).map(|n| u8::try_from(n % 251).unwrap()).collect();

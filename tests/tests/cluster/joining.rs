@@ -99,13 +99,21 @@ fn who_may_not_join_hears_why_and_what_to_do() -> Result<()> {
     let said = stranger.shoal_fails(1, &["cluster", "join", "--token", &own, manager])?;
     ensure!(said.contains("no longer"), "a token that was replaced: {said}");
     // Containers could not reach what it reaches by this route.
-    stranger.run("ip", "route add 10.130.4.0/24 dev lan")?;
+    stranger.run("ip", "route add 10.129.4.0/24 dev lan")?;
     let said = format!("{:#}", join(&stranger, &hosts[0], "worker").unwrap_err());
     ensure!(
-        said.contains("pool 10.128.0.0/12 overlaps 10.130.4.0/24") && said.contains("--default-addr-pool"),
+        said.contains("ingress (10.128.0.0/15) overlaps 10.129.4.0/24")
+            && said.contains("--default-addr-pool"),
         "{said}"
     );
-    stranger.run("ip", "route del 10.130.4.0/24")?;
+    stranger.run("ip", "route del 10.129.4.0/24")?;
+    // An address counts even if no route covers it.
+    stranger.run("ip", "address add 10.129.4.5/32 dev lo")?;
+    let said = format!("{:#}", join(&stranger, &hosts[0], "worker").unwrap_err());
+    ensure!(said.contains("(10.128.0.0/15) overlaps 10.129.4.5/32"), "{said}");
+    stranger.run("ip", "address del 10.129.4.5/32 dev lo")?;
+    // The unused part of the pool is no obstacle to the join below.
+    stranger.run("ip", "address add 10.132.0.5/20 dev lan")?;
     ensure!(nodes(&hosts[0])?.len() == 1, "a refused machine is a node");
     let said = stranger.shoal_fails(1, &["cluster", "info"])?;
     ensure!(said.contains("in no cluster"), "{said}");

@@ -135,7 +135,7 @@ impl Translation {
                 touched.insert(endpoint.service.clone());
             }
         }
-        if diff.pools.is_some() || !diff.networks.is_empty() {
+        if diff.pools.is_some() || !diff.networks.is_empty() || !diff.services.is_empty() {
             self.tables.node = self.node_net();
         }
         for id in diff.networks.keys() {
@@ -289,6 +289,12 @@ impl Translation {
         let ranges = self.known.networks.values().flat_map(ranges);
         let outside = ranges.filter(|range| !pools.iter().any(|pool| pool.contains(range)));
         node.pools.extend(outside.map(|range| prefix(&range)));
+        // A service without networks is known only where it has a task, and its ports are those of the host's network.
+        let services = self.known.services.values();
+        let on_host = services.filter(|service| service.networks.is_empty());
+        let ports = on_host.flat_map(|service| &service.ports);
+        node.open_host_ports
+            .extend(ports.map(|port| (protocol(port.protocol), port.published)));
         node
     }
 

@@ -69,8 +69,10 @@ pub(crate) async fn run(client: &Client, _: VerifyArgs) -> Result<()> {
 }
 
 async fn ask(connection: &Connection, node: &Summary) -> Result<v1::NetworkVerifyResponse, String> {
-    if node.node.status.state != NodeState::Ready {
-        return Err("it is not ready, and cannot be asked".to_owned());
+    match node.node.status.state {
+        NodeState::Ready => {}
+        NodeState::Down => return Err("the node is down".to_owned()),
+        NodeState::Unknown => return Err("it is not ready, and cannot be asked".to_owned()),
     }
     let asked = connection.clone().for_node(node.node.id.as_str());
     let mut local = asked.map_err(|error| error.to_string())?.local();

@@ -312,6 +312,7 @@ pub(super) fn base(desired: &Desired) -> Observed {
         host: empty_place(),
         router: empty_place(),
         wireguard: Some(Kind::Kernel),
+        timeout_policies: true,
         ..Observed::default()
     };
     // Numbers that the router's links have in their place.

@@ -48,7 +48,13 @@ pub(super) fn come(others: &mut OtherNodes, own: &NodeId, held: &NetworkTables, 
         // Whoever had this machine's address before is not elsewhere.
         nodes.filter(|node| here.is_none_or(|here| here.address != node.address))
     };
+    // A new node may have the address of one that is down.
+    let addresses = |down: bool| -> BTreeSet<IpAddr> {
+        let nodes = elsewhere().filter(|node| node.down == down);
+        nodes.map(|node| node.address).collect()
+    };
     *others = OtherNodes {
+        down: &addresses(true) - &addresses(false),
         tunnel: here.map(|node| Tunnel {
             address: node.address,
             port: held.data_path_port.unwrap_or(DEFAULT_PORT),
@@ -126,6 +132,7 @@ mod tests {
                     address,
                     key: key(*number),
                     next_key: None,
+                    down: false,
                 },
             );
         }
@@ -172,6 +179,24 @@ mod tests {
         assert_eq!(translation.tables().others.tunnel.unwrap().port, 2378);
         translation.update(at(2), &difference(&stored, &whole(&current)));
         assert_eq!(translation.tables().others.tunnel.unwrap().port, 4789);
+    }
+
+    #[test]
+    fn an_address_is_down_unless_a_live_node_has_it() {
+        let mut tables = tables(&[1, 2, 3], &[]);
+        for number in [2, 3] {
+            tables.nodes.get_mut(&node(number)).unwrap().down = true;
+        }
+        let successor = TableNode {
+            down: false,
+            ..tables.nodes[&node(3)]
+        };
+        tables.nodes.insert(node(4), successor);
+        let translation = Translation::new(node(1), side(), &tables, at(1));
+        assert_eq!(
+            translation.tables().others.down,
+            [IpAddr::from([192, 0, 2, 2])].into()
+        );
     }
 
     #[test]

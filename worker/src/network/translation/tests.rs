@@ -268,6 +268,23 @@ fn published_ports_lead_to_all_tasks_or_to_this_nodes_own() {
 }
 
 #[test]
+fn ports_of_services_on_the_hosts_network_are_open_to_containers() {
+    let mut sketch = Sketch::new();
+    sketch.service(1, "web", &[NET], &[]);
+    sketch.port(1, 80, 8080, PortMode::Host, None);
+    let without = sketch.tables();
+    let mut translation = translated_from(&sketch);
+    sketch.service(2, "exporter", &[], &[]);
+    sketch.port(2, 9100, 9100, PortMode::Host, None);
+    let with = sketch.tables();
+    translation.update(at(2), &difference(&without, &whole(&with)));
+    let open = [(protocol(model::Protocol::Tcp), 9100)].into();
+    assert_eq!(translation.tables().node.open_host_ports, open);
+    translation.update(at(3), &difference(&with, &whole(&without)));
+    assert!(translation.tables().node.open_host_ports.is_empty());
+}
+
+#[test]
 fn a_port_on_another_nodes_address_is_left_to_that_node() {
     let mut sketch = Sketch::new();
     sketch.service(1, "web", &[NET, INGRESS], &[]);
@@ -282,6 +299,7 @@ fn a_port_on_another_nodes_address_is_left_to_that_node() {
             address: [192, 0, 2, last].into(),
             key: None,
             next_key: None,
+            down: false,
         };
         next.nodes.insert(node(last.into()), described);
     }

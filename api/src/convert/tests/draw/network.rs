@@ -188,6 +188,7 @@ impl Draw {
             address: self.address(),
             key: self.maybe(Self::public_key),
             next_key: self.maybe(Self::public_key),
+            down: self.pick(&[false, true]),
         }
     }
 

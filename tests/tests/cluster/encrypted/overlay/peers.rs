@@ -131,9 +131,7 @@ fn a_dead_nodes_address_is_handed_over_and_one_that_two_nodes_claim_is_named() -
     };
 
     hosts[1].start_daemon()?;
-    verify_says(&hosts[0], &|said| {
-        said == "three: it is not ready, and cannot be asked\n"
-    })?;
+    verify_says(&hosts[0], &|said| said == "three: the node is down\n")?;
     all_meet(&task_on_each(&hosts, "web")?, "web")?;
 
     three.start_daemon()?;

@@ -1,0 +1,98 @@
+//! The router's rules for packets from the host: its own processes, and clients of published ports.
+//!
+//! The host reaches every port in this node's networks that are not internal. Elsewhere it reaches only the targets of
+//! published ports, to which the proxy of the loopback device connects directly.
+
+use std::net::SocketAddr;
+
+use super::ROUTER_LINK;
+use super::firewall::{all, comes_in_by, goes_out_by, refuse, then};
+use super::router::{address_type, subnet_set};
+use super::ruleset::Ruleset;
+use crate::address::Prefix;
+use crate::desired::{Desired, Protocol};
+use crate::nft::wire::{TYPE_PROTOCOL, TYPE_SERVICE};
+use crate::nft::{
+    Data, Expression, Family, Key, Meta, Register, SetDefinition, SetValue, Verdict, Word, concatenated,
+};
+
+/// The set of subnets that the host reaches on every port.
+pub(super) const SUBNETS: &str = "host-subnets";
+/// The set of further targets: address, protocol and port.
+pub(super) const PORTS: &str = "host-ports";
+
+const DNS_PORT: u16 = 53;
+
+/// Adds the sets that [`new_connections`] refers to.
+pub(super) fn sets(rules: &mut Ruleset, family: Family, desired: &Desired) {
+    subnet_set(rules, SUBNETS, family, desired, |network| !network.internal);
+    let networks = desired
+        .tables
+        .networks
+        .values()
+        .filter(|network| !network.internal);
+    let open: Vec<&Prefix> = networks.flat_map(|network| &network.subnets).collect();
+    let elements = published(desired)
+        .chain(resolvers(desired))
+        .filter(|(_, target)| Family::of(target.ip()) == family)
+        .filter(|(_, target)| !open.iter().any(|subnet| subnet.contains(target.ip())))
+        .map(|(protocol, target)| {
+            let word = Word::from(target.ip())
+                .then(&[protocol.number()])
+                .then(&target.port().to_be_bytes());
+            (Key::plain(word), Data::None)
+        });
+    let key = concatenated(&[address_type(family), TYPE_PROTOCOL, TYPE_SERVICE]);
+    let set = SetDefinition::new(key, family.length() + 8, SetValue::None);
+    rules.set(PORTS, set, elements.collect());
+}
+
+/// Returns the rules that accept or refuse a new connection from the host. They see its destination after load balancing.
+pub(super) fn new_connections(family: Family) -> Vec<Vec<Expression>> {
+    let next = u8::try_from(family.length() / 4).unwrap_or_default();
+    let to_subnet = vec![
+        Expression::destination(family, Register(0)),
+        Expression::member(SUBNETS, Register(0)),
+    ];
+    let to_port = vec![
+        Expression::destination(family, Register(0)),
+        Expression::meta(Meta::Protocol, Register(next)),
+        Expression::destination_port(Register(next + 1)),
+        Expression::member(PORTS, Register(0)),
+    ];
+    let accepted = [to_subnet, to_port].map(|rule| then(rule, &Verdict::Accept));
+    let rules = accepted.into_iter().chain(refuse(Expression::prohibited(family)));
+    rules.map(|rule| all([comes_in_by(ROUTER_LINK), rule])).collect()
+}
+
+/// Returns the rule that rejects packets which the default route would send back to the host. That happens when a backend
+/// in a network of other nodes has lost its route; the host would forward the packets unencrypted.
+pub(super) fn no_return(family: Family) -> Vec<Expression> {
+    all([
+        comes_in_by(ROUTER_LINK),
+        goes_out_by(ROUTER_LINK),
+        vec![Expression::unreachable(family)],
+    ])
+}
+
+fn published(desired: &Desired) -> impl Iterator<Item = (Protocol, SocketAddr)> {
+    desired.tables.ports.iter().flat_map(|(key, port)| {
+        let backends = port.backends.iter().chain(&port.draining);
+        backends.map(|backend| (key.protocol, *backend))
+    })
+}
+
+/// Returns the DNS servers that containers have in their own networks: `shoal-net` forwards queries from the host.
+fn resolvers(desired: &Desired) -> impl Iterator<Item = (Protocol, SocketAddr)> {
+    let servers = desired.endpoints.values().flat_map(|endpoint| {
+        endpoint.resolver.servers.iter().filter(|server| {
+            let networks = endpoint
+                .routed()
+                .filter_map(|link| desired.tables.networks.get(&link.network));
+            networks
+                .flat_map(|network| &network.subnets)
+                .any(|subnet| subnet.contains(**server))
+        })
+    });
+    servers.flat_map(|server| Protocol::SERVED.map(|protocol| (protocol, SocketAddr::new(*server, DNS_PORT))))
+}
