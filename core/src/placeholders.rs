@@ -52,6 +52,7 @@ pub(crate) struct Facts {
     task_id: String,
     task_name: String,
     slot: String,
+    /// As it is stored, for `fill_volume`.
     service: Option<Arc<Service>>,
     /// The work that is left for all texts together. If absent, each text has its own limit.
     work: Option<Cell<usize>>,
@@ -71,10 +72,16 @@ impl Facts {
     /// What all tasks of a slot on this node have in common.
     fn of_slot(view: &StoreView, service: &ServiceId, slot: &Slot, node: Option<&NodeId>) -> Self {
         let node = (node, node.and_then(|id| view.node(id)).map(AsRef::as_ref));
-        Self::of_objects((service, view.service(service).map(AsRef::as_ref)), slot, node)
+        Self::of_objects(
+            view,
+            (service, view.service(service).map(AsRef::as_ref)),
+            slot,
+            node,
+        )
     }
 
     fn of_objects(
+        view: &StoreView,
         (id, service): (&ServiceId, Option<&Service>),
         slot: &Slot,
         (node_id, node): (Option<&NodeId>, Option<&Node>),
@@ -102,7 +109,7 @@ impl Facts {
             task_id: String::new(),
             task_name: String::new(),
             slot,
-            service: service.cloned(),
+            service: view.service(id).cloned(),
             work: None,
         }
     }
@@ -293,11 +300,18 @@ pub(crate) fn for_task(view: &StoreView, task: &Task, spec: &TaskSpec) -> TaskSp
 }
 
 /// Returns a task's host name with its placeholders filled in.
-pub(crate) fn hostname(text: &str, task: &Task, service: &Service, node: Option<&Node>) -> Option<String> {
+pub(crate) fn hostname(
+    view: &StoreView,
+    text: &str,
+    task: &Task,
+    service: &Service,
+    node: Option<&Node>,
+) -> Option<String> {
     if !text.contains("{{") {
         return Some(text.to_owned());
     }
     let facts = Facts::of_objects(
+        view,
         (&service.id, Some(service)),
         &task.slot,
         (task.node.as_ref(), node),

@@ -52,7 +52,7 @@ pub(super) fn table_names(view: &StoreView, context: TaskContext<'_>) -> Option<
     let revision = view.revision(&task.revision_key());
     let spec = revision.map(|revision| &revision.task.container);
     let template = spec.and_then(|spec| spec.hostname.as_deref());
-    let hostname = template.and_then(|text| placeholders::hostname(text, task, service, context.node));
+    let hostname = template.and_then(|text| placeholders::hostname(view, text, task, service, context.node));
     let domain = spec.and_then(|spec| spec.domainname.as_ref());
     let qualified = domain.map(|domain| format!("{}.{domain}", hostname.as_ref().unwrap_or(&short_id)));
     Some(TableNames {
