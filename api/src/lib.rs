@@ -11,6 +11,7 @@ pub mod call;
 pub mod convert;
 pub mod identity;
 pub mod limits;
+pub mod logs;
 mod quiet;
 pub mod storage;
 pub mod stub;

@@ -1,13 +1,14 @@
 //! How far services have come, from the events of the watch: pure, so that it can be tested line by line.
 //!
 //! A service has converged when every slot's newest task runs the current revision, nothing older runs, no
-//! update is under way, and that held for a moment. It has failed when its update was paused, a slot keeps
+//! update is under way, and every task has outlived the monitor period. It has failed when its update was paused, a slot keeps
 //! failing, or something only a user can mend has held it up for a while: then waiting longer helps nobody.
 //! A job has converged when it has completed.
 
 mod follow;
 mod gone;
 mod screen;
+mod task;
 mod watch;
 
 pub(crate) use follow::{Follow, follow};
@@ -16,18 +17,16 @@ pub(crate) use screen::Screen;
 pub(crate) use watch::Watch;
 
 use shoal_core::{
-    model::{
-        DesiredState, Mode, RestartCondition, Service, Slot, Task, TaskId, TaskState, Timestamp, UpdateState,
-        WaitOwner,
-    },
+    model::{DesiredState, Mode, Service, Slot, Task, TaskId, TaskState, Timestamp, UpdateState, WaitOwner},
     restart,
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
     time::Duration,
 };
+use task::{describe, is_done, is_on_down_node, repeated_failure, wait_text};
 
-/// How long all must have run before it counts: a program that dies at once has died by then.
+/// How long all must have run together, however short the monitor period is.
 const STABLE_FOR: Duration = Duration::from_secs(1);
 /// How long a wait that only a user can end is watched.
 const USER_PATIENCE: Duration = Duration::from_secs(10);
@@ -62,6 +61,10 @@ struct Watched {
     failures: BTreeMap<Slot, Vec<TaskId>>,
     /// Failures in a row before anybody watched, by slot: with another one they count.
     failed_before: BTreeMap<Slot, usize>,
+    /// For each running task: when it was first seen running, and how long it had run by then.
+    uptimes: BTreeMap<TaskId, (Duration, Duration)>,
+    /// A rollback was seen in progress, so its monitor period applies.
+    is_rollback: bool,
     complete_since: Option<Duration>,
     /// All had run for long enough before anybody watched.
     ran_before: bool,
@@ -110,10 +113,11 @@ impl Progress {
                     };
                 });
             }
-            Seen::SnapshotEnd { now } => {
+            Seen::SnapshotEnd { now: cluster_time } => {
                 self.live = true;
                 for watched in self.services.values_mut() {
-                    watched.ran_before = watched.is_complete() && watched.have_run_since(now);
+                    watched.ran_before = watched.is_complete() && watched.have_run_since(cluster_time);
+                    watched.note_uptimes(now, cluster_time);
                     watched.failed_before = watched.failing();
                 }
             }
@@ -138,12 +142,19 @@ impl Progress {
             }
             Seen::Task(task) => {
                 if let Some(watched) = self.services.get_mut(task.service.as_str()) {
+                    if task.status.state == TaskState::Running {
+                        watched
+                            .uptimes
+                            .entry(task.id.clone())
+                            .or_insert((now, Duration::ZERO));
+                    }
                     lines.extend(watched.take(*task, self.live));
                 }
             }
             Seen::TaskRemoved(task) => {
                 if let Some(watched) = self.services.get_mut(task.service.as_str()) {
                     watched.tasks.remove(&task.id);
+                    watched.uptimes.remove(&task.id);
                 }
             }
         }
@@ -204,10 +215,10 @@ impl Progress {
 
     /// When the outcome may change without an event.
     pub(crate) fn next_deadline(&self) -> Option<Duration> {
-        let stable = self.services.values().filter_map(Watched::stable_at);
+        let stable: Option<Vec<_>> = self.services.values().map(Watched::stable_at).collect();
         let blocked = self.services.values().filter_map(|watched| watched.blocked_since);
         // The last to become stable decides; the first to run out of patience does.
-        let stable = stable.max();
+        let stable = stable.into_iter().flatten().max();
         let given_up = blocked.min().map(|since| since + USER_PATIENCE);
         [stable, given_up].into_iter().flatten().min()
     }
@@ -237,7 +248,8 @@ impl Watched {
             .as_ref()
             .is_some_and(|service| !is_done(task, service));
         let state = task.status.state;
-        matches!(state, TaskState::Failed | TaskState::Rejected) || (state == TaskState::Complete && must_run)
+        let has_failed = matches!(state, TaskState::Failed | TaskState::Rejected) && !restart::was_lost(task);
+        has_failed || (state == TaskState::Complete && must_run)
     }
 
     /// How often the tasks of each slot have failed in a row, where the last one of this revision did.
@@ -269,7 +281,36 @@ impl Watched {
         } else {
             STABLE_FOR
         };
-        self.complete_since.map(|since| since + wait)
+        self.complete_since
+            .map(|since| (since + wait).max(self.monitored_until()))
+    }
+
+    /// Returns when the youngest running task will have outlived the monitor period.
+    fn monitored_until(&self) -> Duration {
+        let monitor = self
+            .service
+            .as_ref()
+            .map_or(Duration::ZERO, |service| match self.is_rollback {
+                true => service.spec.rollback.monitor,
+                false => service.spec.update.monitor,
+            });
+        let running = self
+            .tasks
+            .values()
+            .filter(|task| task.status.state == TaskState::Running && task.desired == DesiredState::Running);
+        let uptimes = running.filter_map(|task| self.uptimes.get(&task.id));
+        let ends = uptimes.map(|(seen_at, uptime)| seen_at.saturating_add(monitor.saturating_sub(*uptime)));
+        ends.max().unwrap_or_default()
+    }
+
+    /// Records how long the running tasks of a snapshot have run.
+    fn note_uptimes(&mut self, now: Duration, cluster_time: Timestamp) {
+        let running = self
+            .tasks
+            .values()
+            .filter(|task| task.status.state == TaskState::Running);
+        let uptimes = running.map(|task| (task.id.clone(), (now, cluster_time.since(task.status.at))));
+        self.uptimes = uptimes.collect();
     }
 
     /// Is every slot's newest task at least as old as what counts as stable?
@@ -282,6 +323,7 @@ impl Watched {
     /// A rollback that a user asked for is no failure; it leaves a revision to go back to.
     fn note_rollback(&mut self, service: &Service) {
         let update = service.update.as_ref();
+        self.is_rollback |= update.is_some_and(|update| update.state == UpdateState::RollingBack);
         let Some(update) = update.filter(|_| service.previous_revision.is_none()) else {
             return;
         };
@@ -327,7 +369,7 @@ impl Watched {
     /// The newest task of each slot, by slot: of those that shall run, if there are any.
     fn newest(&self) -> BTreeMap<&Slot, &Task> {
         let mut newest: BTreeMap<&Slot, &Task> = BTreeMap::new();
-        for task in self.tasks.values() {
+        for task in self.tasks.values().filter(|task| !is_on_down_node(task)) {
             let known = newest.entry(&task.slot).or_insert(task);
             let rank = |task: &Task| (task.desired <= DesiredState::Running, task.sequence);
             if rank(task) > rank(known) {
@@ -354,10 +396,9 @@ impl Watched {
         let newest = self.newest();
         let done = newest.values().filter(|task| is_done(task, service)).count();
         // Nothing that is on its way out may still run beside its successor.
-        let old_runs = self
-            .tasks
-            .values()
-            .any(|task| !task.status.state.is_terminal() && task.desired > DesiredState::Running);
+        let old_runs = self.tasks.values().any(|task| {
+            !task.status.state.is_terminal() && task.desired > DesiredState::Running && !is_on_down_node(task)
+        });
         match service.spec.mode {
             Mode::Replicated { replicas } => {
                 let wanted = usize::try_from(replicas).unwrap_or(usize::MAX);
@@ -367,12 +408,22 @@ impl Watched {
                     .count();
                 done >= wanted && alive <= wanted && !old_runs
             }
-            Mode::Global => done > 0 && done == newest.len() && !old_runs,
+            Mode::Global => done > 0 && done == self.nodes_of_global(service) && !old_runs,
             Mode::ReplicatedJob { completions, .. } => {
                 done >= usize::try_from(completions).unwrap_or(usize::MAX)
             }
             Mode::GlobalJob => done > 0 && done == self.nodes_of_job(service),
         }
+    }
+
+    /// Counts the nodes on which a global service runs or has ended for good. Drained and lost nodes do not count.
+    fn nodes_of_global(&self, service: &Service) -> usize {
+        let counts = |task: &&&Task| {
+            let has_ended =
+                restart::ended_by_itself(task) && restart::is_final(&service.spec.task.restart, task);
+            task.desired <= DesiredState::Running || (has_ended && task.revision == service.revision)
+        };
+        self.newest().values().filter(counts).count()
     }
 
     /// On how many nodes a global job runs or has ended: not those that were lost, nor those of an earlier run.
@@ -386,6 +437,10 @@ impl Watched {
 
     /// What holds the service up that only a user can mend.
     fn blocked(&self) -> Option<String> {
+        let update = self.service.as_ref().and_then(|service| service.update.as_ref());
+        if let Some(reason) = update.and_then(|update| update.blocked()) {
+            return Some(format!("the update of {} cannot finish: {reason}", self.name()));
+        }
         self.newest().values().find_map(|task| {
             let wait = task.wait.as_ref()?;
             let name = self.slot_name(&task.slot);
@@ -456,7 +511,7 @@ impl Watched {
         let wanted = match service.spec.mode {
             Mode::Replicated { replicas } => replicas.to_string(),
             Mode::ReplicatedJob { completions, .. } => completions.to_string(),
-            Mode::Global => newest.len().to_string(),
+            Mode::Global => self.nodes_of_global(service).to_string(),
             Mode::GlobalJob => self.nodes_of_job(service).to_string(),
         };
         let state = if service.spec.mode.is_job() || have_ended {
@@ -511,64 +566,6 @@ impl Watched {
         }
         lines
     }
-}
-
-/// Running on the current revision, or ended as its restart policy lets it; a job's task must have ended.
-fn is_done(task: &Task, service: &Service) -> bool {
-    if task.revision != service.revision {
-        return false;
-    }
-    let may_end = service.spec.task.restart.condition != RestartCondition::Any;
-    let unhealthy = task.wait.is_some();
-    match task.status.state {
-        TaskState::Running => {
-            !unhealthy && task.desired == DesiredState::Running && !service.spec.mode.is_job()
-        }
-        TaskState::Complete => may_end,
-        TaskState::New
-        | TaskState::Pending
-        | TaskState::Assigned
-        | TaskState::Accepted
-        | TaskState::Preparing
-        | TaskState::Ready
-        | TaskState::Starting
-        | TaskState::Shutdown
-        | TaskState::Failed
-        | TaskState::Rejected
-        | TaskState::Remove
-        | TaskState::Orphaned => false,
-    }
-}
-
-fn repeated_failure(slot: &str, last: Option<&Task>) -> String {
-    if last.is_some_and(|task| task.status.state == TaskState::Complete) {
-        return format!(
-            "{slot} keeps exiting with code 0 and is restarted each time; if it is meant to end, use \
-             --restart-condition on-failure, or restart: on-failure in a compose file"
-        );
-    }
-    format!("{slot} keeps failing: {}", last.map(describe).unwrap_or_default())
-}
-
-/// A task's state with its reason.
-fn describe(task: &Task) -> String {
-    let state = task.status.state.name();
-    if let Some(error) = task.status.error.as_ref().filter(|error| !error.is_empty()) {
-        return format!("{state}: {error}");
-    }
-    if task.wait.is_some() {
-        return format!("{state} ({})", wait_text(task));
-    }
-    state.to_owned()
-}
-
-fn wait_text(task: &Task) -> String {
-    task.wait
-        .as_ref()
-        .map_or_else(String::new, |wait| match wait.detail.as_str() {
-            "" => wait.code.name().to_owned(),
-            detail => format!("{}: {detail}", wait.code.name()),
-        })
 }
 
 #[cfg(test)]

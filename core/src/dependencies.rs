@@ -4,6 +4,8 @@
 //! Pure functions of a view. The planner asks again when one of these services or its tasks changed, and clears
 //! `Service.awaits_dependencies` once nothing is awaited any more; the slot orchestrator holds the tasks until then.
 
+pub(crate) mod recovery;
+
 use crate::{
     model::{Mode, Removal, Service, ServiceId, Slot, StartCondition, Task, TaskState, Timestamp},
     orchestrator::{
@@ -34,6 +36,24 @@ pub fn awaited(view: &StoreView, service: &Service) -> Option<String> {
     });
     let unmet: Vec<String> = unmet.collect();
     (!unmet.is_empty()).then(|| unmet.join("; "))
+}
+
+/// Returns the names of the services that this one depends on, directly or not. The result is empty for a service that is
+/// part of a cycle, since no order exists for it.
+pub(crate) fn transitive(view: &StoreView, service: &Service) -> BTreeSet<String> {
+    let mut names = BTreeSet::new();
+    let mut queue: Vec<_> = service.spec.depends_on.iter().collect();
+    while let Some(dependency) = queue.pop() {
+        if names.insert(dependency.service.clone())
+            && let Some(other) = view.service_by_name(&dependency.service)
+        {
+            queue.extend(&other.spec.depends_on);
+        }
+    }
+    if names.contains(&service.spec.name) {
+        names.clear();
+    }
+    names
 }
 
 /// For services that are removed together: those that others of them depend on, and what they outlive.
@@ -150,7 +170,8 @@ fn sentence(view: &StoreView, other: &Service, condition: StartCondition) -> Str
         StartCondition::Completed => "complete",
     };
     let name = &other.spec.name;
-    let ended = current_tasks(view, other).filter(|task| restart::ended_by_itself(task));
+    let ended =
+        current_tasks(view, other).filter(|task| restart::ended_by_itself(task) && !restart::was_lost(task));
     let last = ended.max_by_key(|task| (task.status.at, task.sequence, &task.id));
     match last.filter(|task| task.status.state != TaskState::Complete) {
         Some(failed) => {

@@ -11,8 +11,9 @@ use crate::{
         UpdateState, WaitCode, WaitOwner,
     },
     orchestrator::{
+        drain,
         job::is_of_run,
-        slot::{Standing, standing_of},
+        slot::{Standing, has_place, standing_of},
         tasks::is_live,
     },
     scheduler::{self, Demand, table::NodeTable},
@@ -64,9 +65,25 @@ pub fn counts(view: &StoreView, service: &Service) -> (u32, u32) {
         Mode::Replicated { replicas } => replicas,
         // As in Swarm: how many may run at a time, also once the job is done.
         Mode::ReplicatedJob { concurrent, .. } => concurrent,
-        Mode::Global | Mode::GlobalJob => count(live().map(|task| &task.slot).collect::<BTreeSet<_>>().len()),
+        Mode::GlobalJob => count(live().map(|task| &task.slot).collect::<BTreeSet<_>>().len()),
+        Mode::Global => {
+            let slots = by_slot(view, service);
+            count(
+                slots
+                    .values()
+                    .filter(|tasks| is_wanted(view, service, tasks))
+                    .count(),
+            )
+        }
     };
     (count(running), desired)
+}
+
+/// Returns whether a slot of a global service should run. That includes one whose task failed and is not restarted.
+fn is_wanted(view: &StoreView, service: &Service, tasks: &[Arc<Task>]) -> bool {
+    let is_missing =
+        |last: &Arc<Task>| last.status.state != TaskState::Complete && has_place(view, service, &last.slot);
+    tasks.iter().any(|task| is_live(task)) || tasks.last().is_some_and(is_missing)
 }
 
 /// How many tasks of a job's current run have completed; 0 for any other service.
@@ -189,6 +206,18 @@ fn slot_reason(view: &StoreView, tasks: &[Arc<Task>], now: Timestamp, fresh: &mu
             return last.filter(|_| ended).map(|task| ended_reason(task, now));
         }
     };
+    let service = view.service(&task.service)?;
+    if let Some(eviction) = drain::planned_eviction(view, service, task) {
+        return Some(Reason {
+            code: "moving",
+            owner: Some(WaitOwner::Orchestrator),
+            detail: format!(
+                "{}; it moves once other replicas have started",
+                eviction.message()
+            ),
+            ..under_way(task, now)
+        });
+    }
     let Some(wait) = &task.wait else {
         let running = task.status.state == TaskState::Running;
         return (!running).then(|| {

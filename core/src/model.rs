@@ -66,7 +66,10 @@ pub use service::{
 pub use stack::{
     STACK_IMAGE_LABEL, STACK_LABEL, Stack, StackNetwork, StackPayload, StackRevision, StackSpec,
 };
-pub use task::{DesiredState, OUT_OF_MEMORY, Restarts, Slot, Task, TaskState, TaskStatus, UNHEALTHY};
+pub use task::{
+    CONTAINER_LOST, DesiredState, NODE_DOWN, OUT_OF_MEMORY, Restarts, Slot, Task, TaskState, TaskStatus,
+    UNHEALTHY,
+};
 pub use time::{Timestamp, WallTime};
 pub use user::{Credential, User};
 pub use wait::{Wait, WaitCode, WaitOwner};

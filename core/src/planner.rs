@@ -21,7 +21,7 @@ use crate::{
     dependencies,
     liveness::{self, Liveness},
     model::{IdGen, Mode, NetworkId, NodeId, Service, ServiceId, Slot, Timestamp, WallTime},
-    orchestrator::{global, job, own, replicated, slot, slot::Standing},
+    orchestrator::{drain, global, job, own, replicated, slot, slot::Standing},
     reaper,
     scheduler::Scheduler,
     store::{Change, Event, StoreView},
@@ -193,6 +193,12 @@ impl Planner {
             self.absorb(draft, Scheduling::Elsewhere);
             return 1 + draft.len().saturating_sub(before);
         }
+        if let Some(service) = self.dirty.drains.pop_first() {
+            let before = draft.len();
+            self.look_at_drain(draft, &service, budget);
+            self.absorb(draft, Scheduling::Elsewhere);
+            return 1 + draft.len().saturating_sub(before);
+        }
         if let Some(service) = self.dirty.revisions.pop_first() {
             reaper::reap_revisions(draft, &service);
             return 1;
@@ -230,7 +236,8 @@ impl Planner {
                 if slot::is_updating(&service) {
                     self.dirty.updates.insert(id.clone());
                 }
-                lack = outcome.lack;
+                self.dirty.slot_waits(id, slot, &outcome.waits);
+                lack = outcome.waits.lack;
                 if outcome.standing != Standing::Live && reaper::goes_with_its_task(draft.view(), &service) {
                     if outcome.standing == Standing::Ended {
                         self.remove_ended(draft, &service, slot);
@@ -242,7 +249,7 @@ impl Planner {
                             .extend(others.map(|task| (id.clone(), task.slot.clone())));
                     }
                 }
-                outcome.again_at
+                outcome.waits.again_at
             }
         };
         self.dirty.feeds(id, slot, lack);
@@ -358,6 +365,18 @@ impl Planner {
         }
     }
 
+    fn look_at_drain(&mut self, draft: &mut Draft<'_>, id: &ServiceId, budget: usize) {
+        let service = draft.view().service(id).cloned();
+        let progress = service.map(|service| drain::reconcile(draft, &service, budget));
+        let progress = progress.unwrap_or_default();
+        if !progress.is_pending {
+            self.dirty.draining.remove(id);
+        }
+        if let Some(at) = progress.again_at {
+            self.dirty.wake_at(at, Timer::Drain(id.clone()));
+        }
+    }
+
     /// Gives addresses to who waits for one of the network, as long as there are any, and lets a removed network go.
     fn look_at_network(&mut self, draft: &mut Draft<'_>, id: &NetworkId, budget: usize) -> usize {
         if let Some(at) = reaper::reap_network(draft, id) {
@@ -403,7 +422,7 @@ fn watched(view: &StoreView) -> impl Iterator<Item = NodeId> {
         .map(|node| node.id.clone())
 }
 
-fn heartbeat_period(view: &StoreView) -> Duration {
+pub(crate) fn heartbeat_period(view: &StoreView) -> Duration {
     let configured = view
         .cluster()
         .map_or(Duration::from_secs(1), |cluster| cluster.spec.heartbeat_period);

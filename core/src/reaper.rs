@@ -7,12 +7,13 @@
 use crate::{
     containers,
     model::{
-        DesiredState, Mode, NetworkId, PayloadKey, REMOVE_AT_END, RestartCondition, Service, ServiceId, Slot,
-        Task, TaskState, Timestamp,
+        DesiredState, Mode, NODE_DOWN, NetworkId, PayloadKey, REMOVE_AT_END, RestartCondition, Service,
+        ServiceId, Slot, Task, TaskState, Timestamp, WaitCode,
     },
     orchestrator::tasks::{NodeStanding, is_live, is_unassigned, node_standing, of_slot, stop},
     planner::Draft,
     store::{ObjectKey, StoreView},
+    waiting,
 };
 use std::{collections::BTreeSet, time::Duration};
 
@@ -173,6 +174,10 @@ fn give_up(draft: &mut Draft<'_>, task: &Task) -> Option<Timestamp> {
         NodeStanding::Gone => draft.now,
     };
     if due > draft.now {
+        // Clients that wait for the task to stop learn from this that it will not.
+        let mut next = task.clone();
+        next.wait = Some(waiting::wait(task, WaitCode::Stopping, NODE_DOWN, draft.now));
+        draft.put_task(next);
         return Some(due);
     }
     let mut next = task.clone();

@@ -3,7 +3,7 @@
 //! Pure functions of the task and its revision's policy: the history they need travels in the task, so
 //! that a new leader decides alike. Called by the slot orchestrator; it never looks at other tasks.
 
-use crate::model::{RestartCondition, RestartPolicy, Restarts, Task, TaskState, Timestamp};
+use crate::model::{CONTAINER_LOST, RestartCondition, RestartPolicy, Restarts, Task, TaskState, Timestamp};
 use std::time::Duration;
 
 /// Without a delay of the user's, the first restart comes after this; each further one in a row doubles it.
@@ -36,6 +36,12 @@ pub fn decide(policy: &RestartPolicy, task: &Task) -> Decision {
     }
     let ended = task.status.at;
     let old = &task.restarts;
+    if was_lost(task) {
+        return Decision::Again {
+            not_before: ended,
+            restarts: old.clone(),
+        };
+    }
     let well = task
         .status
         .started
@@ -63,15 +69,21 @@ pub fn is_final(policy: &RestartPolicy, task: &Task) -> bool {
         RestartCondition::OnFailure => task.status.state == TaskState::Complete,
         RestartCondition::Any => false,
     };
-    done || (ended_by_itself(task) && exhausted(policy, task))
+    done || (ended_by_itself(task) && !was_lost(task) && exhausted(policy, task))
 }
 
-/// An end that counts as an attempt, rather than one that the managers wanted.
+/// Returns whether the task ended without a request of the managers.
 pub fn ended_by_itself(task: &Task) -> bool {
     matches!(
         task.status.state,
         TaskState::Complete | TaskState::Failed | TaskState::Rejected
     )
+}
+
+/// Returns whether the task ended because its node was restarted. That does not count as a failed attempt.
+pub fn was_lost(task: &Task) -> bool {
+    let error = task.status.error.as_deref();
+    task.status.state == TaskState::Failed && error.is_some_and(|error| error.starts_with(CONTAINER_LOST))
 }
 
 fn exhausted(policy: &RestartPolicy, task: &Task) -> bool {

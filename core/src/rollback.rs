@@ -4,10 +4,74 @@
 //! still needs; what it no longer needs rests.
 
 use crate::{
-    model::{RevisionKey, Service},
+    model::{FailureAction, RestartCondition, RevisionKey, Service, Task, TaskState, UpdateState},
+    orchestrator::tasks::{has_closed_node, is_live, is_unassigned},
     refusal::{Refusal, RefusalCode},
     request::endpoint::{Allocation, in_networks},
+    restart,
+    store::StoreView,
 };
+
+/// Returns the revision that a rollback should lead to once the current one is replaced.
+pub(crate) fn last_good(view: &StoreView, service: &Service) -> u64 {
+    match service.previous_revision {
+        Some(previous) if !has_run(view, service) => previous,
+        Some(_) | None => service.revision,
+    }
+}
+
+/// Returns whether the service's current revision has run. A revision without tasks counts as such.
+pub(crate) fn has_run(view: &StoreView, service: &Service) -> bool {
+    let tasks = || view.tasks_of_service(&service.id);
+    let mut current = tasks()
+        .filter(|task| task.revision == service.revision)
+        .peekable();
+    let any_ran = current.peek().is_none() || current.any(|task| ran_well(view, service, task));
+    let config = &service.spec.update;
+    match service.update.as_ref().map(|update| update.state) {
+        None => any_ran,
+        Some(UpdateState::RollingBack | UpdateState::RollbackPaused | UpdateState::RolledBack) => true,
+        Some(UpdateState::Completed) => {
+            let stops_on_failure =
+                config.failure_action != FailureAction::Continue && config.max_failure_ratio_permille < 1000;
+            stops_on_failure || any_ran
+        }
+        Some(UpdateState::Updating | UpdateState::Paused) => {
+            // Tasks that have no usable node are no evidence against the revision.
+            let mut placed =
+                tasks().filter(|task| is_live(task) && !is_unassigned(task) && !has_closed_node(view, task));
+            any_ran && placed.all(|task| task.revision == service.revision && ran_well(view, service, task))
+        }
+    }
+}
+
+/// Returns whether the service came to its current revision by a rollback.
+pub(crate) fn went_back(service: &Service) -> bool {
+    let state = service.update.as_ref().map(|update| update.state);
+    matches!(
+        state,
+        Some(UpdateState::RollingBack | UpdateState::RollbackPaused | UpdateState::RolledBack)
+    )
+}
+
+/// Returns whether the task outlived the monitor period, completed as intended, or started with no failure before it.
+fn ran_well(view: &StoreView, service: &Service, task: &Task) -> bool {
+    let status = &task.status;
+    let may_end = service.spec.mode.is_job() || service.spec.task.restart.condition != RestartCondition::Any;
+    if status.state == TaskState::Complete && may_end {
+        return true;
+    }
+    let Some(started) = status.started else {
+        return false;
+    };
+    let end = if status.state.is_terminal() {
+        status.at
+    } else {
+        view.now()
+    };
+    let has_failed = restart::ended_by_itself(task) && !restart::was_lost(task);
+    end.since(started) > service.spec.update.monitor || (!has_failed && task.restarts.count == 0)
+}
 
 /// The service on one of its revisions. The caller says what its update status is, and stores it.
 pub(crate) fn to(from: &mut Allocation<'_>, service: &Service, number: u64) -> Result<Service, Refusal> {

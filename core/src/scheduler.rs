@@ -8,6 +8,7 @@ mod demand;
 pub(crate) mod filter;
 mod generic;
 mod rank;
+mod successor;
 pub(crate) mod table;
 pub(crate) mod volumes;
 
@@ -15,13 +16,10 @@ pub(crate) use demand::Demand;
 pub(crate) use filter::Refused;
 
 use crate::{
-    model::{
-        DesiredState, GenericResources, NodeId, RevisionKey, ServiceId, Slot, Task, TaskId, TaskState,
-        WaitCode,
-    },
+    model::{GenericResources, NodeId, RevisionKey, ServiceId, Slot, Task, TaskId, TaskState, WaitCode},
     orchestrator::{
         sharing::awaits_network,
-        tasks::{is_live, is_stopped, is_unassigned, lacks_address},
+        tasks::{is_live, is_unassigned, lacks_address},
     },
     planner::Draft,
     store::StoreView,
@@ -29,6 +27,7 @@ use crate::{
 };
 use rank::Chooser;
 use std::collections::{BTreeMap, BTreeSet};
+use successor::{predecessor, predecessor_runs};
 use table::NodeTable;
 use volumes::Waiting;
 
@@ -200,14 +199,18 @@ impl Scheduler {
                 let generic = self.place(&node, &demand);
                 chooser.placed(&self.table, &node, &demand);
                 assign(draft, &task, node, generic);
-            } else if demand.has_data {
+            } else if demand.has_data || predecessor(draft.view(), &task).is_some() {
                 let refused = chooser.refused(&self.table);
                 hold_back(draft, &id, refused.code(), refused.tell(&demand));
                 self.by_volume.add(&task);
             } else {
                 let refused = chooser.refused(&self.table);
+                self.requeue_successors(draft.view(), key, &mut tasks);
                 tasks.insert(id);
                 return used - 1 + self.park(draft, (key, tasks), (demand, refused), budget - used + 1);
+            }
+            if self.run_in_place(draft, &task.id, &demand) {
+                chooser = Chooser::new(&self.table, &demand);
             }
         }
         if !tasks.is_empty() {
@@ -350,11 +353,4 @@ fn hold_back(draft: &mut Draft<'_>, id: &TaskId, mut code: WaitCode, mut detail:
     next.status.message = format!("no suitable node: {detail}");
     next.wait = Some(waiting::wait(&task, code, detail, draft.now));
     draft.put_task(next);
-}
-
-fn predecessor_runs(view: &StoreView, task: &Task) -> bool {
-    task.desired == DesiredState::Ready
-        && view
-            .tasks_of_slot(&task.service, &task.slot)
-            .any(|other| other.id != task.id && !is_stopped(view, other))
 }

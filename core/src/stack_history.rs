@@ -4,10 +4,16 @@
 //! alive, so a secret that was removed with its last user is really gone.
 
 use crate::{
-    model::{Content, PayloadKey, PayloadSpec, Stack, StackPayload, StackRevision, StackSpec},
+    model::{
+        Content, PayloadKey, PayloadSpec, Service, Stack, StackPayload, StackRevision, StackSpec, TaskSpec,
+    },
     refusal::{Refusal, RefusalCode},
+    rollback,
     store::StoreView,
 };
+
+/// The entry format since which a revision records that it failed.
+const FAILED_REVISIONS: u32 = 12;
 
 /// As many as a service keeps.
 const REVISIONS_KEPT: usize = 5;
@@ -22,6 +28,7 @@ pub fn revisions(view: &StoreView, stack: &Stack) -> Vec<StackRevision> {
         deployed_at: stack.meta.updated_at,
         spec: stack.spec.clone(),
         payloads: payload_versions(view, &stack.spec),
+        failed: view.version() >= FAILED_REVISIONS && has_failed(view, stack),
     };
     stack.history.iter().cloned().chain([current]).collect()
 }
@@ -39,12 +46,37 @@ pub(crate) fn after_deploy(
     }
     let mut history = revisions(before, old);
     while history.len() > REVISIONS_KEPT || is_too_large(&history) {
-        history.remove(0);
+        // The target of a rollback is dropped last.
+        let is_target = history.len() > 1 && history.iter().rposition(|revision| !revision.failed) == Some(0);
+        history.remove(usize::from(is_target));
     }
     history
 }
 
-/// The spec of revision `to`, or of the previous one, with the contents of its secrets and configs.
+/// Returns whether a service of the stack's last deploy has not run, or was rolled back from it.
+fn has_failed(view: &StoreView, stack: &Stack) -> bool {
+    let deployed_payloads = payload_versions(view, &stack.spec);
+    stack.spec.services.values().any(|spec| {
+        view.service_by_name(&spec.name).is_some_and(|service| {
+            !rollback::has_run(view, service) || was_rolled_back(service, &spec.task, &deployed_payloads)
+        })
+    })
+}
+
+fn was_rolled_back(service: &Service, deployed: &TaskSpec, payloads: &[PayloadKey]) -> bool {
+    let is_older = |used: &PayloadKey| {
+        payloads
+            .iter()
+            .any(|key| key.payload == used.payload && key != used)
+    };
+    let current = TaskSpec {
+        force_update: deployed.force_update,
+        ..service.spec.task.clone()
+    };
+    rollback::went_back(service) && (current != *deployed || service.payloads.iter().any(is_older))
+}
+
+/// The spec of revision `to`, or of the last one that ran, with the contents of its secrets and configs.
 pub(crate) fn restored(view: &StoreView, stack: &Stack, to: Option<u64>) -> Result<StackSpec, Refusal> {
     let revision = find(stack, to)?;
     let mut restored = revision.spec.clone();
@@ -58,10 +90,13 @@ pub(crate) fn restored(view: &StoreView, stack: &Stack, to: Option<u64>) -> Resu
 
 fn find(stack: &Stack, to: Option<u64>) -> Result<&StackRevision, Refusal> {
     let name = &stack.spec.name;
-    let found = stack
-        .history
-        .iter()
-        .rfind(|revision| to.is_none_or(|to| to == revision.number));
+    let mut history = stack.history.iter();
+    let found = match to {
+        Some(to) => history.find(|revision| revision.number == to),
+        None => history
+            .rfind(|revision| !revision.failed)
+            .or(stack.history.last()),
+    };
     found.ok_or_else(|| {
         let message = match to {
             None => format!("stack {name:?} has no earlier revision"),

@@ -7,15 +7,16 @@ mod survey;
 
 use crate::{
     model::{
-        DesiredState, FailureAction, Service, Task, TaskState, Timestamp, UpdateConfig, UpdateOrder,
-        UpdateState, UpdateStatus,
+        Availability, DesiredState, FailureAction, Service, Task, TaskState, Timestamp, UpdateConfig,
+        UpdateOrder, UpdateState, UpdateStatus,
     },
     orchestrator::{
-        slot::is_updating,
-        tasks::{Heritage, create, stop},
+        slot::{has_place, is_updating},
+        tasks::{Heritage, create, has_closed_node, stop},
     },
     planner::Draft,
     rollback,
+    store::StoreView,
 };
 use survey::{OldSlot, Survey};
 
@@ -38,6 +39,15 @@ pub(crate) fn reconcile(draft: &mut Draft<'_>, service: &Service, budget: usize)
         fail(draft, service, config, failed);
         return None;
     }
+    let mut noted = update.clone();
+    noted.set_blocked(blocked(draft.view(), &survey).as_deref());
+    if noted != *update {
+        draft.put_service(Service {
+            update: Some(noted),
+            ..service.clone()
+        });
+        return None;
+    }
     if service.awaits_dependencies && !survey.old.is_empty() {
         // What runs stays until the new revision may start; what never ran is of no use any more. Where nothing is left to
         // replace, the update does not depend on others.
@@ -47,7 +57,9 @@ pub(crate) fn reconcile(draft: &mut Draft<'_>, service: &Service, budget: usize)
         return None;
     }
     if survey.old.is_empty() {
-        let waits = survey.under_way > 0 || survey.kept;
+        let waits = survey.under_way > 0
+            || !survey.kept.is_empty()
+            || (survey.skipped > 0 && survey.resting.is_empty());
         return if waits {
             None
         } else {
@@ -56,24 +68,53 @@ pub(crate) fn reconcile(draft: &mut Draft<'_>, service: &Service, budget: usize)
     }
     let resting = survey.resting.iter().filter(|until| **until > draft.now);
     let (resting, again_at) = (resting.clone().count(), resting.min().copied());
-    let at_a_time = match config.parallelism {
-        0 => usize::MAX,
-        some => usize::try_from(some).unwrap_or(usize::MAX),
-    };
-    let free = at_a_time.saturating_sub(survey.under_way + resting);
-    // A chosen address can have one task at a time.
-    let order = match service.endpoint.reserved.is_empty() {
-        true => config.order,
-        false => UpdateOrder::StopFirst,
-    };
+    let free = parallelism(config).saturating_sub(survey.under_way + resting);
     for old in survey.old.iter().take(free.min(budget)) {
-        replace(draft, service, old, order);
+        replace(draft, service, old, order(service, config));
     }
     again_at.filter(|_| free == 0)
 }
 
+/// Returns how many slots may be replaced at a time.
+pub(crate) fn parallelism(config: &UpdateConfig) -> usize {
+    match config.parallelism {
+        0 => usize::MAX,
+        some => usize::try_from(some).unwrap_or(usize::MAX),
+    }
+}
+
+/// Returns the order in effect. Only one task at a time can have a fixed address.
+pub(crate) fn order(service: &Service, config: &UpdateConfig) -> UpdateOrder {
+    match service.endpoint.reserved.is_empty() {
+        true => config.order,
+        false => UpdateOrder::StopFirst,
+    }
+}
+
+/// Returns why the update cannot finish, once only tasks on paused or unreachable nodes are left to replace.
+fn blocked(view: &StoreView, survey: &Survey) -> Option<String> {
+    if !survey.old.is_empty() || survey.under_way > 0 {
+        return None;
+    }
+    let node = view.node(survey.kept.first()?)?;
+    let name = node
+        .description
+        .as_ref()
+        .map_or(node.id.as_str(), |described| &described.hostname);
+    let reason = match node.spec.availability {
+        Availability::Pause => format!("node {name} is paused and keeps its old task; activate or drain it"),
+        Availability::Active | Availability::Drain => {
+            format!("node {name} does not respond and keeps its old task")
+        }
+    };
+    Some(match survey.kept.len() - 1 {
+        0 => reason,
+        others => format!("{reason} (and {others} more)"),
+    })
+}
+
 /// A rollback has options of its own.
-fn config<'a>(service: &'a Service, update: &UpdateStatus) -> &'a UpdateConfig {
+pub(crate) fn config<'a>(service: &'a Service, update: &UpdateStatus) -> &'a UpdateConfig {
     match update.state {
         UpdateState::RollingBack | UpdateState::RollbackPaused | UpdateState::RolledBack => {
             &service.spec.rollback
@@ -83,13 +124,27 @@ fn config<'a>(service: &'a Service, update: &UpdateStatus) -> &'a UpdateConfig {
 }
 
 fn replace(draft: &mut Draft<'_>, service: &Service, old: &OldSlot, order: UpdateOrder) {
+    let has_successor = has_place(draft.view(), service, &old.slot);
     // A task that does not run serves nobody, so that nothing is gained by keeping it.
-    let runs = |task: &Task| task.status.state == TaskState::Running;
-    let stays = |task: &Task| order == UpdateOrder::StartFirst && runs(task);
-    if let Some(live) = old.live.as_ref().filter(|live| !stays(live)) {
+    let serving = old
+        .live
+        .as_ref()
+        .filter(|live| has_successor && live.status.state == TaskState::Running);
+    // The successor cannot take its place on a paused node, so it keeps running until the successor has another node.
+    let awaits_node = order == UpdateOrder::StopFirst
+        && service.endpoint.reserved.is_empty()
+        && serving.is_some_and(|live| has_closed_node(draft.view(), live));
+    let stays = awaits_node || (order == UpdateOrder::StartFirst && serving.is_some());
+    if let Some(live) = old.live.as_ref().filter(|_| !stays) {
         stop(draft, live, DesiredState::Shutdown, "replaced by the update");
     }
-    create(draft, service, &old.slot, Heritage::default());
+    if has_successor {
+        let heritage = Heritage {
+            held: awaits_node,
+            ..Heritage::default()
+        };
+        create(draft, service, &old.slot, heritage);
+    }
 }
 
 /// Does what the user asked for when an update fails.

@@ -12,6 +12,7 @@ use crate::{
 };
 use bytes::{BufMut, Bytes, BytesMut};
 use futures::{Stream, StreamExt};
+use shoal_api::logs::LogReader;
 use shoal_api::v1::{self, Stdio, logs_request::Of, logs_response::Response};
 use std::{collections::BTreeSet, io};
 
@@ -123,10 +124,29 @@ pub(crate) async fn pieces(
     let asked = v1::LogsRequest {
         of: Some(of),
         options: Some(options),
+        cursors: Default::default(),
     };
     let messages = match route {
-        Route::Manager => app.shoald.logs().stream(asked).await?.into_inner(),
-        Route::Node => app.shoald.local().container_logs(asked).await?.into_inner(),
+        Route::Manager => {
+            let logs = app.shoald.logs();
+            let open = move |request| {
+                let mut logs = logs.clone();
+                async move { logs.stream(request).await }
+            };
+            let reader = LogReader::open(asked, open).await?;
+            futures::stream::try_unfold(reader, |mut reader| async move {
+                let response = reader.next().await?;
+                Ok(response.map(|response| (response, reader)))
+            })
+            .boxed()
+        }
+        Route::Node => app
+            .shoald
+            .local()
+            .container_logs(asked)
+            .await?
+            .into_inner()
+            .boxed(),
     };
     let mut writer = Writer {
         timestamps: request.flag("timestamps"),
@@ -135,7 +155,7 @@ pub(crate) async fn pieces(
         open: BTreeSet::new(),
     };
     Ok(messages.map(move |message| {
-        let message = message.map_err(io::Error::other)?;
+        let message = message.map_err(|status: tonic::Status| io::Error::other(status))?;
         Ok(match message.response {
             Some(Response::Lines(lines)) => writer.lines(&lines),
             Some(Response::Notice(notice)) => writer.notice(&notice),

@@ -8,6 +8,7 @@ use crate::place::{Place, PlaceError};
 use futures::{StreamExt, stream};
 use shoal_agent_runtime::{ContainerState, ContainerStatus, OpenError, RemoveError, Runtime, Signal};
 use shoal_worker::docker_socket::DockerSocket;
+use shoal_worker::stop_order;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -73,15 +74,14 @@ pub async fn down(config: &NodeConfig, purge: bool) -> Result<(), DownError> {
     Ok(())
 }
 
-/// Ends every container of this node, each as its service says.
+/// Ends every container of this node, each as its service says, and dependents before their dependencies.
 pub(crate) async fn end_containers(runtime: &Runtime) -> Result<(), DownError> {
-    let containers = runtime.list().await?;
-    let mut failures: Vec<RemoveError> = stream::iter(containers)
-        .map(|status| end(runtime, status))
-        .buffer_unordered(TOGETHER)
-        .filter_map(|result| async move { result.err() })
-        .collect()
-        .await;
+    let mut failures = Vec::new();
+    for group in stop_order::groups(runtime.list().await?) {
+        let ended = stream::iter(group).map(|status| end(runtime, status));
+        let results: Vec<_> = ended.buffer_unordered(TOGETHER).collect().await;
+        failures.extend(results.into_iter().filter_map(Result::err));
+    }
     if !failures.is_empty() {
         let count = failures.len();
         let first = failures.swap_remove(0);

@@ -39,7 +39,7 @@ impl Host {
         Ok(host)
     }
 
-    /// `service create` of one without a network that SIGKILL stops at once; waits until it has converged.
+    /// `service create` of one without a network that SIGKILL stops at once; waits until it has run for a second.
     pub fn create(&self, name: &str, flags: &[&str], command: &[&str]) -> Result<()> {
         let output = self.try_create(name, flags, command)?;
         ensure!(
@@ -54,8 +54,12 @@ impl Host {
     /// The same, whatever comes of it.
     pub fn try_create(&self, name: &str, flags: &[&str], command: &[&str]) -> Result<Output> {
         let mut words = vec!["service", "create", "-q", "--name", name];
-        for (flag, value) in [("--network", "none"), ("--stop-signal", "KILL")] {
-            if !flags.contains(&flag) {
+        for (flag, value) in [
+            ("--network", "none"),
+            ("--stop-signal", "KILL"),
+            ("--update-monitor", "1s"),
+        ] {
+            if !flags.iter().any(|given| given.split('=').next() == Some(flag)) {
                 words.extend([flag, value]);
             }
         }

@@ -159,6 +159,7 @@ fn removals_are_waited_for_when_asked() -> Result<()> {
         "service",
         "create",
         "-q",
+        "--update-monitor=1s",
         "--network",
         "none",
         "--stop-grace-period",

@@ -12,6 +12,7 @@ fn run(host: &Host, name: &str, image: &str, script: &str) -> Result<String> {
         "service",
         "create",
         "-q",
+        "--update-monitor=1s",
         "--name",
         name,
         "--network",

@@ -61,7 +61,7 @@ fn files_with(folder: &Path, bytes: &[u8]) -> Result<Vec<String>> {
 
 /// `service create` of a program that needs no network.
 fn create<'a>(name: &'a str, more: &[&'a str]) -> Vec<&'a str> {
-    let service = ["service", "create", "-q", "--name", name];
+    let service = ["service", "create", "-q", "--update-monitor=1s", "--name", name];
     let options = ["--network", "none", "--stop-signal", "KILL"];
     [&service[..], &options, more].concat()
 }

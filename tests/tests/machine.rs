@@ -121,6 +121,7 @@ fn a_limit_whose_controller_is_missing_is_refused_by_name() -> Result<()> {
         "service",
         "create",
         "-q",
+        "--update-monitor=1s",
         "--name",
         "b",
         "--network",

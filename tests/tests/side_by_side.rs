@@ -97,6 +97,7 @@ fn echoes<'a>(name: &'a str, publish: &'a str) -> Vec<&'a str> {
         "service",
         "create",
         "-q",
+        "--update-monitor=1s",
         "--name",
         name,
         "--replicas",

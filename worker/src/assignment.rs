@@ -11,7 +11,7 @@ use shoal_core::model::{
     Attachment, ContainerIdFormat, DesiredState, Labels, LiveLimits, MacAddress, NetworkId, NetworkMode,
     NetworkUse, PublishedPort, ServiceId, Slot, TaskId, TaskSpec, TaskState, container_id,
 };
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// One task as this node has to carry it out: the task and the revision it names, in one piece.
@@ -39,6 +39,9 @@ pub struct AssignedTask {
     /// Its service is a container of this node's own, whose files outlive the task.
     #[serde(default)]
     pub own: bool,
+    /// Names of the services that its service depends on, directly or not.
+    #[serde(default)]
+    pub depends_on: BTreeSet<String>,
     /// Its containers have ids of the legacy format, because an earlier release received the task. Such a release did not
     /// store this field.
     #[serde(default = "stored_by_earlier_release")]

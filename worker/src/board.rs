@@ -7,7 +7,7 @@ use crate::assignment::{AssignedTask, AssignmentSet, Known};
 use crate::health::Verdict;
 use crate::task::Report;
 use shoal_agent_runtime::ContainerId;
-use shoal_core::model::{TaskId, WallTime};
+use shoal_core::model::{DesiredState, RestartCondition, TaskId, TaskState, WallTime};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::Notify;
@@ -81,6 +81,23 @@ impl Board {
     /// One task.
     pub fn get(&self, id: &TaskId) -> Option<Posted> {
         self.state().tasks.get(id).cloned()
+    }
+
+    /// Returns whether the service has tasks here that will be restarted, and none that runs.
+    pub fn is_pending(&self, service_name: &str) -> bool {
+        let state = self.state();
+        let tasks = state.tasks.values().filter(|posted| {
+            let task = &posted.task;
+            let restarts = match task.spec.restart.condition {
+                RestartCondition::None => false,
+                RestartCondition::OnFailure | RestartCondition::Any => {
+                    posted.report.state != TaskState::Complete
+                }
+            };
+            task.service_name == service_name && task.desired == DesiredState::Running && restarts
+        });
+        let mut tasks = tasks.peekable();
+        tasks.peek().is_some() && tasks.all(|posted| posted.report.state != TaskState::Running)
     }
 
     /// Takes a batch of what the managers have not heard; empty if there is nothing.

@@ -185,7 +185,17 @@ pub(crate) fn panic_text(panic: &(dyn Any + Send)) -> String {
 }
 
 impl<R: TaskRuntime> Keeper<R> {
-    async fn handle(&mut self, input: Input) {
+    async fn handle(&mut self, mut input: Input) {
+        if matches!(input, Input::Tick)
+            && self.machine.is_recovering()
+            && self
+                .task
+                .depends_on
+                .iter()
+                .any(|name| self.shared.board.is_pending(name))
+        {
+            input = Input::DependenciesPending;
+        }
         if matches!(input, Input::Steer { .. }) {
             self.shared.network.departed(&self.task.id).await;
         }

@@ -31,6 +31,7 @@ pub mod reconcile;
 pub mod runtime;
 mod session;
 mod space;
+pub mod stop_order;
 mod storage;
 mod streams;
 mod supervisor;

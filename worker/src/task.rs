@@ -172,6 +172,11 @@ impl TaskMachine {
         self.is_gone() && self.in_place.is_settled()
     }
 
+    /// Returns whether its next start is the first after a reboot, made without a manager.
+    pub fn is_recovering(&self) -> bool {
+        self.is_gone() && self.in_place.is_recovering()
+    }
+
     /// Is there a container whose program runs?
     pub fn is_up(&self) -> bool {
         matches!(
@@ -231,6 +236,7 @@ impl TaskMachine {
             Input::Paused(paused) => self.pause(paused, now),
             Input::Link(link) => self.in_place.link(link, now),
             Input::Panicked(message) => self.panicked(&message, now),
+            Input::DependenciesPending => self.in_place.postpone(now),
             Input::Tick => self.tick(now),
         }
         self.drain()

@@ -5,6 +5,7 @@
 
 use crate::assignment::AssignedTask;
 use crate::network::has_links;
+use crate::stop_order::{self, SERVICE_NAME_LABEL};
 use crate::task::{Failure, ImageFacts};
 use shoal_agent_runtime::image::{ImageConfig, ImageHealthcheck};
 use shoal_agent_runtime::volumes::{Seed, VolumeSpec};
@@ -265,8 +266,9 @@ fn labels(task: &AssignedTask, attempt: u32) -> BTreeMap<String, String> {
         ("shoal.task.slot".to_owned(), slot),
         ("shoal.task.attempt".to_owned(), attempt.to_string()),
         ("shoal.service.id".to_owned(), task.service.to_string()),
-        ("shoal.service.name".to_owned(), task.service_name.clone()),
+        (SERVICE_NAME_LABEL.to_owned(), task.service_name.clone()),
     ]);
+    labels.extend(stop_order::label(&task.depends_on));
     labels
 }
 

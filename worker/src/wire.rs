@@ -52,6 +52,7 @@ fn assigned(assignment: TaskAssignment) -> AssignedTask {
         attachments: task.attachments,
         network_container: task.network_container,
         own: assignment.own,
+        depends_on: assignment.depends_on,
         hold: assignment.hold,
         known: Known {
             attempt: task.status.attempt,

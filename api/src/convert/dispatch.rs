@@ -24,6 +24,7 @@ impl From<TaskAssignment> for v1::TaskAssignment {
             payloads: assignment.payloads.into_iter().map(Into::into).collect(),
             service_labels: assignment.service_labels,
             hold_ns: nanos(assignment.hold),
+            depends_on: assignment.depends_on.into_iter().collect(),
             own: assignment.own,
         }
     }
@@ -43,6 +44,7 @@ impl TryFrom<v1::TaskAssignment> for TaskAssignment {
             payloads: repeated(assignment.payloads, "payloads")?,
             service_labels: assignment.service_labels,
             hold: Duration::from_nanos(assignment.hold_ns),
+            depends_on: assignment.depends_on.into_iter().collect(),
             own: assignment.own,
         })
     }

@@ -41,6 +41,7 @@ impl From<StackRevision> for v1::StackRevision {
         Self {
             number: revision.number,
             deployed_at: revision.deployed_at.0,
+            failed: revision.failed,
             spec: Some(revision.spec.into()),
             payloads: revision.payloads.into_iter().map(Into::into).collect(),
         }
@@ -54,6 +55,7 @@ impl TryFrom<v1::StackRevision> for StackRevision {
         Ok(Self {
             number: revision.number,
             deployed_at: WallTime(revision.deployed_at),
+            failed: revision.failed,
             spec: required(revision.spec, "spec")?,
             payloads: repeated(revision.payloads, "payloads")?,
         })

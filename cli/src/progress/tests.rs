@@ -4,14 +4,21 @@
 
 use super::{Outcome, Progress, Seen};
 use shoal_core::model::{
-    DesiredState, IdGen, Meta, Mode, RestartCondition, Restarts, Service, ServiceEndpoint, ServiceId,
-    ServiceSpec, Slot, Task, TaskId, TaskSpec, TaskState, TaskStatus, Timestamp, UpdateState, UpdateStatus,
-    Version, Wait, WaitCode, WallTime,
+    DesiredState, IdGen, Meta, Mode, NODE_DOWN, RestartCondition, Restarts, Service, ServiceEndpoint,
+    ServiceId, ServiceSpec, Slot, Task, TaskId, TaskSpec, TaskState, TaskStatus, Timestamp, UpdateConfig,
+    UpdateState, UpdateStatus, Version, Wait, WaitCode, WallTime,
 };
 use std::{collections::BTreeMap, time::Duration};
 
 /// Of a manager that does not say what time it is.
 const SNAPSHOT_END: Seen = Seen::SnapshotEnd { now: Timestamp::ZERO };
+
+fn monitored(seconds: u64) -> UpdateConfig {
+    UpdateConfig {
+        monitor: Duration::from_secs(seconds),
+        ..UpdateConfig::default()
+    }
+}
 
 struct World {
     ids: IdGen,
@@ -33,6 +40,8 @@ impl World {
                 mode: Mode::Replicated { replicas },
                 task: TaskSpec::default(),
                 ports: Vec::new(),
+                update: monitored(1),
+                rollback: monitored(1),
                 ..ServiceSpec::default()
             },
             revision: 1,
@@ -136,6 +145,68 @@ fn converges_when_all_have_run_for_a_moment() {
     assert_eq!(world.progress.next_deadline(), Some(Duration::from_secs(6)));
     assert_eq!(world.wait(1), Some(Outcome::Converged));
     assert_eq!(world.progress.summary(), ["web: 2 of 2 running"]);
+}
+
+#[test]
+fn new_tasks_are_watched_for_the_monitor_period() {
+    let mut world = World::new(1);
+    world.service.spec.update = monitored(5);
+    world.tell_service();
+    let mut first = world.task(1);
+    world.state(&mut first, TaskState::Running);
+    assert_eq!(world.wait(4), None);
+    first.desired = DesiredState::Shutdown;
+    world.state(&mut first, TaskState::Failed);
+    let mut second = world.task(1);
+    world.state(&mut second, TaskState::Running);
+    assert_eq!(world.wait(2), None);
+    // A new snapshot keeps the time that the task has run.
+    world.progress.handle(Seen::Reset, world.clock);
+    world.tell_service();
+    world.tell(&second);
+    let now = Timestamp::ZERO.after(Duration::from_secs(2));
+    world.progress.handle(Seen::SnapshotEnd { now }, world.clock);
+    assert_eq!(world.wait(2), None);
+    assert_eq!(world.wait(1), Some(Outcome::Converged));
+}
+
+#[test]
+fn tasks_of_drained_and_lost_nodes_are_not_waited_for() {
+    let mut world = World::new(1);
+    world.service.spec.mode = Mode::Global;
+    world.tell_service();
+    let (mut running, mut drained, mut lost) = (world.task(1), world.task(2), world.task(3));
+    world.state(&mut running, TaskState::Running);
+    drained.desired = DesiredState::Shutdown;
+    world.state(&mut drained, TaskState::Shutdown);
+    lost.desired = DesiredState::Shutdown;
+    lost.wait = Some(Wait {
+        code: WaitCode::Stopping,
+        since: Timestamp::ZERO,
+        detail: NODE_DOWN.to_owned(),
+    });
+    world.state(&mut lost, TaskState::Running);
+    assert_eq!(world.wait(1), Some(Outcome::Converged));
+    assert_eq!(world.progress.summary(), ["web: 1 of 1 running"]);
+}
+
+#[test]
+fn an_update_that_cannot_finish_ends_the_wait() {
+    let mut world = World::new(1);
+    let mut update = UpdateStatus {
+        state: UpdateState::Updating,
+        message: "update in progress".to_owned(),
+        revision: 1,
+        since: Timestamp::ZERO,
+        started_at: WallTime(0),
+        finished_at: None,
+        monitor_until: None,
+    };
+    update.set_blocked(Some("node n3 is paused"));
+    world.service.update = Some(update);
+    world.tell_service();
+    let reason = "the update of web cannot finish: node n3 is paused".to_owned();
+    assert_eq!(world.wait(10), Some(Outcome::Failed(reason)));
 }
 
 #[test]

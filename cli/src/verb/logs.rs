@@ -12,10 +12,10 @@ use crate::{
     wire::refused,
 };
 use anyhow::{Context, Result};
+use shoal_api::logs::LogReader;
 use shoal_api::v1::{self, logs_request::Of, logs_response::Response, slot::Slot};
 use shoal_core::model::WallTime;
 use std::io::Write;
-use tokio_stream::StreamExt;
 
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct LogsArgs {
@@ -113,6 +113,7 @@ pub(crate) async fn show(client: &Client, of: Of, options: &LogOptions, origin: 
     let connection = client.connect().await?;
     let request = v1::LogsRequest {
         of: Some(of),
+        cursors: Default::default(),
         options: Some(v1::LogOptions {
             follow: options.follow,
             tail: options.tail.0,
@@ -124,20 +125,19 @@ pub(crate) async fn show(client: &Client, of: Of, options: &LogOptions, origin: 
             details: options.details,
         }),
     };
-    let mut stream = connection
-        .logs()
-        .stream(request)
-        .await
-        .map_err(refused)?
-        .into_inner();
+    let open = |request| {
+        let mut logs = connection.logs();
+        async move { logs.stream(request).await }
+    };
+    let mut reader = LogReader::open(request, open).await.map_err(refused)?;
     let mut writer = Writer {
         origin,
         timestamps: options.timestamps,
         width: 0,
         open: None,
     };
-    while let Some(response) = stream.next().await {
-        match response.map_err(refused)?.response {
+    while let Some(response) = reader.next().await.map_err(refused)? {
+        match response.response {
             Some(Response::Lines(lines)) => writer.lines(&lines)?,
             Some(Response::Notice(notice)) => note_line(&format!("shoal: {}", notice.message)),
             None => {}

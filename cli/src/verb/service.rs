@@ -39,7 +39,7 @@ pub(crate) enum Verb {
     Inspect(inspect::InspectArgs),
     /// Change a service
     Update(Box<update::UpdateArgs>),
-    /// Go back to the revision before the last update, or to another one
+    /// Go back to the last earlier revision that ran, or to another one
     Rollback(rollback::RollbackArgs),
     /// List the revisions of a service
     History(history::HistoryArgs),

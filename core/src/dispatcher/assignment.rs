@@ -6,6 +6,7 @@
 
 use super::tables::TablesDiff;
 use crate::{
+    dependencies,
     devices::is_device_name,
     model::{
         AWAITS_CLIENT, ContainerSpec, Content, DesiredState, GenericAmount, GenericResources, Labels,
@@ -16,7 +17,7 @@ use crate::{
     refusal::{Refusal, RefusalCode},
     store::StoreView,
 };
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 /// Orders everything workers and watchers are told: (epoch, Raft index).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -67,6 +68,8 @@ pub struct TaskAssignment {
     pub hold: Duration,
     /// Its service is a container of the node's own, whose files outlive the task.
     pub own: bool,
+    /// Names of the services that its service depends on, directly or not. Orders starts and stops without a manager.
+    pub depends_on: BTreeSet<String>,
 }
 
 /// Is the task something its node must be told of?
@@ -113,6 +116,7 @@ pub(super) fn build(view: &StoreView, task: &Task, now: Timestamp) -> Option<Tas
             .not_before
             .map_or(Duration::ZERO, |not_before| not_before.since(now)),
         own: own.is_some(),
+        depends_on: service.map_or_else(BTreeSet::new, |service| dependencies::transitive(view, service)),
     })
 }
 

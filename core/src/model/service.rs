@@ -35,7 +35,7 @@ pub struct Service {
     /// Tasks of the current revision are not started before the dependencies of `spec` allow it. Once they did, the service
     /// runs whatever becomes of them.
     pub awaits_dependencies: bool,
-    /// The revision that ran before the last update, which a rollback leads to.
+    /// The target of a rollback: the last earlier revision that ran, or the one that a user's rollback replaced.
     pub previous_revision: Option<u64>,
     /// Where the named volumes of each replica are, by the replica's number. Its later tasks go there.
     pub volume_nodes: BTreeMap<u32, VolumeNode>,
@@ -257,6 +257,26 @@ pub struct UpdateStatus {
     pub finished_at: Option<WallTime>,
     /// When the window that watches the last replaced task ends.
     pub monitor_until: Option<Timestamp>,
+}
+
+/// Separates the message of an update from the reason why it cannot finish.
+const BLOCKED: &str = "; cannot finish: ";
+
+impl UpdateStatus {
+    /// Returns why the update cannot finish without a user's action, if so.
+    pub fn blocked(&self) -> Option<&str> {
+        self.message.split_once(BLOCKED).map(|(_, reason)| reason)
+    }
+
+    /// Records in the message why the update cannot finish, or removes that part.
+    pub fn set_blocked(&mut self, reason: Option<&str>) {
+        if let Some(at) = self.message.find(BLOCKED) {
+            self.message.truncate(at);
+        }
+        if let Some(reason) = reason {
+            self.message.extend([BLOCKED, reason]);
+        }
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]

@@ -36,6 +36,8 @@ pub struct StackRevision {
     pub spec: StackSpec,
     /// The versions that the stack's own secrets and configs had when the next deploy replaced this one.
     pub payloads: Vec<PayloadKey>,
+    /// One of its services had not run, or was rolled back, when the next deploy replaced it.
+    pub failed: bool,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -15,6 +15,12 @@ use serde::{Deserialize, Serialize};
 pub const UNHEALTHY: &str = "unhealthy";
 pub const OUT_OF_MEMORY: &str = "out of memory";
 
+/// Prefix of the error of a task whose container did not survive a reboot or `shoald down`.
+pub const CONTAINER_LOST: &str = "its container is gone";
+
+/// Wait detail of a task that cannot be stopped because its node is down.
+pub const NODE_DOWN: &str = "its node is down";
+
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Task {
     pub id: TaskId,

@@ -2,24 +2,23 @@
 //!
 //! A task of a global service is born with its node; the scheduler only checks that it fits there now.
 
+use super::tasks::is_closed;
 use crate::{
     constraint,
-    model::{Availability, NodeId, NodeState, Service, ServiceId, Slot},
+    model::{NodeId, Service, ServiceId, Slot},
     store::StoreView,
 };
 
 /// Shall the service have a task on this node? A paused node takes none that it does not have.
 pub(crate) fn wants(view: &StoreView, service: &Service, node: &NodeId) -> bool {
-    let Some(node) = view.node(node) else {
-        return false;
-    };
-    let open = matches!(
-        (node.status.state, node.spec.availability),
-        (NodeState::Ready, Availability::Active)
-    );
-    open && constraint::parse_all(&service.spec.task.placement.constraints)
-        .iter()
-        .all(|constraint| constraint.matches(node))
+    !is_closed(view, node) && fits(view, service, node)
+}
+
+/// Returns whether the node exists and meets the service's current constraints.
+pub(crate) fn fits(view: &StoreView, service: &Service, node: &NodeId) -> bool {
+    let constraints = constraint::parse_all(&service.spec.task.placement.constraints);
+    view.node(node)
+        .is_some_and(|node| constraints.iter().all(|constraint| constraint.matches(node)))
 }
 
 /// Every slot that the service has or may want.

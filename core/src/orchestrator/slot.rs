@@ -1,31 +1,33 @@
 //! One slot of a service: restarts, moves away from nodes that must not have it, promotion, history. It has one live task,
-//! and a second one while an update starts the new task first.
+//! and a second one while an update or a drain starts the new task first.
 //!
 //! ```text
 //! live task ended ──► restart policy ──► next task, held until its delay has passed
-//! its node lost, draining or no longer fitting ──► next task, held until the old one has stopped
+//! its node lost ──► next task, held until the old one has stopped (`drain` paces planned moves)
 //! held and nothing to wait for ──► desired running
 //! ```
 
 use super::{
+    drain,
+    eviction::{Eviction, must_leave},
     global, job, own, sharing,
     tasks::{
-        Heritage, NodeStanding, attach, awaits_others, create, is_in_the_way, is_live, lacks_address,
-        node_standing, of_slot, stop,
+        Heritage, attach, awaits_others, create, is_in_the_way, is_live, is_unassigned, lacks_address,
+        of_slot, stop,
     },
 };
 use crate::{
-    allocator::{Lack, reserved},
-    constraint, host_paths,
+    allocator::Lack,
+    dependencies::recovery,
     model::{
-        Availability, DesiredState, RestartCondition, RestartPolicy, Restarts, Service, Slot, Task,
-        TaskState, Timestamp, UpdateState, WaitCode,
+        DesiredState, RestartCondition, RestartPolicy, Restarts, Service, Slot, Task, TaskState, Timestamp,
+        UpdateOrder, UpdateState, WaitCode,
     },
     planner::Draft,
     reaper,
     restart::{self, Decision},
-    store::{StoreView, held_by_task},
-    volumes, waiting,
+    store::StoreView,
+    updater, volumes, waiting,
 };
 use std::{sync::Arc, time::Duration};
 
@@ -47,10 +49,26 @@ pub(crate) enum Standing {
 #[derive(Clone, Debug)]
 pub(crate) struct Outcome {
     pub(crate) standing: Standing,
+    pub(crate) waits: SlotWaits,
+}
+
+/// What the slot waits for. The planner reconciles it again when that changes.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct SlotWaits {
     /// When to look again though nothing happens.
     pub(crate) again_at: Option<Timestamp>,
     /// Its task waits for an address.
     pub(crate) lack: Option<Lack>,
+    /// Its task must leave its node and waits for its turn.
+    pub(crate) drain: bool,
+    /// Names of the services whose recovery its task waits for.
+    pub(crate) recovery: Vec<String>,
+}
+
+impl SlotWaits {
+    fn wake_at(&mut self, at: Option<Timestamp>) {
+        self.again_at = [self.again_at, at].into_iter().flatten().min();
+    }
 }
 
 /// Puts one slot in order. `awaited` says what the service's dependencies wait for, if they do.
@@ -64,14 +82,14 @@ pub(crate) fn reconcile(
     volumes::remember(draft, service, slot);
     job::end_earlier_runs(draft, service, slot);
     let tasks = job::of_run(draft.view(), service, slot);
-    let (mut again_at, mut lack) = (None, None);
+    let mut waits = SlotWaits::default();
     if let Some(holder) = holder(service, &tasks) {
         for other in tasks.iter().filter(|task| is_live(task) && task.id != holder.id) {
-            if !stays_beside(draft.view(), other, holder) {
+            if !stays_beside(draft, service, (other, holder), &mut waits) {
                 stop(draft, other, DesiredState::Shutdown, "another task has its slot");
             }
         }
-        (again_at, lack) = reconcile_live(draft, service, holder, awaited);
+        reconcile_live(draft, service, holder, awaited, &mut waits);
     }
     let mut standing = standing(draft.view(), service, slot);
     if standing == Standing::Vacant
@@ -87,14 +105,17 @@ pub(crate) fn reconcile(
         _ if service.spec.own.is_some() => 1,
         _ if is_updating(service) => 2,
         Standing::Ended => 1,
+        // A recovery is known by the task that was lost.
+        Standing::Live if !service.spec.depends_on.is_empty() && is_held(draft.view(), service, slot) => 1,
         Standing::Live | Standing::Vacant => 0,
     };
-    let reaped = reaper::reap_slot(draft, service, slot, keep);
-    Outcome {
-        standing,
-        again_at: [again_at, reaped].into_iter().flatten().min(),
-        lack,
-    }
+    waits.wake_at(reaper::reap_slot(draft, service, slot, keep));
+    Outcome { standing, waits }
+}
+
+fn is_held(view: &StoreView, service: &Service, slot: &Slot) -> bool {
+    view.tasks_of_slot(&service.id, slot)
+        .any(|task| task.desired == DesiredState::Ready)
 }
 
 /// The task that the slot belongs to: the newest live one, of the current revision if there is one.
@@ -105,12 +126,34 @@ pub(crate) fn holder<'a>(service: &Service, tasks: &'a [Arc<Task>]) -> Option<&'
         .or_else(|| live().next())
 }
 
-/// Does the old task run on until the new one does?
-fn stays_beside(view: &StoreView, old: &Task, new: &Task) -> bool {
-    old.revision != new.revision
-        && old.status.state == TaskState::Running
-        && new.status.state != TaskState::Running
-        && must_leave(view, old).is_none()
+/// Returns whether the old task keeps running for now. With start-first it runs until the new task does. With stop-first it
+/// runs until the new task has a node, which only matters where the updater did not stop it at once.
+fn stays_beside(
+    draft: &Draft<'_>,
+    service: &Service,
+    (old, new): (&Task, &Task),
+    waits: &mut SlotWaits,
+) -> bool {
+    if old.status.state != TaskState::Running || new.status.state == TaskState::Running {
+        return false;
+    }
+    if must_leave(draft.view(), old).is_some() {
+        let until = drain::planned_eviction(draft.view(), service, old)
+            .and_then(|_| drain::awaited_until(new, draft.now));
+        waits.wake_at(until);
+        if until.is_none() {
+            return false;
+        }
+    }
+    starts_first(service, old, new) || is_unassigned(new)
+}
+
+fn starts_first(service: &Service, old: &Task, new: &Task) -> bool {
+    let config = match &service.update {
+        Some(update) if old.revision != new.revision => updater::config(service, update),
+        Some(_) | None => &service.spec.update,
+    };
+    config.order == UpdateOrder::StartFirst
 }
 
 /// Is an update or a rollback under way?
@@ -140,9 +183,20 @@ pub(crate) fn standing_of<'a>(
         }
     }
     match newest {
+        Some(task) if returns_to_node(view, task) => Standing::Vacant,
         Some(task) if restart::is_final(&policy(view, task), task) => Standing::Ended,
         Some(_) | None => Standing::Vacant,
     }
+}
+
+/// Returns whether the managers stopped this task of a global service, as for a drain. Its node then gets a new task
+/// whatever the restart policy is.
+fn returns_to_node(view: &StoreView, task: &Task) -> bool {
+    task.status.state == TaskState::Shutdown
+        && matches!(task.slot, Slot::Node(_))
+        && view
+            .service(&task.service)
+            .is_some_and(|service| !service.spec.mode.is_job())
 }
 
 fn reconcile_live(
@@ -150,16 +204,16 @@ fn reconcile_live(
     service: &Service,
     task: &Task,
     awaited: Option<&str>,
-) -> (Option<Timestamp>, Option<Lack>) {
+    waits: &mut SlotWaits,
+) {
     if task.status.state.is_terminal() {
-        restart_ended(draft, service, task);
-        return (None, None);
+        return restart_ended(draft, service, task);
     }
-    if let Some(why) = must_leave(draft.view(), task) {
-        relocate(draft, service, task, why);
-        return (None, None);
+    match must_leave(draft.view(), task) {
+        Some(_) if drain::planned_eviction(draft.view(), service, task).is_some() => waits.drain = true,
+        Some(eviction) => relocate(draft, service, task, eviction),
+        None => promote(draft, service, task, awaited, waits),
     }
-    promote(draft, service, task, awaited)
 }
 
 /// The task has ended though it should run.
@@ -180,25 +234,37 @@ fn restart_ended(draft: &mut Draft<'_>, service: &Service, task: &Task) {
         restarts,
         not_before: Some(not_before),
         revision,
+        held: false,
     };
     create(draft, service, &task.slot, heritage);
 }
 
 /// The task must leave its node: no fault of its own, so that it counts as no attempt and has no delay.
-fn relocate(draft: &mut Draft<'_>, service: &Service, task: &Task, why: &str) {
+pub(super) fn relocate(draft: &mut Draft<'_>, service: &Service, task: &Task, eviction: Eviction) {
     let policy = policy(draft.view(), task);
-    stop(draft, task, DesiredState::Shutdown, why);
+    stop(draft, task, DesiredState::Shutdown, eviction.message());
     // The next task of a container is made once this one has ended, since it gets its files.
     let follows = service.spec.own.is_none() && has_place(draft.view(), service, &task.slot);
-    if restart::is_final(&policy, task) || !follows {
-        return;
+    // A planned move is not a restart, so the restart policy does not prevent it.
+    let is_move = eviction.is_planned() && drain::is_movable(service);
+    if follows && (is_move || !restart::is_final(&policy, task)) {
+        let heritage = moved(draft.view(), service, task);
+        create(draft, service, &task.slot, heritage);
     }
-    let heritage = Heritage {
-        restarts: task.restarts.clone(),
+}
+
+/// Returns what the replacement of a task that leaves its node inherits.
+pub(super) fn moved(view: &StoreView, service: &Service, task: &Task) -> Heritage {
+    let mut restarts = task.restarts.clone();
+    if task.status.state == TaskState::Running {
+        restarts.streak = 0;
+    }
+    Heritage {
+        restarts,
         not_before: task.not_before,
-        revision: running_revision(draft.view(), service, task),
-    };
-    create(draft, service, &task.slot, heritage);
+        revision: running_revision(view, service, task),
+        held: false,
+    }
 }
 
 /// The revision of the task, where it may run and the service's current one still awaits others.
@@ -219,79 +285,52 @@ pub(crate) fn has_place(view: &StoreView, service: &Service, slot: &Slot) -> boo
     }
 }
 
-/// Why the task may not stay where it is, if so.
-pub(crate) fn must_leave(view: &StoreView, task: &Task) -> Option<&'static str> {
-    task.node.as_ref()?;
-    let service = view.service(&task.service);
-    // A container of a node's own stays with its files, whatever becomes of the node: as in Swarm, where draining leaves it.
-    let is_own = service.is_some_and(|service| service.spec.own.is_some());
-    let node = match node_standing(view, task) {
-        NodeStanding::Gone => return Some("its node was removed from the cluster"),
-        NodeStanding::Down(_) if is_own => return None,
-        NodeStanding::There(_) if is_own && task.network_container.is_none() => return None,
-        NodeStanding::Down(_) => return Some("its node is down"),
-        NodeStanding::There(node) => node,
-    };
-    match node.spec.availability {
-        Availability::Drain => return Some("its node is being drained"),
-        Availability::Active | Availability::Pause => {}
-    }
-    if task.network_container.is_some() {
-        // It is where that container is, whatever else is said of placement.
-        return sharing::has_lost_network(view, task)
-            .then_some("the container whose namespaces it shares has ended or shall end");
-    }
-    if reserved::is_claimed(view, &task.service, held_by_task(task)) {
-        return Some("its address was chosen for a task of another service");
-    }
-    if host_paths::misplaced(view, task).is_some() {
-        return Some("its node lacks a bound path that another node has");
-    }
-    let revision = view.revision(&task.revision_key())?;
-    let met = constraint::parse_all(&revision.task.placement.constraints)
-        .iter()
-        .all(|constraint| constraint.matches(node));
-    (!met).then_some("its node no longer meets the placement constraints")
-}
-
 /// Lets a held task go once nothing holds it, and gives it the addresses that it waits for.
 fn promote(
     draft: &mut Draft<'_>,
     service: &Service,
     task: &Task,
     awaited: Option<&str>,
-) -> (Option<Timestamp>, Option<Lack>) {
+    waits: &mut SlotWaits,
+) {
     let mut next = task.clone();
     let slot = of_slot(draft.view(), service, &task.slot);
-    let awaits = awaits_others(service, &slot, task.revision);
-    let mut again_at = None;
-    let lack = lacks_address(task).then(|| attach(draft, &mut next)).flatten();
-    if lack.is_none() && lacks_address(&next) {
-        again_at = Some(draft.now.after(OCCUPIED));
+    let mut dependency =
+        awaits_others(service, &slot, task.revision).then(|| awaited.unwrap_or_default().to_owned());
+    waits.lack = lacks_address(task).then(|| attach(draft, &mut next)).flatten();
+    if waits.lack.is_none() && lacks_address(&next) {
+        waits.wake_at(Some(draft.now.after(OCCUPIED)));
     }
     if sharing::awaits_network(task) {
         sharing::follow(draft, &mut next);
     }
     if task.desired == DesiredState::Ready {
+        let view = draft.view();
         let delayed = task.not_before.filter(|at| *at > draft.now);
-        again_at = [again_at, delayed].into_iter().flatten().min();
-        let old_runs = slot.iter().any(|other| is_in_the_way(draft.view(), other));
-        if delayed.is_none() && !old_runs && !awaits {
+        waits.wake_at(delayed);
+        let before = slot.iter().rfind(|other| other.sequence < task.sequence);
+        if let Some(wait) = before.and_then(|before| recovery::wait(view, service, before, draft.now)) {
+            waits.wake_at(wait.again_at);
+            waits.recovery = wait.watched;
+            dependency.get_or_insert(wait.detail);
+        }
+        let old_runs = slot.iter().filter(|other| other.id != task.id).any(|other| {
+            is_in_the_way(view, other) || (is_live(other) && !starts_first(service, other, task))
+        });
+        if delayed.is_none() && !old_runs && dependency.is_none() {
             next.desired = DesiredState::Running;
         }
     }
     if task.status.state == TaskState::Ready {
-        let held = awaits && next.desired == DesiredState::Ready;
-        next.wait = if held {
-            let detail = awaited.unwrap_or_default();
-            Some(waiting::wait(&next, WaitCode::Dependency, detail, draft.now))
-        } else {
-            next.wait = next.wait.filter(|wait| wait.code != WaitCode::Dependency);
-            waiting::after_report(&next, None, draft.now)
+        next.wait = match dependency.filter(|_| next.desired == DesiredState::Ready) {
+            Some(detail) => Some(waiting::wait(&next, WaitCode::Dependency, detail, draft.now)),
+            None => {
+                next.wait = next.wait.filter(|wait| wait.code != WaitCode::Dependency);
+                waiting::after_report(&next, None, draft.now)
+            }
         };
     }
     draft.put_task(next);
-    (again_at, lack)
 }
 
 /// The restart policy that the task was made with; Swarm's default for one whose revision is gone. A job's task that completed

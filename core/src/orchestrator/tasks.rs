@@ -6,9 +6,10 @@
 use super::sharing;
 use crate::{
     allocator::{Lack, late, reserved},
+    dependencies::recovery,
     model::{
-        DesiredState, GenericResources, Meta, Node, NodeState, Restarts, Service, Slot, StopOptions, Task,
-        TaskId, TaskState, TaskStatus, Timestamp, WaitCode,
+        Availability, DesiredState, GenericResources, Meta, Node, NodeId, NodeState, Restarts, Service, Slot,
+        StopOptions, Task, TaskId, TaskState, TaskStatus, Timestamp, WaitCode, WaitOwner,
     },
     planner::Draft,
     store::StoreView,
@@ -45,6 +46,24 @@ pub(crate) fn node_standing<'a>(view: &'a StoreView, task: &Task) -> NodeStandin
     }
 }
 
+/// Returns whether the node exists and takes no new tasks: it is paused, drained or not ready.
+pub(crate) fn is_closed(view: &StoreView, node: &NodeId) -> bool {
+    view.node(node).is_some_and(|node| {
+        (node.status.state, node.spec.availability) != (NodeState::Ready, Availability::Active)
+    })
+}
+
+/// Returns whether the task's node takes no new tasks.
+pub(crate) fn has_closed_node(view: &StoreView, task: &Task) -> bool {
+    task.node.as_ref().is_some_and(|node| is_closed(view, node))
+}
+
+/// Returns whether the scheduler found no node for the task, for a reason that will not pass by itself.
+pub(crate) fn is_unplaceable(task: &Task) -> bool {
+    let owner = task.wait.as_ref().map(|wait| wait.code.owner());
+    is_unassigned(task) && owner == Some(WaitOwner::User)
+}
+
 /// Need nobody wait for it any more? A node that is down runs nothing that counts.
 pub(crate) fn is_stopped(view: &StoreView, task: &Task) -> bool {
     task.status.state.is_terminal()
@@ -66,6 +85,8 @@ pub(crate) struct Heritage {
     pub(crate) not_before: Option<Timestamp>,
     /// The revision to go on with while the service's current one still awaits others.
     pub(crate) revision: Option<u64>,
+    /// Holds the task at `ready` although its predecessor has not been asked to stop yet.
+    pub(crate) held: bool,
 }
 
 /// Must the slot's next task wait for this one? Not where an update starts the new task first: the old one is asked to
@@ -85,7 +106,11 @@ pub(crate) fn awaits_others(service: &Service, slot: &[Arc<Task>], revision: u64
 pub(crate) fn create(draft: &mut Draft<'_>, service: &Service, slot: &Slot, heritage: Heritage) {
     let before = of_slot(draft.view(), service, slot);
     let revision = heritage.revision.unwrap_or(service.revision);
-    let held = before.iter().any(|task| is_in_the_way(draft.view(), task))
+    let held = heritage.held
+        || before.iter().any(|task| is_in_the_way(draft.view(), task))
+        || before
+            .last()
+            .is_some_and(|last| recovery::applies(draft.view(), service, last))
         || heritage.not_before.is_some_and(|at| at > draft.now)
         || awaits_others(service, &before, revision);
     let own = service.spec.own.as_ref();

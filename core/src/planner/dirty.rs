@@ -19,6 +19,7 @@ use std::collections::{BTreeMap, BTreeSet};
 pub(crate) enum Timer {
     Slot(ServiceId, Slot),
     Update(ServiceId),
+    Drain(ServiceId),
     Network(NetworkId),
     Removal(ServiceId),
 }
@@ -35,6 +36,14 @@ pub(crate) struct Dirty {
     /// How many slots they have.
     pub(crate) services: BTreeSet<ServiceId>,
     pub(crate) updates: BTreeSet<ServiceId>,
+    /// Whether further replicas of these may leave their nodes.
+    pub(crate) drains: BTreeSet<ServiceId>,
+    /// All services with replicas that wait for their turn to leave a node.
+    pub(super) draining: BTreeSet<ServiceId>,
+    /// Services whose update may wait for a node. May name some whose update has ended.
+    updating: BTreeSet<ServiceId>,
+    /// Slots that wait for a service to recover, by that service's name. An entry is removed when it is woken.
+    recovering: BTreeMap<String, BTreeSet<(ServiceId, Slot)>>,
     pub(crate) revisions: BTreeSet<ServiceId>,
     /// Whether these, whose stack was removed, have outlived what depends on them.
     pub(crate) removals: BTreeSet<ServiceId>,
@@ -82,6 +91,7 @@ impl Dirty {
             && self.slots.is_empty()
             && self.services.is_empty()
             && self.updates.is_empty()
+            && self.drains.is_empty()
             && self.revisions.is_empty()
             && self.removals.is_empty()
             && self.networks.is_empty())
@@ -116,6 +126,9 @@ impl Dirty {
                 Timer::Update(service) => {
                     self.updates.insert(service);
                 }
+                Timer::Drain(service) => {
+                    self.drains.insert(service);
+                }
                 Timer::Network(network) => {
                     self.networks.insert(network);
                 }
@@ -124,6 +137,25 @@ impl Dirty {
                 }
             }
         }
+    }
+
+    /// Records the drain and the recoveries that a slot waits for. Any change of a slot may let a drain continue.
+    pub(crate) fn slot_waits(&mut self, service: &ServiceId, slot: &Slot, waits: &slot::SlotWaits) {
+        if waits.drain {
+            self.draining.insert(service.clone());
+        }
+        if self.draining.contains(service) {
+            self.drains.insert(service.clone());
+        }
+        for name in &waits.recovery {
+            let slots = self.recovering.entry(name.clone()).or_default();
+            slots.insert((service.clone(), slot.clone()));
+        }
+    }
+
+    fn wake_recovering(&mut self, name: &str) {
+        self.slots
+            .extend(self.recovering.remove(name).into_iter().flatten());
     }
 
     /// Notes whether the slot's task waits for an address, and for which network's.
@@ -258,7 +290,11 @@ impl Dirty {
         }
         if slot::is_updating(service) {
             self.updates.insert(service.id.clone());
+            self.updating.insert(service.id.clone());
+        } else {
+            self.updating.remove(&service.id);
         }
+        self.wake_recovering(&service.spec.name);
         self.sweeps.insert(service.id.clone());
         self.services.insert(service.id.clone());
         self.revisions.insert(service.id.clone());
@@ -267,6 +303,9 @@ impl Dirty {
     /// Its tasks and revisions are to be forgotten, and its addresses are given back.
     pub(crate) fn service_gone(&mut self, view: &StoreView, service: &Service) {
         self.awaiting.forget(&service.id);
+        self.draining.remove(&service.id);
+        self.updating.remove(&service.id);
+        self.wake_recovering(&service.spec.name);
         for dependent in service.removal.iter().flat_map(|removal| &removal.after) {
             if let Some(waiting) = self.leaving.get_mut(dependent) {
                 waiting.remove(&service.id);
@@ -320,6 +359,11 @@ impl Dirty {
             self.dependencies
                 .extend(self.awaiting.on(&service.spec.name).cloned());
         }
+        if !self.recovering.is_empty()
+            && let Some(service) = view.service(&task.service)
+        {
+            self.wake_recovering(&service.spec.name);
+        }
         if let Some(waiting) = self.leaving.get(&task.service) {
             self.removals.extend(waiting.iter().cloned());
         }
@@ -330,7 +374,14 @@ impl Dirty {
         {
             self.sweep_sharers(&service.spec.name);
         }
-        // A placement needs no second look: it was made for a node that fits.
+        // A placement was made for a node that fits. Only updates, drains and predecessors depend on its result.
+        if scheduling == Scheduling::Here
+            && (self.updating.contains(&task.service)
+                || self.draining.contains(&task.service)
+                || view.tasks_of_slot(&task.service, &task.slot).nth(1).is_some())
+        {
+            self.slots.insert((task.service.clone(), task.slot.clone()));
+        }
         if scheduling == Scheduling::Elsewhere {
             self.slots.insert((task.service.clone(), task.slot.clone()));
             for side in sides.into_iter().flatten().filter(|_| changes_load(sides)) {
@@ -367,6 +418,9 @@ impl Dirty {
     ) -> usize {
         scheduler.node_changed(node);
         // Nothing that counts runs on a node that is down.
+        self.updates.extend(self.updating.iter().cloned());
+        self.slots
+            .extend(std::mem::take(&mut self.recovering).into_values().flatten());
         self.removals.extend(self.leaving.values().flatten().cloned());
         let mut cost = 1;
         for task in view.tasks_on_node(node) {

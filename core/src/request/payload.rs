@@ -59,10 +59,13 @@ pub(super) fn update(
     if let Some(content) = wanted.content {
         check_template(&spec, content)?;
     }
-    let renewed = updated(tx, payload, &spec, wanted.content);
+    updated(tx, payload, &spec, wanted.content);
+    let key = newest(tx.view.payload(&payload.id).unwrap_or(payload));
+    // Sending the same content again also rolls services that were rolled back from it.
+    let is_behind = |service: &&Arc<Service>| wanted.content.is_some() && !service.payloads.contains(&key);
     let mut services = Vec::new();
-    for service in users(tx.base(), payload).iter().filter(|_| renewed) {
-        roll(tx, service)?;
+    for service in users(tx.base(), payload).iter().filter(is_behind) {
+        roll(tx, service, &key)?;
         services.push(service.spec.name.clone());
     }
     let id = payload.id.clone();
@@ -174,21 +177,27 @@ pub(super) fn in_use(view: &StoreView) -> BTreeSet<PayloadId> {
     keys.map(|key| key.payload.clone()).collect()
 }
 
-/// Gives a service the newest versions of what it uses.
-fn roll(tx: &mut Transaction<'_>, service: &Service) -> Planned<()> {
+/// Gives a service this version of one payload. Its other payloads keep their versions.
+fn roll(tx: &mut Transaction<'_>, service: &Service, key: &PayloadKey) -> Planned<()> {
     let stack = service.stack.as_ref().and_then(|id| tx.base().stack(id)).cloned();
     let wanted = service::Wanted {
         spec: &service.spec,
         force: false,
     };
-    service::updated(tx, service, &wanted, stack.as_ref().map(|stack| &stack.spec)).map(|_| ())
+    let stack = stack.as_ref().map(|stack| &stack.spec);
+    let mut kept = service.payloads.clone();
+    kept.retain(|other| other.payload != key.payload);
+    let payloads = used(&tx.view, &service.spec, stack, &kept)?;
+    service::rewritten(tx, service, &wanted, (stack, Some(payloads))).map(|_| ())
 }
 
-/// The newest versions of the payloads that a service's spec names. `stack` is the one that owns it, as it shall be.
+/// Returns the versions of the payloads that a service's spec names: the one in `kept`, else the newest. `stack` is the
+/// service's stack after the change.
 pub(super) fn used(
     view: &StoreView,
     spec: &ServiceSpec,
     stack: Option<&StackSpec>,
+    kept: &[PayloadKey],
 ) -> Planned<Vec<PayloadKey>> {
     let named = spec.task.container.payloads.iter().enumerate();
     let found = named.map(|(n, used)| {
@@ -209,7 +218,8 @@ pub(super) fn used(
                 .with_field(format!("task.container.payloads[{n}].source"))
                 .with_hint("no container has one: make a secret of its own"));
         }
-        Ok(newest(payload))
+        let kept = kept.iter().find(|key| key.payload == payload.id);
+        Ok(kept.cloned().unwrap_or_else(|| newest(payload)))
     });
     let keys: Vec<PayloadKey> = found.collect::<Planned<_>>()?;
     check_filled(view, spec, stack, &keys)?;

@@ -65,9 +65,12 @@ pub(super) fn update(
         check_shared(tx.base(), wanted.spec)?;
     }
     // After a rollback these are not the newest versions, which another update of the service does not bring back.
-    let same = wanted.spec.task.container.payloads == service.spec.task.container.payloads;
-    let payloads = (same && !wanted.force).then(|| service.payloads.clone());
-    rewritten(tx, service, wanted, (stack.map(|stack| &stack.spec), payloads))?;
+    let stack = stack.map(|stack| &stack.spec);
+    let payloads = match wanted.spec.task.container.payloads == service.spec.task.container.payloads {
+        true => service.payloads.clone(),
+        false => payload::used(&tx.view, wanted.spec, stack, &service.payloads)?,
+    };
+    rewritten(tx, service, wanted, (stack, Some(payloads)))?;
     Ok(Response::Service {
         id: service.id.clone(),
         warnings: warnings(wanted.spec),
@@ -192,7 +195,7 @@ pub(super) fn created(
     stack: Option<(&StackId, &StackSpec)>,
 ) -> Planned<ServiceId> {
     let endpoint = endpoint::endpoint(tx, &spec, stack.map(|(_, spec)| spec), None)?;
-    let payloads = payload::used(&tx.view, &spec, stack.map(|(_, spec)| spec))?;
+    let payloads = payload::used(&tx.view, &spec, stack.map(|(_, spec)| spec), &[])?;
     let awaits_dependencies = !spec.depends_on.is_empty();
     let id = match &spec.own {
         Some(own) => {
@@ -232,7 +235,8 @@ pub(super) fn updated(
     rewritten(tx, service, wanted, (stack, None))
 }
 
-fn rewritten(
+/// Like [`updated`], but with the given versions of secrets and configs, if any.
+pub(super) fn rewritten(
     tx: &mut Transaction<'_>,
     service: &Service,
     wanted: &Wanted<'_>,
@@ -246,7 +250,7 @@ fn rewritten(
     next.endpoint = endpoint::endpoint(tx, &spec, stack, Some(service))?;
     next.payloads = match payloads {
         Some(kept) => kept,
-        None => payload::used(&tx.view, &spec, stack)?,
+        None => payload::used(&tx.view, &spec, stack, &[])?,
     };
     // Each revision of a job is a run of it, and every change of its spec runs it again.
     let is_job = spec.mode.is_job();
@@ -267,7 +271,7 @@ fn rewritten(
         next.update = (!is_job).then(|| update_begun(next.revision, tx));
         next.awaits_dependencies = !next.spec.depends_on.is_empty();
         let can_go_back = !is_job && tx.version >= PREVIOUS_REVISIONS;
-        next.previous_revision = can_go_back.then_some(service.revision);
+        next.previous_revision = can_go_back.then(|| rollback::last_good(tx.base(), service));
         tx.put(revision(&next));
     } else if let Some(update) = resumed(service, tx) {
         // Saying it again resumes what is paused, as in Swarm.

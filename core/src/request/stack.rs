@@ -15,7 +15,7 @@ use crate::{
         ServiceSpec, Stack, StackId, StackNetwork, StackPayload, StackSpec,
     },
     refusal::{Refusal, RefusalCode},
-    resolve, stack_history,
+    resolve, rollback, stack_history,
     store::{ObjectKey, StoreView},
     validate,
 };
@@ -535,8 +535,12 @@ impl Deploy<'_> {
                 vec![format!("replicas: scaled by hand from {was} to {is}")]
             }
             _ if deployed.task.container.image != current.spec.task.container.image => {
+                let how = match rollback::went_back(current) {
+                    true => "rolled back",
+                    false => "changed by hand",
+                };
                 vec![format!(
-                    "image: changed by hand from {} to {}",
+                    "image: {how} from {} to {}",
                     deployed.task.container.image, current.spec.task.container.image
                 )]
             }

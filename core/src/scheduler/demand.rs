@@ -37,6 +37,18 @@ pub(crate) struct Demand {
 }
 
 impl Demand {
+    /// Returns whether a task with this demand fits wherever a task with the other one has been stopped.
+    pub(crate) fn fits_in(&self, other: &Self) -> bool {
+        self.resources.cpu <= other.resources.cpu
+            && self.resources.memory <= other.resources.memory
+            && self.generic == other.generic
+            && self.devices == other.devices
+            && self.constraints == other.constraints
+            && (self.platforms.is_empty() || other.platforms.iter().all(|it| self.platforms.contains(it)))
+            && self.ports == other.ports
+            && self.max_replicas == other.max_replicas
+    }
+
     pub(crate) fn of(view: &StoreView, revision: &Revision) -> Self {
         let networks = revision
             .networks

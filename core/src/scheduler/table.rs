@@ -9,9 +9,10 @@ use crate::{
     allocator::addresses_meet,
     model::{
         Availability, Bytes, CpuNanos, GenericResources, Node, NodeId, NodeState, Protocol, PublishedPort,
-        Resources, RevisionKey, ServiceId, TaskState, Timestamp,
+        Resources, RevisionKey, ServiceId, TaskId, TaskState, Timestamp,
     },
     orchestrator::tasks::{is_live, is_unassigned},
+    restart,
     store::StoreView,
 };
 use std::{
@@ -80,6 +81,37 @@ impl Entry {
         taken.is_some_and(|taken| taken.iter().any(|address| addresses_meet(*address, port.host_ip)))
     }
 
+    /// Computes the entry of a node from its tasks, as if the task `without` did not exist.
+    pub(super) fn of(view: &StoreView, node: &Arc<Node>, without: Option<&TaskId>, now: Timestamp) -> Self {
+        let mut entry = Self::new(node.clone());
+        for task in view
+            .tasks_on_node(&node.id)
+            .filter(|task| Some(&task.id) != without)
+        {
+            let state = task.status.state;
+            if state.is_terminal() {
+                let failed =
+                    matches!(state, TaskState::Failed | TaskState::Rejected) && !restart::was_lost(task);
+                if failed && now.since(task.status.at) < LATELY {
+                    *entry.failures.entry(task.revision_key()).or_default() += 1;
+                }
+                continue;
+            }
+            if is_unassigned(task) {
+                continue;
+            }
+            // One that is stopping still has what it reserved.
+            if let Some(revision) = view.revision(&task.revision_key()) {
+                entry.reserve(&revision.task.reservations, host_ports(revision));
+            }
+            generic::hold(&mut entry.free_generic, &task.generic);
+            if is_live(task) {
+                entry.add_live(&task.service);
+            }
+        }
+        entry
+    }
+
     fn new(node: Arc<Node>) -> Self {
         let described = node.description.as_ref();
         let free = described.map(|d| d.resources).unwrap_or_default();
@@ -144,28 +176,7 @@ impl NodeTable {
         let Some(node) = view.node(id) else {
             return;
         };
-        let mut entry = Entry::new(node.clone());
-        for task in view.tasks_on_node(id) {
-            let state = task.status.state;
-            if state.is_terminal() {
-                let failed = matches!(state, TaskState::Failed | TaskState::Rejected);
-                if failed && now.since(task.status.at) < LATELY {
-                    *entry.failures.entry(task.revision_key()).or_default() += 1;
-                }
-                continue;
-            }
-            if is_unassigned(task) {
-                continue;
-            }
-            // One that is stopping still has what it reserved.
-            if let Some(revision) = view.revision(&task.revision_key()) {
-                entry.reserve(&revision.task.reservations, host_ports(revision));
-            }
-            generic::hold(&mut entry.free_generic, &task.generic);
-            if is_live(task) {
-                entry.add_live(&task.service);
-            }
-        }
+        let entry = Entry::of(view, node, None, now);
         self.rank(&entry);
         self.nodes.insert(id.clone(), entry);
     }

@@ -10,16 +10,13 @@ use super::{
 };
 use crate::{
     constraint,
-    model::{
-        Availability, Node, NodeId, NodeState, RevisionKey, Task, TaskId, Timestamp, UpdateOrder, WaitCode,
-    },
+    model::{Availability, Node, NodeId, NodeState, RevisionKey, Task, TaskId, Timestamp, WaitCode},
     planner::Draft,
     store::StoreView,
     volumes::{self, Home},
 };
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::Arc,
     time::Duration,
 };
 
@@ -117,30 +114,9 @@ fn choose(table: &NodeTable, view: &StoreView, task: &Task, (demand, now): (&Dem
         }
     }
     match refusal {
-        Some((bound, entry, filter)) if is_in_its_own_way(view, task, entry, filter) => {
-            Choice::Wait(format!(
-                "volume {} is on a node that has no room for another task of this service, and its update starts the new one \
-                 first: update it with --update-order stop-first",
-                bound.volume
-            ))
-        }
         Some((home, entry, filter)) => Choice::Wait(told(home, &entry.node, filter, demand)),
         None => preferred(table, view, task, (demand, now)).map_or(Choice::Any, Choice::Node),
     }
-}
-
-/// Would the node take the task if the one that it replaces were gone?
-fn is_in_its_own_way(view: &StoreView, task: &Task, entry: &Entry, filter: Filter) -> bool {
-    let is_full = matches!(filter, Filter::Resources | Filter::HostPort | Filter::MaxReplicas);
-    let mut others = view.tasks_of_slot(&task.service, &task.slot);
-    let starts_first = || {
-        let service = view.service(&task.service);
-        service.is_some_and(|service| service.spec.update.order == UpdateOrder::StartFirst)
-    };
-    let is_there = |old: &Arc<Task>| {
-        old.id != task.id && old.node.as_ref() == Some(&entry.node.id) && !old.status.state.is_terminal()
-    };
-    is_full && starts_first() && others.any(is_there)
 }
 
 /// Chooses a node for data that none has reported yet: that of the slot's last task, else one that suits all sharers.

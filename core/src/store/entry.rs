@@ -22,7 +22,7 @@ use serde::{Deserialize, Serialize};
 /// | 9 | encrypted networks, published ports that are chosen from a range, names that containers have for others |
 /// | 10 | next keys of nodes, ways between nodes that are blocked or bad; ports of SCTP, networks of several subnets, of IPv6 alone, or with addresses that are kept free, macvlan and ipvlan, unconfined system paths, histories of stacks, restarts with a dependency |
 /// | 11 | the cluster's data path port, snapshot settings, autolock and external CAs; seccomp profiles, choices about submounts of binds, the format that a worker knows |
-/// | 12 | bind sources that nodes report, users, the setting for legacy administrators |
+/// | 12 | bind sources that nodes report, failed stack revisions, users, the setting for legacy administrators |
 pub const ENTRY_VERSION: u32 = 12;
 
 /// What a member understands that does not say how much: those of version 2 did not.

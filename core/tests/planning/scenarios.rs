@@ -109,7 +109,7 @@ fn first_difference(golden: &str, found: &str) -> String {
 ///          volume=NAME no-volumes
 ///          remove-at-end depends=SERVICE:started|healthy|completed shares=SERVICE (its network) sees=SERVICE (its processes)
 ///          parallelism pause (the delay) on-failure ratio order, of a rollback with `rollback-` before them
-/// rollback NAME [REVISION]
+/// rollback NAME [REVISION]      rollback-stack NAME      reboot NODE  its containers are lost
 /// budget N  steps a turn has      turn  one of them (a `service` with `later` takes none)
 /// step      workers go one state on          run       until nothing moves
 /// fail|complete|reject SERVICE.SLOT          after DURATION
@@ -117,6 +117,7 @@ fn first_difference(golden: &str, found: &str) -> String {
 /// rmnetwork NAME      in a stack: `+NAME[:OPTION,...]`
 /// hold SERVICE.SLOT CODE    its worker says that it waits
 /// allow-privileged true|false      given    which generic resources tasks have
+/// live [SERVICE]  tasks that have not ended
 /// tasks [SERVICE]      nodes      services      why SERVICE      takeover
 /// networks      endpoints  what services are reached by      tables NODE  what its worker holds
 /// ```
@@ -150,7 +151,7 @@ impl Script {
                 String::new()
             }
             "service" | "update" | "force" | "rollback" | "scale" | "rm" | "stack" | "rmstack"
-            | "network" | "rmnetwork" => self.user_command(verb, &words),
+            | "rollback-stack" | "network" | "rmnetwork" => self.user_command(verb, &words),
             "step" => {
                 self.world.settle();
                 self.world.step_workers();
@@ -182,8 +183,10 @@ impl Script {
                 self.world.settle();
                 format!("{} changes\n", self.world.changes - before)
             }
+            "reboot" => self.reboot(words[0]),
             "hold" => self.hold(words[0], words[1]),
             "tasks" => self.tasks(words.first().copied()),
+            "live" => self.live(words.first().copied()),
             "given" => self.given(),
             "allow-privileged" => self.allow_privileged(words[0] == "true"),
             "networks" => self.networks(),
@@ -341,6 +344,11 @@ impl Script {
                     })
                     .collect(),
             },
+            "rollback-stack" => Request::RollbackStack {
+                reference: name,
+                to: None,
+                prune: false,
+            },
             "rm" => Request::RemoveService { reference: name },
             "rmnetwork" => Request::RemoveNetwork { reference: name },
             "network" => {
@@ -446,6 +454,23 @@ impl Script {
         String::new()
     }
 
+    fn reboot(&mut self, name: &str) -> String {
+        let node = self.nodes[name].clone();
+        self.world.open_session(&node, self.descriptions[&node].clone());
+        let states = &mut self.world.workers.get_mut(&node).unwrap().states;
+        let lost = states.iter_mut().filter(|(_, state)| !state.is_terminal());
+        let reports = lost.map(|(id, state)| {
+            *state = TaskState::Failed;
+            let mut report = world::told(id.clone(), TaskState::Failed);
+            report.status.error = Some(CONTAINER_LOST.to_owned());
+            report
+        });
+        let reports = reports.collect();
+        self.world.send(&node, reports);
+        self.world.settle();
+        String::new()
+    }
+
     fn end(&mut self, task: &str, state: TaskState) -> String {
         let task = self.task(task);
         self.world.end(&task, state);
@@ -501,6 +526,18 @@ impl Script {
         lines
             .into_iter()
             .fold(String::new(), |out, (_, line)| out + &line + "\n")
+    }
+
+    fn live(&self, service: Option<&str>) -> String {
+        let has_ended = |line: &str| {
+            let state = line.split_whitespace().nth(3);
+            matches!(state, Some("shutdown" | "failed" | "rejected" | "complete"))
+        };
+        let tasks = self.tasks(service);
+        tasks
+            .split_inclusive('\n')
+            .filter(|line| !has_ended(line))
+            .collect()
     }
 
     fn node_table(&self) -> String {

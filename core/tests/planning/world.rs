@@ -471,8 +471,11 @@ impl World {
             if task.desired <= DesiredState::Running {
                 let revisions: &mut Vec<u64> =
                     live.entry((task.service.clone(), task.slot.clone())).or_default();
-                // Start-first: the old one runs until the new one does.
-                let two = revisions.is_empty() || (revisions.len() == 1 && revisions[0] != task.revision);
+                // An update or a start-first drain keeps the old one running for a while.
+                let starts_first = view.service(&task.service).is_none_or(|service| {
+                    service.spec.update.order == UpdateOrder::StartFirst || service.update.is_some()
+                });
+                let two = revisions.is_empty() || (revisions.len() == 1 && starts_first);
                 assert!(
                     two,
                     "a slot has too many tasks that shall run: {revisions:?} {task:?}"

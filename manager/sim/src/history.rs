@@ -202,7 +202,11 @@ fn check_slot(view: &StoreView, service: &ServiceId, slot: &Slot) -> Result<(), 
     let starts_first = view
         .service(service)
         .is_none_or(|service| service.spec.update.order == UpdateOrder::StartFirst);
-    let replaced = starts_first && live.len() == 2 && live[0].revision != live[1].revision;
+    // Stop-first on a paused node: the new task is held while it looks for another node.
+    let is_held = live
+        .iter()
+        .any(|task| task.desired == shoal_core::model::DesiredState::Ready);
+    let replaced = (starts_first || is_held) && live.len() == 2 && live[0].revision != live[1].revision;
     if live.len() <= 1 || replaced {
         return Ok(());
     }

@@ -1,7 +1,10 @@
 //! `Logs.Stream`: the lines of one task or of all tasks of a service, from wherever they run.
 //!
 //! A node that cannot be reached costs its own lines and a notice, never the answer. While following, new
-//! tasks of the service are taken in as they come.
+//! tasks of the service are taken in as they come, and a node that returns is read again.
+
+mod cursor;
+mod task_log;
 
 use super::{
     broker::Broker,
@@ -13,8 +16,8 @@ use shoal_api::{
     convert::{Details, status},
     limits::STREAM_CHUNKS,
     v1::{
-        ErrorCode, LogNotice, LogOptions, LogStreamRequest, LogsRequest, LogsResponse, StreamUp, TaskLines,
-        logs_request, logs_response, logs_server::Logs, stream_request, stream_up::Up,
+        ErrorCode, LogCursor, LogOptions, LogsRequest, LogsResponse, TaskLines, logs_request,
+        logs_server::Logs,
     },
 };
 use shoal_core::{
@@ -26,6 +29,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
 };
+use task_log::TaskLog;
 use tokio::{
     sync::{Semaphore, mpsc, oneshot},
     task::JoinSet,
@@ -56,7 +60,7 @@ impl Logs for LogsService {
     type StreamStream = ReceiverStream<Result<LogsResponse, Status>>;
 
     async fn stream(&self, request: Request<LogsRequest>) -> Result<Response<Self::StreamStream>, Status> {
-        let LogsRequest { of, options } = request.into_inner();
+        let LogsRequest { of, options, cursors } = request.into_inner();
         let options = options.unwrap_or_default();
         check(&options)?;
         let reference = match of {
@@ -72,7 +76,9 @@ impl Logs for LogsService {
         let target = tail::target(&view, &reference).map_err(refused)?;
         let (output, received) = mpsc::channel(STREAM_CHUNKS);
         let mut reader = Reader {
+            handle: self.handle.clone(),
             broker: self.broker.clone(),
+            cursors: cursors.into_iter().collect(),
             options,
             output,
             places: Arc::new(Semaphore::new(AT_A_TIME)),
@@ -107,6 +113,9 @@ impl Logs for LogsService {
 }
 
 struct Reader {
+    handle: Handle,
+    /// Where an interrupted request stopped, by task id.
+    cursors: BTreeMap<String, LogCursor>,
     broker: Broker,
     options: LogOptions,
     output: Output,
@@ -123,17 +132,24 @@ impl Reader {
         if !self.taken.insert(task.id.clone()) {
             return;
         }
-        let (broker, options, output) = (self.broker.clone(), self.options.clone(), self.output.clone());
         // A stream that is followed stays open: it must not hold the place of another.
-        let places = (!options.follow).then(|| Arc::clone(&self.places));
-        let head = head(view, &task, options.details);
+        let places = (!self.options.follow).then(|| Arc::clone(&self.places));
         // The lines of a task that was restarted come before those of the one that took its place.
         let (end, ended) = oneshot::channel::<()>();
         let before = self.last.insert(task.slot.clone(), (task.id.clone(), ended));
         let has_ended = |id: &TaskId| view.task(id).is_none_or(|task| task.status.state.is_terminal());
         let before = before.filter(|(id, _)| has_ended(id));
+        let log = TaskLog {
+            handle: self.handle.clone(),
+            broker: self.broker.clone(),
+            head: head(view, &task, self.options.details),
+            cursor: self.cursors.remove(task.id.as_str()),
+            task,
+            options: self.options.clone(),
+            output: self.output.clone(),
+            end: Some(end),
+        };
         self.tasks.spawn(async move {
-            let _end = end;
             if let Some((_, ended)) = before {
                 // Nothing is ever sent: it ends with its reader.
                 drop(ended.await);
@@ -142,7 +158,7 @@ impl Reader {
                 Some(places) => places.acquire_owned().await.ok(),
                 None => None,
             };
-            read(&broker, &task, head, options, &output).await;
+            log.forward().await;
         });
     }
 
@@ -166,7 +182,14 @@ impl Reader {
                 events = live.next() => events,
             };
             let Ok(events) = events else {
-                let Ok(anew) = handle.subscribe(None) else { return };
+                let anew = match handle.subscribe(None) {
+                    Ok(anew) => anew,
+                    Err(error) => {
+                        // The client resumes with another manager, or with this one after its restart.
+                        drop(output.send(Err(Status::unavailable(error.to_string()))).await);
+                        return self.tasks.abort_all();
+                    }
+                };
                 live = anew.live;
                 for task in tail::speakers(&anew.view, service) {
                     self.take(&anew.view, task);
@@ -230,6 +253,7 @@ fn head(view: &StoreView, task: &Task, with_details: bool) -> TaskLines {
             .map(|description| description.hostname.clone())
             .unwrap_or_default(),
         lines: Vec::new(),
+        cursor: None,
         details: revision
             .map(|revision| revision.task.container.labels.clone())
             .unwrap_or_default(),
@@ -249,53 +273,4 @@ fn check(options: &LogOptions) -> Result<(), Status> {
         }
         _ => Ok(()),
     }
-}
-
-/// Passes one task's lines on; whatever goes wrong becomes a notice.
-async fn read(broker: &Broker, task: &Task, head: TaskLines, options: LogOptions, output: &Output) {
-    let Some(node) = &task.node else { return };
-    let request = LogStreamRequest {
-        task: task.id.to_string(),
-        options: Some(options),
-    };
-    let notice = match broker.open(node, stream_request::Request::Logs(request)).await {
-        Err(error) => Some(error.to_string()),
-        Ok(mut pipe) => loop {
-            match pipe.up.message().await {
-                Ok(Some(StreamUp {
-                    up: Some(Up::LogLines(batch)),
-                })) => {
-                    let lines = TaskLines {
-                        lines: batch.lines,
-                        ..head.clone()
-                    };
-                    if !send(output, logs_response::Response::Lines(lines)).await {
-                        return;
-                    }
-                }
-                Ok(Some(StreamUp {
-                    up: Some(Up::Failed(failed)),
-                })) => break Some(failed.message),
-                Ok(Some(_)) => {}
-                Ok(None) => break None,
-                Err(error) => break Some(format!("the connection to the node broke: {}", error.message())),
-            }
-        },
-    };
-    if let Some(message) = notice {
-        let notice = LogNotice {
-            task: head.task,
-            node: head.node_name,
-            message,
-        };
-        send(output, logs_response::Response::Notice(notice)).await;
-    }
-}
-
-/// False when the client has gone.
-async fn send(output: &Output, response: logs_response::Response) -> bool {
-    let response = LogsResponse {
-        response: Some(response),
-    };
-    output.send(Ok(response)).await.is_ok()
 }

@@ -125,6 +125,7 @@ fn a_registry_that_one_host_reaches_serves_all() -> Result<()> {
         "service",
         "create",
         "-q",
+        "--update-monitor=1s",
         "--name",
         "hello",
         "--network",

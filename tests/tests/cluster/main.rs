@@ -15,6 +15,7 @@ mod host_users;
 mod images;
 mod init_flags;
 mod joining;
+mod logs;
 mod machines;
 mod managers;
 mod names;

@@ -41,6 +41,9 @@ fn load_hello(host: &Host) -> Result<()> {
 /// Creates a service of that server, on TCP and UDP port 80.
 fn create_hello(host: &Host, name: &str, flags: &[&str]) -> Result<()> {
     let mut words = vec!["service", "create", "-q", "--name", name, "--stop-signal", "KILL"];
+    if !flags.contains(&"--update-monitor") {
+        words.push("--update-monitor=1s");
+    }
     words.extend(flags);
     words.extend(["hello:1", "serve", "[::]:80"]);
     host.shoal(&words).map(drop)

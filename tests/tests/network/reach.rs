@@ -13,6 +13,7 @@ fn plain(host: &Host, name: &str, command: &[&str]) -> Result<Netns> {
         "service",
         "create",
         "-q",
+        "--update-monitor=1s",
         "--name",
         name,
         "--stop-signal",

@@ -93,6 +93,7 @@ fn ended(number: u32) -> TaskAssignment {
         started: None,
     };
     TaskAssignment {
+        depends_on: Default::default(),
         task: Task {
             id: TaskId::mint(&mut IdGen::from_number(u64::from(number) << 32)),
             meta: Meta::default(),

@@ -446,6 +446,29 @@ async fn after_a_reboot_what_ran_is_lost_and_what_ended_stays_ended() {
 }
 
 #[tokio::test]
+async fn booted_without_a_manager_a_task_waits_for_its_dependency() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut rig = Rig::start(dir.path(), Arc::default(), "a").await;
+    let (mut db, mut app) = (assigned(1), assigned(2));
+    db.service_name = "db".to_owned();
+    db.spec.restart.delay = Some(Duration::from_millis(100));
+    app.depends_on.insert("db".to_owned());
+    app.spec.restart.delay = Some(Duration::ZERO);
+    rig.send(vec![db, app]).await;
+    rig.until_state(1, TaskState::Running).await;
+    rig.until_state(2, TaskState::Running).await;
+    rig.stop().await;
+    let rig = Rig::start(dir.path(), Arc::default(), "b").await;
+    rig.until_state(1, TaskState::Failed).await;
+    rig.until_state(2, TaskState::Failed).await;
+    rig.link.send(Link::CutOff).unwrap();
+    rig.until_state(2, TaskState::Running).await;
+    let (db, app) = (rig.board.get(&task(1)).unwrap(), rig.board.get(&task(2)).unwrap());
+    assert_eq!(db.report.state, TaskState::Running);
+    assert!(Some(db.wall) <= app.report.created);
+}
+
+#[tokio::test]
 async fn cut_off_it_restarts_by_itself() {
     let dir = tempfile::tempdir().unwrap();
     let mut rig = Rig::start(dir.path(), Arc::default(), "a").await;

@@ -50,6 +50,8 @@ pub enum Input {
     ClientCame,
     /// Its processes are stopped where they are, or go on.
     Paused(bool),
+    /// A deadline has come, but a dependency on this node does not run again yet.
+    DependenciesPending,
     /// A deadline has come.
     Tick,
 }

@@ -6,8 +6,8 @@
 use super::io::{HooksRun, Link, Output, Report, StartedFacts, Step};
 use super::{Ending, Failure, Phase, TaskMachine};
 use crate::assignment::AssignedTask;
-use shoal_agent_runtime::Exit;
-use shoal_core::model::{DesiredState, TaskState, WaitCode};
+use shoal_agent_runtime::{Exit, ExitReason};
+use shoal_core::model::{CONTAINER_LOST, DesiredState, TaskState, WaitCode};
 use std::time::Instant;
 
 /// Where a task is taken up.
@@ -58,6 +58,10 @@ pub fn origin(task: &AssignedTask, last: Option<&Report>, found: Option<Found>, 
     });
     let reported = last.map_or(task.known.state, |report| report.state.max(task.known.state));
     match found {
+        // The run directory outlived the reboot that killed the shim.
+        Some(Found::Exited(exit)) if booted && exit.reason == ExitReason::ShimLost => {
+            Origin::Lost { attempt }
+        }
         Some(container) => Origin::Found {
             attempt,
             was_running: reported >= TaskState::Running,
@@ -103,9 +107,10 @@ impl TaskMachine {
                 }
             }
             Origin::Lost { .. } => {
-                let failure = Failure::new(
-                    "its container is gone: the node was restarted, or its run directory was cleared",
-                );
+                let failure = Failure::new(format!(
+                    "{CONTAINER_LOST}: the node was restarted, or its run directory was cleared"
+                ));
+                self.in_place.mark_lost();
                 self.end(Ending::failed(&failure), now);
             }
             Origin::Found {

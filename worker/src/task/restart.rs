@@ -14,6 +14,8 @@ use std::time::{Duration, Instant};
 const LONG_RUN: Duration = Duration::from_secs(60);
 /// Restarts remembered for the policy's window; a policy that allows more counts as unbounded.
 const REMEMBERED: usize = 1000;
+/// Interval at which a task checks its dependencies after a reboot. Short compared with a boot.
+const DEPENDENCY_POLL: Duration = Duration::from_millis(250);
 
 #[derive(Debug)]
 pub(super) struct InPlace {
@@ -24,6 +26,8 @@ pub(super) struct InPlace {
     due: Option<Instant>,
     done: VecDeque<Instant>,
     streak: u32,
+    /// A reboot ended the last attempt. The next one waits for its dependencies and is not counted.
+    is_lost: bool,
 }
 
 impl InPlace {
@@ -35,11 +39,28 @@ impl InPlace {
             due: None,
             done: VecDeque::new(),
             streak: 0,
+            is_lost: false,
         }
     }
 
     pub(super) fn due(&self) -> Option<Instant> {
         self.due
+    }
+
+    pub(super) fn mark_lost(&mut self) {
+        self.is_lost = true;
+    }
+
+    /// Returns whether the first start after a reboot is scheduled.
+    pub(super) fn is_recovering(&self) -> bool {
+        self.is_lost && self.due.is_some()
+    }
+
+    /// Delays a restart that is due.
+    pub(super) fn postpone(&mut self, now: Instant) {
+        self.due = self
+            .due
+            .map(|due| if due <= now { now + DEPENDENCY_POLL } else { due });
     }
 
     pub(super) fn ended(&mut self, by_itself: bool, success: bool, now: Instant) {
@@ -74,6 +95,9 @@ impl InPlace {
             return false;
         }
         self.settle();
+        if std::mem::take(&mut self.is_lost) {
+            return true;
+        }
         if self.done.len() == REMEMBERED {
             self.done.pop_front();
         }

@@ -723,6 +723,7 @@ impl Draw {
 
     pub(super) fn assignment(&mut self) -> TaskAssignment {
         TaskAssignment {
+            depends_on: self.list(Self::text).into_iter().collect(),
             task: self.task(),
             service_name: self.text(),
             stack_name: self.text(),

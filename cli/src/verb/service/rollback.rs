@@ -13,7 +13,7 @@ use shoal_api::v1;
 
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct RollbackArgs {
-    /// Number of the revision, as `service history` lists it (default: the one before the last update)
+    /// Number of the revision, as `service history` lists it (default: the last earlier one that ran)
     #[arg(long, value_name = "REVISION")]
     to: Option<u64>,
     #[command(flatten)]

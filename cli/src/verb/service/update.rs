@@ -29,7 +29,7 @@ pub(crate) struct UpdateArgs {
     /// Replace all tasks although nothing about them changed, or run a job again
     #[arg(long)]
     force: bool,
-    /// Go back to the revision before the last update
+    /// Go back to the last earlier revision that ran
     #[arg(long)]
     rollback: bool,
     #[command(flatten)]

@@ -39,11 +39,15 @@ pub(crate) async fn run(client: &Client, args: HistoryArgs) -> Result<()> {
     let history = answer.map_err(refused)?.into_inner();
     let mut listing = Listing::new(COLUMNS);
     let mut statuses = ["current", "previous"].into_iter();
-    for revision in history.revisions.iter().rev() {
+    for (age, revision) in history.revisions.iter().rev().enumerate() {
+        let status = match age > 0 && revision.failed {
+            true => "failed",
+            false => statuses.next().unwrap_or_default(),
+        };
         listing.push(vec![
             revision.number.into(),
             ago(WallTime(revision.deployed_at), now()).into(),
-            statuses.next().unwrap_or_default().into(),
+            status.into(),
             revision.changes.join(", ").into(),
         ]);
     }

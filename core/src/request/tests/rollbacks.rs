@@ -129,7 +129,19 @@ fn a_config_that_was_taken_back_comes_again_only_when_somebody_says_so() {
     world.rewrite(|spec| spec.task.container.init = true, false);
     assert_eq!(world.service().payloads, first);
     world.rewrite(|_| {}, true);
-    assert_eq!(world.service().payloads[0].number, 2, "forced");
+    assert_eq!(
+        world.service().payloads,
+        first,
+        "a forced update keeps the content"
+    );
+    world.rewrite(|spec| spec.task.container.payloads[0].mode = 0o400, false);
+    assert_eq!(world.service().payloads, first, "so does a change of the mount");
+    world.content("broken");
+    assert_eq!(
+        world.service().payloads[0].number,
+        2,
+        "the content was sent again"
+    );
 }
 
 #[test]

@@ -80,6 +80,7 @@ impl ControlService {
             .map(|(before, it)| v1::StackRevisionSummary {
                 number: it.number,
                 deployed_at: it.deployed_at.0,
+                failed: it.failed,
                 changes: before.map_or_else(Vec::new, |before| differences::of_stacks(before, it)),
             });
         Ok(v1::StackHistoryResponse {

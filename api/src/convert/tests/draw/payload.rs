@@ -44,6 +44,7 @@ impl Draw {
         StackRevision {
             number: self.number(),
             deployed_at: self.wall(),
+            failed: self.flag(),
             spec: StackSpec {
                 name: self.text(),
                 ..StackSpec::default()

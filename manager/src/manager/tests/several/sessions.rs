@@ -179,7 +179,7 @@ async fn a_stream_reaches_a_node_whose_session_is_with_another_manager() {
 
     let logs = v1::LogsRequest {
         of: Some(v1::logs_request::Of::Task(task.id)),
-        options: None,
+        ..v1::LogsRequest::default()
     };
     let mut lines = LogsClient::new(cluster.channel(1).await)
         .stream(logs)

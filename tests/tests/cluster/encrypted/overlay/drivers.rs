@@ -118,6 +118,7 @@ fn the_ingress_network_is_replaced_while_nobody_uses_it() -> Result<()> {
         "service",
         "create",
         "-q",
+        "--update-monitor=1s",
         "--name",
         "web",
         "--mode",

@@ -1,0 +1,96 @@
+//! The start order after a reboot or the loss of a node: the replacement of a lost task waits for its dependencies to run.
+//!
+//! The store may still show a dependency as running on a node that lost power too. Such a task is trusted only once its node
+//! would have reported the loss or been declared down. A task that started after the loss is trusted at once.
+
+use super::{sentence, transitive};
+use crate::{
+    model::{NodeState, RestartCondition, Service, StartCondition, Task, TaskState, Timestamp},
+    orchestrator::tasks::{NodeStanding, is_live, node_standing},
+    planner::heartbeat_period,
+    restart,
+    store::StoreView,
+};
+use std::collections::BTreeSet;
+
+/// Heartbeat periods to wait after a reboot: a new leader declares a silent node down after six.
+const PERIODS_AFTER_REBOOT: u32 = 7;
+
+/// Heartbeat periods to wait after a node was declared down: nodes that failed together expire within one.
+const PERIODS_AFTER_DOWN: u32 = 1;
+
+/// Why a replacement may not start yet.
+#[derive(Debug)]
+pub(crate) struct RecoveryWait {
+    pub(crate) detail: String,
+    /// Names of the services whose changes can end the wait.
+    pub(crate) watched: Vec<String>,
+    /// When tasks from before the loss will be trusted.
+    pub(crate) again_at: Option<Timestamp>,
+}
+
+/// Returns whether the task that follows `previous` has to check its dependencies.
+pub(crate) fn applies(view: &StoreView, service: &Service, previous: &Task) -> bool {
+    !service.spec.depends_on.is_empty() && loss(view, previous).is_some()
+}
+
+/// Returns what the task that follows `previous` waits for, or `None` if it may start.
+pub(crate) fn wait(
+    view: &StoreView,
+    service: &Service,
+    previous: &Task,
+    now: Timestamp,
+) -> Option<RecoveryWait> {
+    let (lost_at, periods) = loss(view, previous)?;
+    let watched = transitive(view, service);
+    if watched.is_empty() {
+        return None;
+    }
+    let trusted_at = lost_at.after(heartbeat_period(view).saturating_mul(periods));
+    let runs = |task: &Task| {
+        let is_ready = matches!(node_standing(view, task), NodeStanding::There(node) if node.status.state == NodeState::Ready);
+        let is_trusted = now >= trusted_at || task.status.at >= lost_at;
+        is_live(task) && task.status.state == TaskState::Running && is_ready && is_trusted
+    };
+    let (mut unmet, mut seen) = (Vec::new(), BTreeSet::new());
+    let mut queue: Vec<_> = service.spec.depends_on.iter().rev().collect();
+    while let Some(dependency) = queue.pop() {
+        let other = view.service_by_name(&dependency.service);
+        let Some(other) = other.filter(|other| seen.insert(&other.id)) else {
+            continue;
+        };
+        if dependency.condition == StartCondition::Completed || !should_run(view, other) {
+            // It does not run again, so its own dependencies take its place.
+            queue.extend(other.spec.depends_on.iter().rev());
+        } else if !view.tasks_of_service(&other.id).any(|task| runs(task)) {
+            unmet.push(sentence(view, other, dependency.condition));
+        }
+    }
+    (!unmet.is_empty()).then(|| RecoveryWait {
+        detail: unmet.join("; "),
+        watched: watched.into_iter().collect(),
+        again_at: (trusted_at > now).then_some(trusted_at),
+    })
+}
+
+/// Returns when the task was lost with its node, and for how many heartbeat periods older states are in doubt.
+fn loss(view: &StoreView, task: &Task) -> Option<(Timestamp, u32)> {
+    // A worker that boots without a manager restarts tasks in place, and cannot check dependencies on other nodes.
+    let failed_in_place = task.status.attempt > 0 && restart::ended_by_itself(task);
+    if restart::was_lost(task) || failed_in_place {
+        return Some((task.status.at, PERIODS_AFTER_REBOOT));
+    }
+    match node_standing(view, task) {
+        NodeStanding::Down(node) if !task.status.state.is_terminal() => {
+            Some((node.status.at, PERIODS_AFTER_DOWN))
+        }
+        NodeStanding::Down(_) | NodeStanding::There(_) | NodeStanding::Gone => None,
+    }
+}
+
+/// Returns whether the service has a task that runs or will run.
+fn should_run(view: &StoreView, service: &Service) -> bool {
+    let spec = &service.spec;
+    let always_runs = spec.task.restart.condition == RestartCondition::Any && spec.mode.replicas() != Some(0);
+    !spec.mode.is_job() && (always_runs || view.tasks_of_service(&service.id).any(|task| is_live(task)))
+}

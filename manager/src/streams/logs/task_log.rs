@@ -1,0 +1,194 @@
+//! Forwards one task's log from its node to a client.
+//!
+//! While following, a stream that breaks is reopened at its cursor once the node is back. Failures become notices.
+
+use super::{
+    Output,
+    cursor::{ALL, CursorTracker},
+};
+use crate::{
+    driver::{Handle, wall_now},
+    streams::broker::{Broker, Pipe},
+};
+use shoal_api::v1::{
+    LogCursor, LogLine, LogNotice, LogOptions, LogStreamRequest, LogsResponse, TaskLines,
+    logs_response::Response, stream_request::Request, stream_up::Up,
+};
+use shoal_core::model::{NodeId, NodeState, Task};
+use std::{sync::Arc, time::Duration};
+use tokio::{sync::oneshot, time::sleep};
+
+/// The first pause before a retry is about the time in which a node reports the end of a task. It doubles up to the maximum.
+const FIRST_PAUSE: Duration = Duration::from_millis(25);
+const MAX_PAUSE: Duration = Duration::from_secs(1);
+
+pub(super) struct TaskLog {
+    pub(super) handle: Handle,
+    pub(super) broker: Broker,
+    pub(super) task: Arc<Task>,
+    /// The fields that precede every batch of lines.
+    pub(super) head: TaskLines,
+    pub(super) options: LogOptions,
+    pub(super) cursor: Option<LogCursor>,
+    pub(super) output: Output,
+    /// Dropping it lets the log of the slot's next task begin.
+    pub(super) end: Option<oneshot::Sender<()>>,
+}
+
+/// Why a stream from a node ended before the log did.
+enum StreamError {
+    /// The node could not be reached, or the connection broke.
+    Interrupted(String),
+    /// The node cannot read the log.
+    Failed(String),
+    ClientGone,
+}
+
+impl TaskLog {
+    pub(super) async fn forward(mut self) {
+        let Some(node) = self.task.node.clone() else {
+            return;
+        };
+        let (mut pause, mut is_reported) = (FIRST_PAUSE, false);
+        loop {
+            let before = self.cursor;
+            let result = self.read(&node).await;
+            if self.cursor != before {
+                (pause, is_reported) = (FIRST_PAUSE, false);
+            }
+            let is_complete = result.is_ok();
+            match result {
+                Ok(()) => {}
+                Err(StreamError::ClientGone) => return,
+                Err(StreamError::Failed(message)) => return self.notify(message).await,
+                Err(StreamError::Interrupted(message)) => {
+                    self.end = None;
+                    if !std::mem::replace(&mut is_reported, true) {
+                        self.notify(message).await;
+                    }
+                }
+            }
+            if !self.await_retry(&node, is_complete, &mut pause).await {
+                return;
+            }
+        }
+    }
+
+    /// Waits until the log should be read again. Returns false if no more lines can come.
+    ///
+    /// A stream also ends normally when the node's daemon stops, so only the task's state shows that a log is complete.
+    async fn await_retry(&self, node: &NodeId, is_complete: bool, pause: &mut Duration) -> bool {
+        let mut has_paused = false;
+        while self.options.follow && self.options.until.is_none_or(|until| wall_now().0 < until) {
+            let view = self.handle.view();
+            let (Some(task), Some(node)) = (view.task(&self.task.id), view.node(node)) else {
+                break;
+            };
+            let has_ended = task.status.state.is_terminal() || view.service(&task.service).is_none();
+            let is_down = node.status.state == NodeState::Down;
+            if has_ended && (is_complete || is_down) {
+                break;
+            }
+            if has_paused && !is_down {
+                return true;
+            }
+            drop(view);
+            sleep(*pause).await;
+            *pause = MAX_PAUSE.min(*pause * 2);
+            has_paused = true;
+        }
+        false
+    }
+
+    /// Forwards the lines of one stream.
+    async fn read(&mut self, node: &NodeId) -> Result<(), StreamError> {
+        let mut options = self.options.clone();
+        if let Some(cursor) = self.cursor {
+            options.tail = None;
+            options.since = options.since.max(Some(cursor.wall));
+        } else if options.follow && options.tail == Some(0) {
+            self.cursor = Some(self.find_end(node).await?);
+            self.send_lines(self.head.clone()).await?;
+        }
+        let mut tracker = CursorTracker::new(self.cursor, options.tail.is_some());
+        let mut pipe = self.open(node, options).await?;
+        // If this stream has no lines, the log is empty and everything that a later one finds is new.
+        self.options.tail = None;
+        while let Some(mut lines) = next_lines(&mut pipe).await? {
+            if self.options.follow {
+                lines.retain(|line| tracker.accept(line));
+                self.cursor = tracker.cursor();
+            }
+            if !lines.is_empty() {
+                self.send_lines(TaskLines {
+                    lines,
+                    ..self.head.clone()
+                })
+                .await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the position after the last line. It comes from the node, whose clock may differ from this one.
+    async fn find_end(&self, node: &NodeId) -> Result<LogCursor, StreamError> {
+        let options = LogOptions {
+            tail: Some(1),
+            ..LogOptions::default()
+        };
+        let mut pipe = self.open(node, options).await?;
+        let mut wall = 0;
+        while let Some(lines) = next_lines(&mut pipe).await? {
+            wall = lines.last().map_or(wall, |line| line.wall);
+        }
+        Ok(LogCursor { wall, count: ALL })
+    }
+
+    async fn open(&self, node: &NodeId, options: LogOptions) -> Result<Pipe, StreamError> {
+        let request = LogStreamRequest {
+            task: self.task.id.to_string(),
+            options: Some(options),
+        };
+        let opened = self.broker.open(node, Request::Logs(request)).await;
+        opened.map_err(|error| StreamError::Interrupted(error.to_string()))
+    }
+
+    async fn send_lines(&self, mut lines: TaskLines) -> Result<(), StreamError> {
+        lines.cursor = self.cursor;
+        self.send(Response::Lines(lines)).await
+    }
+
+    async fn notify(&self, message: String) {
+        let notice = LogNotice {
+            task: self.head.task.clone(),
+            node: self.head.node_name.clone(),
+            message,
+        };
+        // If the client has gone, this reader is about to be aborted.
+        drop(self.send(Response::Notice(notice)).await);
+    }
+
+    async fn send(&self, response: Response) -> Result<(), StreamError> {
+        let response = LogsResponse {
+            response: Some(response),
+        };
+        self.output
+            .send(Ok(response))
+            .await
+            .or(Err(StreamError::ClientGone))
+    }
+}
+
+async fn next_lines(pipe: &mut Pipe) -> Result<Option<Vec<LogLine>>, StreamError> {
+    loop {
+        let message = pipe.up.message().await.map_err(|error| {
+            StreamError::Interrupted(format!("the connection to the node broke: {}", error.message()))
+        })?;
+        match message.map(|message| message.up) {
+            None => return Ok(None),
+            Some(Some(Up::LogLines(batch))) => return Ok(Some(batch.lines)),
+            Some(Some(Up::Failed(failed))) => return Err(StreamError::Failed(failed.message)),
+            Some(_) => {}
+        }
+    }
+}

@@ -1,0 +1,57 @@
+//! Following logs while the daemons of a cluster restart.
+//!
+//! The task numbers its lines, so that a lost or repeated one shows.
+
+use super::*;
+use shoal_tests::Lan;
+use std::{fs, process::Stdio};
+
+const COUNTER: &str = "n=0; while :; do n=$((n+1)); echo $n; sleep 0.05; done";
+
+#[test]
+fn followed_logs_resume_after_restarts_of_the_worker_and_the_manager() -> Result<()> {
+    let lan = Lan::new()?;
+    let mut hosts = cluster(&lan, &["one"], &["two"])?;
+    hosts[0].create(
+        "counter",
+        &["--constraint", "node.hostname==two"],
+        &["sh", "-c", COUNTER],
+    )?;
+    let path = hosts[0].folder().join("followed");
+    let mut follower = hosts[0]
+        .shoal_command(&["service", "logs", "--raw", "-f", "-n0", "counter"])
+        .stdout(fs::File::create(&path)?)
+        .stderr(Stdio::null())
+        .spawn()?;
+    let numbers = || -> Result<Vec<u64>> {
+        let text = fs::read_to_string(&path)?;
+        let complete = text
+            .split_inclusive('\n')
+            .filter_map(|line| line.strip_suffix('\n'));
+        complete.map(|line| Ok(line.parse()?)).collect()
+    };
+    let wait_for_more = || {
+        let before = numbers()?.len();
+        until("further lines", PATIENCE, || {
+            ensure!(numbers()?.len() > before + 5, "only {before} lines");
+            Ok(())
+        })
+    };
+    wait_for_more()?;
+    hosts[1].restart_daemon()?;
+    wait_for_more()?;
+    hosts[0].restart_daemon()?;
+    wait_for_more()?;
+    let numbers = numbers()?;
+    ensure!(numbers[0] > 1, "the tail was ignored");
+    ensure!(
+        numbers.windows(2).all(|pair| pair[0] + 1 == pair[1]),
+        "{numbers:?}"
+    );
+    hosts[0].shoal(&["service", "rm", "counter"])?;
+    until("the follower to exit", PATIENCE, || {
+        ensure!(follower.try_wait()?.is_some_and(|status| status.success()));
+        Ok(())
+    })?;
+    finish(hosts)
+}
