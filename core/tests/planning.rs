@@ -5,6 +5,9 @@
 #[path = "planning/containers.rs"]
 mod containers;
 #[cfg(test)]
+#[path = "planning/data.rs"]
+mod data;
+#[cfg(test)]
 #[path = "planning/large.rs"]
 mod large;
 #[cfg(test)]

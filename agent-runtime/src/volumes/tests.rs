@@ -142,3 +142,55 @@ async fn what_a_crash_left_is_swept() {
         0
     );
 }
+
+#[tokio::test]
+async fn a_seed_fills_a_volume_only_when_it_is_created() {
+    let scratch = tempfile::tempdir().expect("temporary directory");
+    let volumes = open(&scratch).await;
+    let lowers = [layer(
+        &scratch,
+        "seed",
+        TarBuilder::new().file("content/rows", b"seed").end(),
+    )];
+    let seed = || volumes.seed("data", VolumeSpec::default(), &lowers, Path::new("content"));
+    seed().await.expect("seed");
+    let rows = volumes
+        .inspect("data")
+        .await
+        .expect("inspect")
+        .mountpoint
+        .join("rows");
+    assert_eq!(std::fs::read(&rows).expect("read"), b"seed");
+    std::fs::remove_file(&rows).expect("remove");
+    seed().await.expect("seed again");
+    assert!(!rows.exists());
+}
+
+#[tokio::test]
+async fn options_change_unless_they_would_hide_files() {
+    let scratch = tempfile::tempdir().expect("temporary directory");
+    let volumes = open(&scratch).await;
+    let at = |device: &str| VolumeSpec {
+        options: [("type", "nfs"), ("device", device)]
+            .map(|(key, value)| (key.into(), value.into()))
+            .into(),
+        ..VolumeSpec::default()
+    };
+    volumes.ensure("share", at(":/old")).await.expect("ensure");
+    volumes.set_options("share", at(":/new")).await.expect("change");
+    assert_eq!(
+        volumes.inspect("share").await.expect("inspect").options["device"],
+        ":/new"
+    );
+
+    let plain = volumes
+        .ensure("plain", VolumeSpec::default())
+        .await
+        .expect("ensure");
+    std::fs::write(plain.mountpoint.join("rows"), b"x").expect("write");
+    let refused = volumes.set_options("plain", at(":/new")).await;
+    assert!(
+        matches!(refused, Err(VolumeError::HasFiles { .. })),
+        "{refused:?}"
+    );
+}

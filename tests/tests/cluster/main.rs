@@ -22,6 +22,7 @@ mod names;
 mod nodes;
 mod pausing;
 mod placement;
+mod project_files;
 mod restarts;
 mod secrets;
 mod settings;

@@ -1,0 +1,210 @@
+//! Tasks find their data again: after `stack rm`, after a rejoin, and by the paths that nodes report.
+
+use super::world::{self, World};
+use shoal_core::{explain, model::*, planner::PlannerInput, request::Request};
+
+fn add_node(world: &mut World, name: &str) -> NodeId {
+    let (node, description) = world::node(&mut world.ids, name);
+    let id = node.id.clone();
+    world.add_node(node, description);
+    world.settle();
+    id
+}
+
+fn give_volume(world: &mut World, node: &NodeId, volume: &str) {
+    world
+        .workers
+        .get_mut(node)
+        .unwrap()
+        .volumes
+        .insert(volume.to_owned());
+    world.tell_volumes(node);
+    world.settle();
+}
+
+fn report_path(world: &mut World, node: &NodeId, path: &str, state: HostPath) {
+    let mut description = world.view().node(node).unwrap().description.clone().unwrap();
+    description.host_paths.insert(path.to_owned(), state);
+    world.open_session(node, description);
+    world.settle();
+}
+
+fn set_availability(world: &mut World, id: &NodeId, availability: Availability) {
+    let node = world.view().node(id).unwrap();
+    let request = Request::UpdateNode {
+        reference: id.to_string(),
+        version: node.meta.version,
+        spec: NodeSpec {
+            availability,
+            ..node.spec.clone()
+        },
+    };
+    world.request(&request).unwrap();
+    world.settle();
+}
+
+fn service(name: &str, replicas: u32, source: MountSource) -> ServiceSpec {
+    let mut spec = world::service(name, Mode::Replicated { replicas });
+    spec.task.container.mounts.push(Mount {
+        source,
+        target: "/data".to_owned(),
+        read_only: false,
+    });
+    spec
+}
+
+fn create(world: &mut World, spec: ServiceSpec) {
+    world.request(&Request::CreateService { spec }).unwrap();
+    world.settle();
+}
+
+fn volume(name: &str) -> MountSource {
+    MountSource::volume(Some(name.to_owned()), false)
+}
+
+/// Returns the nodes of the tasks that shall run.
+fn nodes_of(world: &World, name: &str) -> Vec<Option<NodeId>> {
+    let service = world.view().service_by_name(name).unwrap();
+    let tasks = world.view().tasks_of_service(&service.id);
+    let live = tasks.filter(|task| task.desired <= DesiredState::Running);
+    live.map(|task| task.node.clone()).collect()
+}
+
+fn why(world: &World, name: &str) -> String {
+    let service = world.view().service_by_name(name).unwrap();
+    let reasons = explain::service(world.view(), service, world.now).reasons;
+    reasons.into_iter().map(|reason| reason.detail).collect()
+}
+
+#[test]
+fn a_new_service_waits_for_the_drained_node_that_has_its_volume() {
+    let mut world = World::new(1);
+    let (one, two) = (add_node(&mut world, "n1"), add_node(&mut world, "n2"));
+    give_volume(&mut world, &two, "data");
+    set_availability(&mut world, &two, Availability::Drain);
+    create(&mut world, service("db", 1, volume("data")));
+    assert!(why(&world, "db").contains("volume data is on node n2, which is drained"));
+
+    let mut pinned = service("other", 1, volume("data"));
+    pinned.task.placement.constraints = vec!["node.hostname==n1".to_owned()];
+    create(&mut world, pinned);
+    assert_eq!(nodes_of(&world, "other"), [Some(one)]);
+
+    set_availability(&mut world, &two, Availability::Active);
+    assert_eq!(nodes_of(&world, "db"), [Some(two)]);
+}
+
+#[test]
+fn a_volume_follows_a_machine_that_joins_again() {
+    let mut world = World::new(1);
+    let old = add_node(&mut world, "n2");
+    create(&mut world, service("db", 1, volume("data")));
+    world.run_workers();
+    add_node(&mut world, "n1");
+    world.workers.get_mut(&old).unwrap().silent = true;
+    let (view, goodbye) = (
+        world.store.snapshot(),
+        PlannerInput::Goodbye { node: old.clone() },
+    );
+    world.planner.handle(&view, goodbye, world.now).unwrap();
+    world.settle();
+    let new = add_node(&mut world, "n2");
+    assert_eq!(
+        nodes_of(&world, "db"),
+        [None],
+        "the host name alone proves nothing"
+    );
+    give_volume(&mut world, &new, "data");
+    assert_eq!(nodes_of(&world, "db"), [Some(new.clone())]);
+
+    let remove = Request::RemoveNode {
+        reference: "n2".to_owned(),
+        force: false,
+    };
+    world.request(&remove).unwrap();
+    assert!(world.view().node(&old).is_none() && world.view().node(&new).is_some());
+}
+
+#[test]
+fn a_task_moves_on_from_a_node_that_lacks_its_path_even_without_restarts() {
+    let mut world = World::new(1);
+    let one = add_node(&mut world, "n1");
+    let mut spec = service("web", 1, MountSource::bind("/srv", true));
+    spec.task.restart.condition = RestartCondition::None;
+    create(&mut world, spec);
+    let two = add_node(&mut world, "n2");
+    report_path(&mut world, &two, "/srv", HostPath::Present);
+    report_path(&mut world, &one, "/srv", HostPath::Missing);
+    world.run_workers();
+    assert_eq!(nodes_of(&world, "web"), [Some(two.clone())]);
+
+    set_availability(&mut world, &two, Availability::Drain);
+    create(&mut world, service("other", 1, MountSource::bind("/srv", true)));
+    assert!(why(&world, "other").contains("a bound path that another node has is missing (/srv)"));
+}
+
+#[test]
+fn a_created_folder_holds_one_replica_and_a_project_folder_all() {
+    for (state, expected) in [(HostPath::Held, 1), (HostPath::Project, 3)] {
+        let mut world = World::new(1);
+        let nodes = ["n1", "n2", "n3"].map(|name| add_node(&mut world, name));
+        report_path(&mut world, &nodes[1], "/srv", state);
+        create(&mut world, service("web", 3, MountSource::bind("/srv", true)));
+        let there = nodes_of(&world, "web")
+            .into_iter()
+            .flatten()
+            .filter(|node| *node == nodes[1]);
+        assert_eq!(there.count(), expected, "{state:?}");
+    }
+}
+
+#[test]
+fn all_users_of_a_project_volume_meet_where_all_may_run() {
+    let mut world = World::new(1);
+    let nodes = ["n1", "n2", "n3"].map(|name| add_node(&mut world, name));
+    let mut source = volume("shop_project_data");
+    if let MountSource::Volume { labels, .. } = &mut source {
+        labels.insert(PROJECT_FOLDER_LABEL.to_owned(), "./data".to_owned());
+    }
+    let mut pinned = service("db", 1, source.clone());
+    pinned.task.placement.constraints = vec!["node.hostname==n3".to_owned()];
+    let spec = StackSpec {
+        name: "shop".to_owned(),
+        services: [
+            ("db".to_owned(), pinned),
+            ("app".to_owned(), service("app", 3, source)),
+        ]
+        .into(),
+        ..StackSpec::default()
+    };
+    world
+        .request(&Request::DeployStack { spec, prune: false })
+        .unwrap();
+    world.run_workers();
+    let all = [nodes_of(&world, "shop_db"), nodes_of(&world, "shop_app")].concat();
+    assert_eq!(all, vec![Some(nodes[2].clone()); 4]);
+}
+
+#[test]
+fn a_deploy_that_drops_the_options_of_a_volume_is_refused() {
+    let mut world = World::new(1);
+    let mut deploy = |device: Option<&str>| {
+        let mut source = volume("files");
+        if let (MountSource::Volume { driver, .. }, Some(device)) = (&mut source, device) {
+            let options = [("type", "nfs"), ("device", device)];
+            driver.options = options
+                .map(|(key, value)| (key.to_owned(), value.to_owned()))
+                .into();
+        }
+        let spec = StackSpec {
+            name: "shop".to_owned(),
+            services: [("web".to_owned(), service("web", 1, source))].into(),
+            ..StackSpec::default()
+        };
+        world.request(&Request::DeployStack { spec, prune: false })
+    };
+    deploy(Some(":/old")).unwrap();
+    deploy(Some(":/new")).unwrap();
+    let refusal = deploy(None).unwrap_err();
+    assert!(refusal.message.contains("cannot be removed"), "{refusal:?}");
+}
