@@ -5,6 +5,7 @@
 
 mod connect;
 mod error;
+mod failover;
 #[cfg(test)]
 mod tests;
 

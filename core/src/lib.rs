@@ -19,6 +19,7 @@ pub mod limits;
 pub mod liveness;
 mod log_pattern;
 pub mod model;
+pub mod node_identity;
 mod orchestrator;
 mod placeholders;
 pub mod planner;

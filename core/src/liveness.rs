@@ -155,7 +155,8 @@ impl Liveness {
         self.look_at = None;
     }
 
-    fn before(&self, at: Timestamp) -> Vec<NodeId> {
+    /// Returns the nodes that expire by this time.
+    pub(crate) fn before(&self, at: Timestamp) -> Vec<NodeId> {
         self.by_expiry
             .iter()
             .take_while(|(expiry, _)| *expiry <= at)

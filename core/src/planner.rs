@@ -11,6 +11,7 @@ mod awaiting;
 mod dirty;
 mod draft;
 mod in_force;
+mod moved_managers;
 mod sessions;
 
 pub(crate) use draft::Draft;
@@ -29,6 +30,7 @@ use crate::{
 };
 use dirty::{Dirty, Timer};
 use in_force::InForce;
+use moved_managers::MovedManagers;
 use sessions::Sessions;
 use std::time::Duration;
 
@@ -62,6 +64,7 @@ pub struct Planner {
     dirty: Dirty,
     scheduler: Scheduler,
     liveness: Liveness,
+    moved_managers: MovedManagers,
     in_force: InForce,
     sessions: Sessions,
     /// Of the view last seen.
@@ -76,6 +79,7 @@ impl Planner {
     /// Takes over: everything is dirty, and every node has a grace to come back.
     pub fn lead(&mut self, view: &StoreView, now: Timestamp) {
         *self = Self::default();
+        self.moved_managers = MovedManagers::of(view);
         self.replan(view, now);
         self.restart_liveness(view, now);
     }
@@ -103,6 +107,7 @@ impl Planner {
     pub fn observe(&mut self, view: &StoreView, events: &[Event]) {
         for event in events {
             self.dirty.observe(view, event, &mut self.scheduler);
+            self.moved_managers.observe(view, event);
         }
         self.period = heartbeat_period(view);
     }
@@ -111,6 +116,7 @@ impl Planner {
     pub fn handle(&mut self, view: &StoreView, input: PlannerInput, now: Timestamp) -> Result<(), Refuse> {
         if let PlannerInput::Heartbeat { node, in_force } = &input {
             self.in_force.heard(view, node, *in_force, now);
+            self.moved_managers.heard(node);
         }
         self.sessions.handle(view, input, &mut self.liveness, now)
     }
@@ -142,6 +148,10 @@ impl Planner {
     pub fn turn(&mut self, view: &StoreView, ctx: TurnContext<'_>) -> Plan {
         let numbers = Numbers::new(self.dropped(view, ctx.now));
         let mut draft = Draft::new(view, numbers, ctx.ids, ctx.now, ctx.wall);
+        let awaited = self
+            .moved_managers
+            .postpone(&mut draft, &mut self.liveness, self.period);
+        self.dirty.nodes.extend(awaited);
         let verdicts = self.liveness.judge(ctx.now, self.period);
         let nodes = self.sessions.write_verdicts(&mut draft, &verdicts);
         let (changed, reports_taken, used) = self.sessions.write(&mut draft, ctx.budget);

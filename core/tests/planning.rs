@@ -8,6 +8,9 @@ mod containers;
 #[path = "planning/data.rs"]
 mod data;
 #[cfg(test)]
+#[path = "planning/identity.rs"]
+mod identity;
+#[cfg(test)]
 #[path = "planning/large.rs"]
 mod large;
 #[cfg(test)]

@@ -146,6 +146,8 @@ async fn join(app: App, request: Request) -> Result<Answer, Refusal> {
         advertise_address: fields.take("AdvertiseAddr")?,
         data_path_address: fields.take("DataPathAddr")?,
         availability: availability(&mut fields)?,
+        // Docker refuses a node that is in a swarm already.
+        reconnect: false,
     };
     fields.finish()?;
     alone::end(&app).await?;

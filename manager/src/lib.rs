@@ -29,5 +29,6 @@ mod transport;
 pub use found::{FoundConfig, FoundError, Founded, PoolsAsked, PoolsError};
 pub use joining::prepare_joining;
 pub use manager::{Manager, ManagerConfig, StartError};
+pub use membership::Discovery;
 pub use resolver::{ImageResolver, ResolveError, ResolvedImage};
 pub use shoal_machine::StopReason;

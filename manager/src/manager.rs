@@ -17,7 +17,7 @@ use crate::{
     driver::{self, DriverConfig, Ended, Handle},
     found::{self, FoundConfig, FoundError, Founded},
     images::retain_project_files,
-    membership::{Announcer, Membership},
+    membership::{Announcer, Discovery, Membership},
     resolver::ImageResolver,
     routing::{Leader, Nodes, Router, Taker},
     server::{self, Connection},
@@ -34,10 +34,7 @@ use shoal_api::{
     call::Managers,
     identity::{Credentials, IdentityError, JoinToken, LiveCredentials, server_config},
 };
-use shoal_core::{
-    model::{ClusterId, IdGen, ManagerStatus, NodeId},
-    store::ENTRY_VERSION,
-};
+use shoal_core::model::{ClusterId, IdGen, NodeId};
 use shoal_machine::{CorePlanning, MachineConfig, ProtobufCodec, ReadError};
 use std::{io, path::PathBuf, sync::Arc, time::Duration};
 use tokio::{
@@ -131,6 +128,7 @@ struct Parts {
     handle: Handle,
     managers: Managers,
     addresses: Addresses,
+    discovery: Discovery,
     membership: Membership,
     broker: Broker,
     nodes: Nodes,
@@ -175,6 +173,7 @@ impl Manager {
         let parts = Parts {
             cluster,
             raft_id,
+            discovery: Discovery::new(raft_id, addresses.clone(), config.managers),
             membership: Membership::new(handle.clone()),
             nodes: Nodes::new(node.clone(), handle.clone(), broker.clone()),
             broker,
@@ -203,10 +202,7 @@ impl Manager {
         let routes = guarded(routes, Arc::clone(&guard), router);
         let connections = server::accept(listener, tls, Arc::clone(&guard), shutdown.child_token());
         let server = serve(routes.clone(), connections, shutdown.clone());
-        let mut tasks = JoinSet::new();
-        tasks.spawn(parts.transport().run(outbox));
-        tasks.spawn(parts.membership.clone().run());
-        tasks.spawn(keep_roster(parts.handle.clone(), roster));
+        let mut tasks = parts.spawn_tasks(outbox, roster);
         tasks.spawn(announcer.run());
         tasks.spawn(retain_project_files(parts.handle.clone(), parts.nodes.clone()));
         Ok(Self {
@@ -229,6 +225,10 @@ impl Manager {
 
     pub fn handle(&self) -> &Handle {
         &self.parts.handle
+    }
+
+    pub fn discovery(&self) -> &Discovery {
+        &self.parts.discovery
     }
 
     /// Is there a leader, and a cluster in the state here?
@@ -321,6 +321,19 @@ fn serve(
 }
 
 impl Parts {
+    fn spawn_tasks(&self, outbox: Outbox, roster: watch::Sender<Roster>) -> JoinSet<()> {
+        let mut tasks = JoinSet::new();
+        tasks.spawn(self.transport().run(outbox));
+        tasks.spawn(self.membership.clone().run());
+        tasks.spawn(
+            self.discovery
+                .clone()
+                .run(self.handle.clone(), self.managers.clone()),
+        );
+        tasks.spawn(keep_roster(self.handle.clone(), roster));
+        tasks
+    }
+
     fn transport(&self) -> Transport {
         Transport {
             cluster: self.cluster.clone(),
@@ -352,15 +365,11 @@ impl Parts {
     fn announcer(&self, node: NodeId, address: String, key_digest: [u8; 32]) -> Announcer {
         self.addresses.store_says(&self.handle.view());
         if !address.is_empty() {
-            self.addresses.own(self.raft_id, address.clone());
+            self.addresses.own(self.raft_id, address);
         }
         Announcer {
             node,
-            manager: ManagerStatus {
-                raft_id: self.raft_id,
-                address,
-                entry_version: ENTRY_VERSION,
-            },
+            raft_id: self.raft_id,
             key_digest,
             handle: self.handle.clone(),
             managers: self.managers.clone(),

@@ -4,11 +4,13 @@
 //! two steps loses nothing. What to do is decided in `steps`; whether it is safe now, by the machine.
 
 mod announce;
+mod discovery;
 mod steps;
 #[cfg(test)]
 mod tests;
 
 pub(crate) use announce::Announcer;
+pub use discovery::Discovery;
 pub(crate) use steps::refuse_lost_majority;
 
 use crate::{

@@ -137,7 +137,7 @@ impl TestManager {
         Self::start_at(state, credentials, listener, Vec::new()).await
     }
 
-    async fn start_at(
+    pub(crate) async fn start_at(
         state: &Path,
         credentials: Credentials,
         listener: TcpListener,
@@ -251,7 +251,7 @@ pub(crate) async fn wait_for<T>(what: &str, mut look: impl AsyncFnMut() -> Optio
 }
 
 /// Listens on a loopback address that nobody else uses, so that the port is still free when a manager comes back to it.
-async fn listen_alone() -> TcpListener {
+pub(crate) async fn listen_alone() -> TcpListener {
     static COUNT: AtomicU16 = AtomicU16::new(1);
     let [high, low] = COUNT.fetch_add(1, Ordering::Relaxed).to_be_bytes();
     TcpListener::bind((Ipv4Addr::new(127, 1, high, low), 0))

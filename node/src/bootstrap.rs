@@ -8,7 +8,7 @@ use crate::identity::IdentityError;
 use crate::interfaces::{AddressError, Interfaces};
 use crate::joining::{JoinError, JoinSpec};
 use crate::key_file::{MalformedKey, UnlockKey};
-use crate::roles::{InitSpec, Roles, RolesError};
+use crate::roles::{InitSpec, Reconnect, Roles, RolesError};
 use shoal_api::convert::{self, Details, Malformed, details_of, status};
 use shoal_api::v1::{self, ErrorCode, bootstrap_server::Bootstrap};
 use shoal_core::model::{Availability, ClusterSpec, host_of};
@@ -54,6 +54,38 @@ impl BootstrapService {
             addresses.data_path = Some(data_path.map_err(|error| invalid("data_path_address", &error))?);
         }
         Ok(addresses)
+    }
+
+    async fn reconnect(
+        &self,
+        request: v1::JoinClusterRequest,
+        addresses: Addresses,
+    ) -> Result<v1::JoinClusterResponse, Status> {
+        let token = Some(&request.token).filter(|token| !token.is_empty());
+        let token = token.map(|token| token.parse()).transpose();
+        let token = token.map_err(|error| Malformed::new("token", error))?;
+        let reconnect = Reconnect {
+            managers: request.managers,
+            listen: addresses.listen,
+            // The daemon's setting was applied at its start.
+            advertise: addresses
+                .advertise
+                .filter(|_| !request.advertise_address.is_empty()),
+            data_path: addresses.data_path,
+        };
+        let state = self
+            .roles
+            .reconnect(token, reconnect)
+            .await
+            .map_err(|error| refuse(&error))?;
+        let membership = state.membership.ok_or_else(|| refuse(&RolesError::NoMember))?;
+        Ok(v1::JoinClusterResponse {
+            cluster_id: membership.cluster.to_string(),
+            node_id: membership.node.to_string(),
+            role: v1::Role::from(membership.role).into(),
+            reconnected: true,
+            problems: state.problems,
+        })
     }
 }
 
@@ -111,6 +143,17 @@ impl Bootstrap for BootstrapService {
                 &request.data_path_address,
             )
             .await?;
+        if request.reconnect && self.roles.is_member().map_err(|error| refuse(&error))? {
+            return self.reconnect(request, addresses).await.map(Response::new);
+        }
+        if request.token.is_empty() {
+            let details = Details::of(
+                ErrorCode::Invalid,
+                "this node is in no cluster, so it needs a join token",
+            );
+            let hint = "`shoal cluster join-token worker` on a manager prints the whole command";
+            return Err(status(details.with_field("token").with_hint(hint)));
+        }
         let spec = JoinSpec {
             availability: availability(request.availability()),
             token: request
@@ -127,6 +170,7 @@ impl Bootstrap for BootstrapService {
             cluster_id: joined.cluster.to_string(),
             node_id: joined.node.to_string(),
             role: v1::Role::from(joined.role).into(),
+            ..v1::JoinClusterResponse::default()
         }))
     }
 

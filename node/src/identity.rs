@@ -8,6 +8,7 @@ use crate::key_file::{self, UnlockKey, UnsealError};
 use serde::{Deserialize, Serialize};
 use shoal_api::identity::{Credentials, LiveCredentials, Party};
 use shoal_core::model::{ClusterId, NodeId, Role};
+use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 
@@ -40,6 +41,12 @@ pub struct Membership {
     /// The address for containers' traffic between nodes, where a user chose another than the advertised one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub data_path: Option<IpAddr>,
+    /// The interface on which each of the addresses above was last seen. When it loses that address, its new one is used.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub interfaces: BTreeMap<IpAddr, String>,
+    /// `host:port` of managers, given to `cluster join` on this member and not yet confirmed by the cluster.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub suggested_managers: Vec<String>,
 }
 
 /// A member's whole identity.
@@ -105,7 +112,18 @@ impl Membership {
             advertise: None,
             advertise_setting: None,
             data_path: None,
+            interfaces: BTreeMap::new(),
+            suggested_managers: Vec::new(),
         }
+    }
+
+    /// Returns every address at which another manager may be, the most recent information first.
+    pub(crate) fn manager_addresses(&self) -> Vec<String> {
+        let others = self
+            .managers
+            .iter()
+            .filter(|it| !self.suggested_managers.contains(it));
+        self.suggested_managers.iter().chain(others).cloned().collect()
     }
 
     /// Whether the daemon's `advertise` setting replaces the stored address: the one that was chosen later counts.

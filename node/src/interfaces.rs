@@ -1,6 +1,6 @@
 //! Addresses that users give by the name of a network interface, as Docker allows: `eth1`, `eth1:2377`.
 //!
-//! Used by `cluster init` and `cluster join`. The node keeps the address that the interface has at that moment.
+//! Used by `cluster init` and `cluster join`, and by `location` to notice that an interface has another address.
 
 use nix::ifaddrs::getifaddrs;
 use std::collections::BTreeMap;
@@ -68,6 +68,30 @@ impl Interfaces {
         ip.ok_or_else(|| self.unknown("an address of this machine", text))
     }
 
+    /// Returns the name of the interface that has this address.
+    pub(crate) fn owner(&self, ip: IpAddr) -> Option<&String> {
+        self.0
+            .iter()
+            .find(|(_, all)| all.contains(&ip))
+            .map(|(name, _)| name)
+    }
+
+    /// Returns the interface's first address of the same family as `old` that other machines can use.
+    pub(crate) fn successor(&self, name: &str, old: IpAddr) -> Option<IpAddr> {
+        let mut all = self.0.get(name)?.iter().copied();
+        all.find(|ip| ip.is_ipv4() == old.is_ipv4() && is_routable(*ip))
+    }
+
+    #[cfg(test)]
+    pub(crate) fn of(all: &[(&str, &[&str])]) -> Self {
+        let parse = |texts: &[&str]| texts.iter().map(|text| text.parse().unwrap()).collect();
+        Self(
+            all.iter()
+                .map(|(name, texts)| ((*name).to_owned(), parse(texts)))
+                .collect(),
+        )
+    }
+
     pub(crate) fn unknown(&self, expected: &'static str, found: &str) -> AddressError {
         let names: Vec<&str> = self.0.keys().map(String::as_str).collect();
         AddressError::Unknown {
@@ -107,6 +131,11 @@ impl Interfaces {
     }
 }
 
+/// Returns whether an address may replace one that is gone. A host that waits for DHCP has link-local ones, and so has Shoal's router.
+pub(crate) fn is_routable(ip: IpAddr) -> bool {
+    !ip.is_loopback() && !matches!(ip, IpAddr::V4(v4) if v4.is_link_local())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -119,8 +148,7 @@ mod tests {
             ("two", &["10.1.0.1", "10.1.0.2"]),
             ("none", &[]),
         ];
-        let parse = |texts: &[&str]| texts.iter().map(|text| text.parse().unwrap()).collect();
-        Interfaces(all.map(|(name, texts)| (name.to_owned(), parse(texts))).into())
+        Interfaces::of(&all)
     }
 
     fn check(found: Result<impl ToString, AddressError>, expect: Result<&str, &str>) {

@@ -97,7 +97,7 @@ pub(crate) async fn admit(spec: &JoinSpec, listener: Option<SocketAddr>) -> Resu
         csr: key.csr_pem.clone(),
         availability: v1::Availability::from(spec.availability).into(),
         request_id: new_request_id(),
-        hostname: rustix::system::uname().nodename().to_string_lossy().into_owned(),
+        hostname: crate::location::hostname(),
         address,
         routes: said_routes(host_routes()),
     };
@@ -192,7 +192,7 @@ async fn own_address(spec: &JoinSpec, listener: Option<SocketAddr>, to: &Connect
 }
 
 /// Of several managers that could not be reached, the one whose reason is known best.
-fn diagnose(error: CallError) -> JoinError {
+pub(crate) fn diagnose(error: CallError) -> JoinError {
     let each = match &error {
         CallError::None(failures) => failures.iter().collect(),
         one => vec![one],

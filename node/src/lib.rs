@@ -19,6 +19,7 @@ pub mod identity;
 mod interfaces;
 mod joining;
 pub mod key_file;
+mod location;
 pub mod lock;
 pub mod log;
 mod metrics;

@@ -48,8 +48,8 @@ pub(crate) struct Renewed {
     pub(crate) cluster_key: Vec<u8>,
     /// For managers of a cluster with autolock, unless the old certificate had expired.
     pub(crate) unlock_key: Option<UnlockKey>,
-    /// Whether this node's manager is one of the cluster's, or is about to become one.
-    pub(crate) is_member: bool,
+    /// The Raft ids of the cluster's managers, with those that are about to become members.
+    pub(crate) members: Vec<u64>,
 }
 
 /// Asks any manager for a new certificate. `own` leads to the one on this node, if there is one.
@@ -78,10 +78,7 @@ pub(crate) async fn renew(
         credentials: key.certified(answer.certificate, answer.root_certificate),
         cluster_key: answer.cluster_key,
         unlock_key: UnlockKey::of_cluster(&answer.unlock_key),
-        is_member: answer
-            .managers
-            .iter()
-            .any(|manager| manager.node_id == identity.membership.node.as_str()),
+        members: answer.managers.iter().map(|manager| manager.raft_id).collect(),
     })
 }
 

@@ -10,6 +10,7 @@ mod keeper;
 mod leaving;
 mod manager;
 mod own;
+mod reconnect;
 mod start;
 
 use crate::config::NodeConfig;
@@ -18,8 +19,8 @@ use crate::gate::{Door, Gate, HINT_UNLOCK, LOCKED};
 use crate::identity::{Identity, IdentityError, Membership};
 use crate::joining::{JoinError, JoinSpec};
 use crate::renewal::RenewalError;
-use manager::bind;
 pub(crate) use own::new_request_id;
+pub(crate) use reconnect::Reconnect;
 use shoal_agent_runtime::Runtime;
 use shoal_api::convert::details_of;
 use shoal_api::limits::MAX_MESSAGE_BYTES;
@@ -228,7 +229,7 @@ impl Roles {
         self.follow_advertise_setting(&mut identity)?;
         let membership = &identity.membership;
         let listener = match membership.role {
-            Role::Manager => match bind(membership.listen.unwrap_or(self.config.listen)).await {
+            Role::Manager => match self.site().listen(membership).await {
                 // Any user can occupy the port. The worker starts anyway, and the manager is retried.
                 Err(RolesError::Listen { source, .. }) if source.kind() == std::io::ErrorKind::AddrInUse => {
                     None

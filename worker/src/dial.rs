@@ -5,11 +5,15 @@
 use futures::future::BoxFuture;
 use rand::Rng;
 use shoal_api::call::{CallError, Connection, Managers};
+use std::net::SocketAddr;
 use std::time::Duration;
 
 /// The first pause is short: mostly it is this daemon's own manager that is a moment late.
 const FIRST_PAUSE: Duration = Duration::from_millis(10);
 const LONGEST_PAUSE: Duration = Duration::from_secs(5);
+
+/// How often a session checks that its manager's machine is still there. A new leader waits six heartbeats for the node.
+const PROBE_PERIOD: Duration = Duration::from_secs(1);
 
 /// Opens connections to managers. A trait, so that a session can be tested without certificates.
 pub trait Dial: Send + Sync + 'static {
@@ -19,6 +23,14 @@ pub trait Dial: Send + Sync + 'static {
     fn dial_back(&self, address: String) -> BoxFuture<'_, Result<Connection, CallError>>;
     /// This manager keeps no session with this node: others are tried first.
     fn avoid(&self, address: &str);
+    /// Returns once the machine behind this connection is gone and another manager is reachable.
+    fn lost<'a>(&'a self, _connection: &'a Connection) -> BoxFuture<'a, ()> {
+        Box::pin(std::future::pending())
+    }
+    /// Returns once the managers' addresses have changed.
+    fn addresses_changed(&self) -> BoxFuture<'_, ()> {
+        Box::pin(std::future::pending())
+    }
 }
 
 impl Dial for Managers {
@@ -32,6 +44,26 @@ impl Dial for Managers {
 
     fn avoid(&self, address: &str) {
         Self::avoid(self, address);
+    }
+
+    fn lost<'a>(&'a self, connection: &'a Connection) -> BoxFuture<'a, ()> {
+        Box::pin(async move {
+            // The node's own manager has power as long as the node does.
+            if connection
+                .address
+                .parse()
+                .is_ok_and(|to: SocketAddr| to.ip().is_loopback())
+            {
+                return std::future::pending().await;
+            }
+            self.failover(connection, PROBE_PERIOD).await;
+        })
+    }
+
+    fn addresses_changed(&self) -> BoxFuture<'_, ()> {
+        let mut addresses = self.subscribe();
+        // The sender lives as long as `self`.
+        Box::pin(async move { drop(addresses.changed().await) })
     }
 }
 

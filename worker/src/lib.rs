@@ -46,4 +46,4 @@ mod worker;
 
 pub use session::Contact;
 pub use space::ImageLimits;
-pub use worker::{Worker, WorkerConfig, WorkerError};
+pub use worker::{NodeIdentity, Worker, WorkerConfig, WorkerError};

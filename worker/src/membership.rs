@@ -60,6 +60,13 @@ impl TryFrom<v1::Membership> for Membership {
 }
 
 impl Membership {
+    pub(crate) fn position(&self) -> Option<Position> {
+        match self {
+            Self::Member { at, .. } => Some(*at),
+            Self::Unknown | Self::Removed { .. } => None,
+        }
+    }
+
     /// Takes newer words in place of these. A manager may lag behind the one that was spoken to before.
     pub(crate) fn replace(&mut self, newer: Self) -> bool {
         if let (Self::Member { at, .. }, Self::Member { at: offered, .. }) = (&*self, &newer)

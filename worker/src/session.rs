@@ -16,11 +16,10 @@ use crate::streams::ServeStreams;
 use crate::supervisor::Message;
 use crate::task::Link;
 use conversation::{Conversation, Fate};
-use shoal_api::call::Connection;
 use shoal_core::dispatcher::{NetworkTables, TablesDiff};
 use shoal_core::model::NodeDescription;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 use tokio::sync::{mpsc, oneshot, watch};
 
@@ -44,9 +43,17 @@ pub(crate) struct SessionParts {
     pub(crate) leaving: watch::Receiver<Leaving>,
     /// The managers know that this daemon has started.
     pub(crate) start_is_known: Arc<AtomicBool>,
-    /// The model version of the manager whose assignments are in force, for `Hello`. It is 0 while the next session must
-    /// bring everything: a daemon that has just started compares the full set with the containers it finds.
-    pub(crate) resume_version: Arc<AtomicU32>,
+    /// Empty while the next session must bring everything: a daemon that has just started compares the full set with the
+    /// containers it finds.
+    pub(crate) resume: watch::Sender<Resume>,
+}
+
+/// Identifies the assignments in force, so that the next manager can send a diff from them.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Resume {
+    /// The model version of the manager that sent them.
+    version: u32,
+    history: u64,
 }
 
 /// How far a node is that leaves its cluster for good.
@@ -80,6 +87,7 @@ pub(crate) async fn keep_open(parts: SessionParts, link: watch::Sender<Link>) {
     let mut pauses = Pauses::default();
     let mut cut_off_at = Instant::now() + CUT_OFF_AFTER;
     loop {
+        let addresses_changed = parts.dial.addresses_changed();
         let attempt = with_cut_off(&link, cut_off_at, one_session(&parts, &link, &mut pauses));
         let (reason, pause) = match attempt.await {
             Fate::Broken(reason) => {
@@ -107,13 +115,14 @@ pub(crate) async fn keep_open(parts: SessionParts, link: watch::Sender<Link>) {
             cut_off_at = Instant::now() + CUT_OFF_AFTER;
             link.send_replace(Link::Lost);
         }
-        with_cut_off(&link, cut_off_at, tokio::time::sleep(pause)).await;
+        // New addresses end the pause early.
+        let _elapsed = with_cut_off(&link, cut_off_at, tokio::time::timeout(pause, addresses_changed)).await;
     }
 }
 
 /// What the node ran is the cluster's, which has replaced it.
 async fn dismiss(parts: &SessionParts, reason: String) {
-    parts.resume_version.store(0, Ordering::Relaxed);
+    parts.resume.send_replace(Resume::default());
     parts.membership.send_replace(Membership::Removed { reason });
     let (answer, held) = oneshot::channel();
     if parts.supervisor.send(Message::Position(answer)).await.is_err() {
@@ -161,21 +170,22 @@ async fn with_cut_off<T>(link: &watch::Sender<Link>, due: Instant, work: impl Fu
 }
 
 async fn one_session(parts: &SessionParts, link: &watch::Sender<Link>, pauses: &mut Pauses) -> Fate {
-    let Connection { channel, address } = match parts.dial.dial().await {
+    let connection = match parts.dial.dial().await {
         Ok(connection) => connection,
         Err(error) => return Fate::Broken(chain(&error)),
     };
-    let fate = match Conversation::open(parts, channel, &address).await {
+    let address = &connection.address;
+    let fate = match Conversation::open(parts, connection.channel.clone(), address).await {
         Ok(mut conversation) => {
             pauses.reset();
             tracing::info!(manager = address, "in session with a manager");
             parts.contact.send_replace(Contact::Manager(address.clone()));
             link.send_replace(Link::Session);
-            conversation.run().await
+            conversation.run(parts.dial.lost(&connection)).await
         }
         Err(fate) => fate,
     };
-    parts.dial.avoid(&address);
+    parts.dial.avoid(address);
     fate
 }
 

@@ -41,6 +41,8 @@ pub(crate) enum Message {
     Update(Box<AssignmentUpdate>, oneshot::Sender<Result<(), Refused>>),
     /// How far did the session's predecessor come?
     Position(oneshot::Sender<Position>),
+    /// The held assignments are of another history: any full set replaces them, and no diff applies.
+    ForgetPosition,
 }
 
 /// Why an update was not taken.
@@ -145,6 +147,7 @@ impl<R: TaskRuntime> Supervisor<R> {
         match message {
             // Whoever asked may have gone; the answers then matter to nobody.
             Message::Position(answer) => drop(answer.send(self.set.at)),
+            Message::ForgetPosition => self.set.at = Position::default(),
             Message::Update(update, answer) => {
                 let taken = self.update(*update).await;
                 drop(answer.send(taken));

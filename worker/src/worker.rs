@@ -54,6 +54,7 @@ pub struct WorkerConfig {
     /// `<state>/worker`.
     pub state_dir: PathBuf,
     pub facts: NodeFacts,
+    pub hostname: String,
     /// The address by which other nodes reach this one; empty where it listens locally only.
     pub address: String,
     pub node: NodeId,
@@ -99,11 +100,27 @@ impl WorkerError {
 #[derive(Debug)]
 pub struct Worker {
     view: WorkerView,
+    identity: NodeIdentity,
     membership: watch::Receiver<Membership>,
     leaving: watch::Sender<Leaving>,
     session: JoinHandle<()>,
     supervisor: JoinHandle<()>,
     _describing: AbortOnDropHandle<()>,
+}
+
+/// Updates the host name and address that a running worker reports.
+#[derive(Clone, Debug)]
+pub struct NodeIdentity(watch::Sender<NodeDescription>);
+
+impl NodeIdentity {
+    pub fn set(&self, hostname: &str, address: &str) {
+        self.0.send_if_modified(|description| {
+            let changed = description.hostname != hostname || description.address != address;
+            hostname.clone_into(&mut description.hostname);
+            address.clone_into(&mut description.address);
+            changed
+        });
+    }
 }
 
 impl Worker {
@@ -119,7 +136,7 @@ impl Worker {
         let boot = boot_id().await?;
         let (disk, kept) = open_disk(config.state_dir.clone()).await?;
         crash::reached("worker.open.1-disk-read");
-        let (description, described) = watch::channel(describe(&runtime, &config).await?);
+        let description = watch::Sender::new(describe(&runtime, &config).await?);
         let storage = Storage::open(&config, &runtime, &dial, &description).await?;
         let node_runtime = Arc::new(node_runtime(&config, &runtime, &dial, &storage));
         let found = node_runtime.list().await.map_err(WorkerError::containers)?;
@@ -130,7 +147,7 @@ impl Worker {
         let (board, clients) = (Arc::new(Board::default()), Arc::new(Clients::default()));
         let pauses = paused(&runtime, &found);
         let (room, tidying) = storage.maintain(&runtime, &board, &kept, config.images);
-        let (ports, describing) = describe_changes(&runtime, &network, (room.clone(), tidying), description);
+        let (ports, describing) = describe_changes(&runtime, &network, (room.clone(), tidying), &description);
         let (link, linked) = watch::channel(Link::Lost);
         let (contact, contacted) = watch::channel(Contact::Lost("it has only just started".to_owned()));
         let (membership, member) = watch::channel(Membership::default());
@@ -152,7 +169,7 @@ impl Worker {
         let view = WorkerView {
             board: Arc::clone(&board),
             facts: Arc::new(config.facts),
-            description: described.clone(),
+            description: description.subscribe(),
             contact: contacted,
             network: network.status(),
             steps: network.steps(),
@@ -168,16 +185,17 @@ impl Worker {
             dial,
             board,
             supervisor: messages,
-            description: described,
+            description: description.subscribe(),
             in_force: Arc::new(move || network.position_in_force()),
             contact,
             membership,
             leaving: leaving.subscribe(),
             start_is_known: Arc::default(),
-            resume_version: Arc::default(),
+            resume: watch::Sender::default(),
         };
         Ok(Self {
             view,
+            identity: NodeIdentity(description),
             membership: member,
             leaving,
             session: tokio::spawn(keep_open(parts, link)),
@@ -189,6 +207,10 @@ impl Worker {
     /// For the local service.
     pub fn view(&self) -> WorkerView {
         self.view.clone()
+    }
+
+    pub fn identity(&self) -> NodeIdentity {
+        self.identity.clone()
     }
 
     /// Whether a session is open, and with whom.
@@ -311,7 +333,7 @@ fn describe_changes(
     runtime: &Runtime,
     network: &NetworkHub,
     (of_disk, tidying): Tidying,
-    description: watch::Sender<NodeDescription>,
+    description: &watch::Sender<NodeDescription>,
 ) -> (watch::Receiver<PortsTaken>, AbortOnDropHandle<()>) {
     let (ports, taken) = watch::channel(PortsTaken::default());
     // As it is described already, so that nothing is taken back before the first look.
@@ -321,7 +343,7 @@ fn describe_changes(
     });
     let watching = watch_host(runtime.clone(), of_disk, host);
     let watching_volumes = volumes::watch_volumes(runtime.clone(), description.clone());
-    let keeping = keep_described(network.status(), of_host, description, ports);
+    let keeping = keep_described(network.status(), of_host, description.clone(), ports);
     let describing = tokio::spawn(async move {
         tokio::select! {
             () = keeping => {}
@@ -336,7 +358,7 @@ fn describe_changes(
 async fn describe(runtime: &Runtime, config: &WorkerConfig) -> Result<NodeDescription, WorkerError> {
     let facts = runtime.facts();
     Ok(NodeDescription {
-        hostname: facts.hostname.clone(),
+        hostname: config.hostname.clone(),
         platform: Platform {
             os: facts.os.clone(),
             arch: facts.architecture.clone(),

@@ -136,3 +136,18 @@ async fn a_machine_that_joins_believes_only_the_root_of_its_token() {
     );
     assert!(error.source().is_some());
 }
+
+#[tokio::test]
+async fn failover_picks_another_manager_when_the_machine_accepts_no_connection() {
+    let cluster = Cluster::new(1);
+    let (mute, other) = (cluster.manager().await, cluster.manager().await);
+    let (gone, refusing) = bound().await;
+    drop(gone);
+    let managers = cluster.managers(&[&refusing, &other]);
+    // Open and silent, like a connection to a machine without power.
+    let current = Connection {
+        address: refusing,
+        ..managers.connect_to(&mute).await.unwrap()
+    };
+    assert_eq!(managers.failover(&current, Duration::ZERO).await.address, other);
+}

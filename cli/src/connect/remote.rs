@@ -29,6 +29,8 @@ use tower::{BoxError, Service, ServiceExt};
 const PATIENCE: Duration = Duration::from_secs(10);
 /// Between tries.
 const AGAIN: Duration = Duration::from_millis(100);
+/// A request that waits this long for its answer starts checking whether the manager's machine is still there.
+const PROBE_PERIOD: Duration = Duration::from_millis(300);
 /// What gRPC puts before a message: whether it is compressed, and its length.
 const FRAME_BYTES: usize = 5;
 /// Requests that are streams: what was sent of one is gone.
@@ -83,7 +85,7 @@ impl Remote {
                 request = first_try(request);
                 is_first = false;
             }
-            let answer = self.ask(request).await;
+            let answer = self.ask(request, may_repeat).await;
             let again = match &answer {
                 Ok(answer) => is_for_another(answer.headers()),
                 Err(_) => true,
@@ -96,8 +98,14 @@ impl Remote {
         }
     }
 
-    async fn ask(&self, request: Request<Body>) -> Result<Response<Body>, BoxError> {
-        let answer = self.connected().await?.channel.oneshot(request).await?;
+    async fn ask(&self, request: Request<Body>, may_repeat: bool) -> Result<Response<Body>, BoxError> {
+        let connection = self.connected().await?;
+        let answer = tokio::select! {
+            answer = connection.channel.clone().oneshot(request) => answer?,
+            _ = self.0.managers.failover(&connection, PROBE_PERIOD), if may_repeat => {
+                return Err(format!("the manager at {} is unreachable", connection.address).into());
+            }
+        };
         self.follow(answer.headers());
         Ok(answer)
     }

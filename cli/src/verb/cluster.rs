@@ -28,7 +28,7 @@ use shoal_core::model::AddressPools;
 pub(crate) enum Verb {
     /// Make this node the first of a cluster
     Init(Box<init::InitArgs>),
-    /// Make this node a member of a cluster
+    /// Make this node a member of a cluster, or point a member at managers that have moved
     Join(join::JoinArgs),
     /// Show how another machine joins
     JoinToken(join_token::JoinTokenArgs),

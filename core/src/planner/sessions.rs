@@ -8,6 +8,7 @@ use crate::{
     dispatcher::{Position, TaskReport, report},
     liveness::{Liveness, Verdicts},
     model::{Node, NodeDescription, NodeId, NodeState, Timestamp},
+    node_identity,
     store::StoreView,
 };
 use std::{
@@ -274,10 +275,12 @@ fn turn_node(draft: &mut Draft<'_>, id: &NodeId, turned: Turned) -> bool {
         Turned::Heard | Turned::Opened(_) => (NodeState::Ready, ""),
         Turned::Left => (NodeState::Down, "the node was stopped"),
     };
-    let moved = set_state(draft, id, state, message);
     let Turned::Opened(mut description) = turned else {
-        return moved;
+        return set_state(draft, id, state, message);
     };
+    // Before the state changes: a node that was down holds neither its name nor its address.
+    node_identity::resolve(draft.view(), id, &mut description);
+    let moved = set_state(draft, id, state, message);
     if draft.view().version() < MODEL_VERSIONS {
         description.model_version = 0;
     }
@@ -310,7 +313,7 @@ fn turn_node(draft: &mut Draft<'_>, id: &NodeId, turned: Turned) -> bool {
     true
 }
 
-fn set_state(draft: &mut Draft<'_>, id: &NodeId, state: NodeState, message: &str) -> bool {
+pub(super) fn set_state(draft: &mut Draft<'_>, id: &NodeId, state: NodeState, message: &str) -> bool {
     let Some(node) = draft.view().node(id) else {
         return false;
     };

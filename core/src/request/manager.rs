@@ -8,7 +8,7 @@ use super::{
     transaction::{Planned, Transaction},
 };
 use crate::{
-    model::{ManagerStatus, Node, NodeId, Role},
+    model::{ManagerStatus, Node, NodeId, Role, host_of},
     refusal::{Refusal, RefusalCode},
     store::StoreView,
 };
@@ -28,7 +28,9 @@ pub(super) fn announce(
         .with_hint("promote it first (`shoal node promote`)"));
     }
     refuse_taken_raft_id(&tx.view, id, manager.raft_id)?;
-    refuse_taken_address(&tx.view, id, &manager.address)?;
+    if !has_taken_over(&tx.view, &node, &manager.address) {
+        refuse_taken_address(&tx.view, id, &manager.address)?;
+    }
     let announced = Node {
         manager: Some(manager.clone()),
         key_digest: Some(key_digest),
@@ -38,6 +40,17 @@ pub(super) fn announce(
         tx.put(announced);
     }
     Ok(Response::Node { id: id.clone() })
+}
+
+/// Returns whether `node` holds the host of `address`, and the manager that announced it has moved to another one. Managers
+/// that swap their addresses would otherwise refuse each other.
+fn has_taken_over(view: &StoreView, node: &Node, address: &str) -> bool {
+    let is_there = |node: &Node| {
+        let described = node.description.as_ref().filter(|it| !it.address.is_empty());
+        described.map(|it| it.address == host_of(address))
+    };
+    let holder = other_manager(view, &node.id, |manager| manager.address == address);
+    is_there(node) == Some(true) && holder.and_then(|holder| is_there(view.node(&holder)?)) == Some(false)
 }
 
 fn refuse_taken_raft_id(view: &StoreView, id: &NodeId, raft_id: u64) -> Planned<()> {

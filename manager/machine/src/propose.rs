@@ -8,6 +8,7 @@ use super::{
     config::{MAX_REQUESTS_KNOWN, MAX_REQUESTS_QUEUED, MAX_USER_CHANGES, MAX_USER_ENTRY_BYTES},
     leading::{InFlight, Waiting},
 };
+use shoal_api::identity::CLOCK_TOLERANCE;
 use shoal_core::{
     model::{RequestId, WallTime},
     refusal::{Refusal, RefusalCode},
@@ -265,7 +266,7 @@ impl Machine {
     }
 }
 
-/// A request that is not known is new, unless it is so old that it would have been forgotten.
+/// Treats an unknown request as new, unless it is too old to be remembered whatever the client's clock says.
 fn check_id(id: Option<&RequestId>, known: usize, now: WallTime) -> Result<(), ProposeError> {
     let Some(id) = id else { return Ok(()) };
     if known >= MAX_REQUESTS_KNOWN {
@@ -273,14 +274,15 @@ fn check_id(id: Option<&RequestId>, known: usize, now: WallTime) -> Result<(), P
     }
     let minted = id.minted_at().unwrap_or(now);
     let age = Duration::from_nanos(u64::try_from(now.0.saturating_sub(minted.0)).unwrap_or(0));
-    if age < REQUESTS_KEPT_FOR {
+    if age < REQUESTS_KEPT_FOR + CLOCK_TOLERANCE {
         return Ok(());
     }
     let message = format!(
-        "the request's id was made {} s ago by the leader's clock; after {} s it is no longer known whether it was \
-         carried out",
+        "the request's id was made {} s ago by the leader's clock; requests are remembered for {} s, and clocks may \
+         differ by {} s",
         age.as_secs(),
-        REQUESTS_KEPT_FOR.as_secs()
+        REQUESTS_KEPT_FOR.as_secs(),
+        CLOCK_TOLERANCE.as_secs()
     );
     let refusal = Refusal::new(RefusalCode::Invalid, message).with_field("request_id");
     let hint = "look whether it was carried out and ask with a new id if not; if this is the first try, set this \

@@ -327,7 +327,24 @@ fn a_request_id_takes_effect_once() {
     assert_eq!(bench.machine.view().service_count(), 1);
 }
 
-/// After ten minutes nobody knows any more whether a request was carried out.
+#[test]
+fn a_client_whose_clock_is_an_hour_off_is_served_once() {
+    const HOUR: i64 = 3_600_000_000_000;
+    for offset in [-HOUR, HOUR] {
+        let mut bench = Bench::new();
+        bench.bootstrap();
+        bench.now.wall = WallTime(1_800_000_000_000_000_000);
+        let id = RequestId::mint_at(&mut bench.ids, WallTime(bench.now.wall.0 + offset));
+        for token in [5, 6] {
+            bench.propose(token, create("web", 1), Some(id.clone()));
+            bench.sync();
+            assert!(matches!(bench.reply(token), Some(Ok(Response::Service { .. }))));
+        }
+        assert_eq!(bench.machine.view().service_count(), 1);
+    }
+}
+
+/// Requests are remembered for ten minutes, and the client's clock may be an hour behind.
 #[test]
 fn a_request_with_an_id_that_may_be_forgotten_is_refused() {
     const MINUTE: u64 = 60_000_000_000;
@@ -340,7 +357,7 @@ fn a_request_with_an_id_that_may_be_forgotten_is_refused() {
     bench.propose(5, create("web", 1), Some(id.clone()));
     bench.propose(6, create("db", 1), Some(untimed));
     bench.sync();
-    for (token, minutes) in [(7, 9), (8, 2)] {
+    for (token, minutes) in [(7, 9), (8, 62)] {
         bench.now.mono_ns += minutes * MINUTE;
         bench.now.wall.0 += i64::try_from(minutes * MINUTE).unwrap();
         // Requests are forgotten when others come.
@@ -356,9 +373,9 @@ fn a_request_with_an_id_that_may_be_forgotten_is_refused() {
     };
     assert_eq!(created(5), created(7), "nine minutes later");
     let Some(Err(ProposeError::Refused(refusal))) = bench.reply(8) else {
-        panic!("it was not refused after eleven minutes")
+        panic!("it was not refused after 71 minutes")
     };
-    assert!(refusal.to_string().contains("660 s ago"), "{refusal}");
+    assert!(refusal.to_string().contains("4260 s ago"), "{refusal}");
     assert_eq!(bench.machine.view().service_count(), 4);
 }
 

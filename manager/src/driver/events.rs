@@ -60,6 +60,8 @@ struct Inner {
     bytes: usize,
     /// Everything after this index is in `history`.
     floor: u64,
+    /// The time of the last event that was dropped from `history`, if any.
+    floor_wall: Option<WallTime>,
     /// The same for people, reaching further back.
     told: History,
 }
@@ -122,6 +124,7 @@ impl Inner {
             };
             self.bytes -= oldest.bytes;
             self.floor = oldest.event.index;
+            self.floor_wall = Some(oldest.event.wall);
         }
     }
 }
@@ -140,6 +143,7 @@ impl EventLog {
                 history: VecDeque::new(),
                 bytes: 0,
                 floor,
+                floor_wall: None,
             }),
             live,
         }
@@ -183,6 +187,7 @@ impl EventLog {
     pub(super) fn restart(&self, view: StoreView, digest: [u8; 32]) {
         let mut inner = self.lock();
         inner.floor = view.index();
+        inner.floor_wall = None;
         inner.told = History::new(&view, wall_now());
         self.applied.send_replace(view.index());
         inner.history.clear();
@@ -209,6 +214,19 @@ impl EventLog {
             missed,
             live: Live(self.live.subscribe()),
         })
+    }
+
+    /// Identifies the history up to `index` by the time of its last event: the leader's clock in nanoseconds, the same on every
+    /// manager. A manager that was restored from a backup reuses indexes, but not these times.
+    pub(super) fn history_at(&self, index: u64) -> Option<u64> {
+        let inner = self.lock();
+        if index < inner.floor || index > inner.view.index() {
+            return None;
+        }
+        let count = inner.history.partition_point(|kept| kept.event.index <= index);
+        let last = inner.history.range(..count).next_back();
+        let wall = last.map(|kept| kept.event.wall).or(inner.floor_wall)?;
+        Some(wall.0.cast_unsigned())
     }
 
     /// Where a reader of events since this time begins, and what of them is lost.

@@ -211,6 +211,11 @@ impl Handle {
         self.events.subscribe(after)
     }
 
+    /// Returns a value that identifies the history up to this index, if its events are still known.
+    pub fn history_at(&self, index: u64) -> Option<u64> {
+        self.events.history_at(index)
+    }
+
     /// Where a reader of events for people begins: after the present state, or since a time.
     pub fn position_of(&self, since: Option<WallTime>) -> (Position, Option<Lost>) {
         self.events.position_of(since)

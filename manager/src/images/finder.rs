@@ -28,6 +28,10 @@ const AT_A_TIME: usize = 16;
 /// A ready node answers from memory; one that does not is left out.
 const PATIENCE: Duration = Duration::from_secs(2);
 
+/// For a manager that has never answered this leader, such as its predecessor after a power cut. It counts as ready for
+/// some more seconds, in which every write that names an image would wait for it.
+const ABSENT_PATIENCE: Duration = Duration::from_millis(250);
+
 /// For all nodes together: a user or a task waits.
 const ALL_PATIENCE: Duration = Duration::from_secs(5);
 
@@ -199,13 +203,19 @@ impl ImageFinder {
             .collect();
         // Users load images on managers, mostly.
         nodes.sort();
+        let absent = &self.absent_managers(&view).await;
         stream::iter(nodes.into_iter().take(MOST_ASKED))
             .map(|(_, node)| async move {
                 let mut local = self.nodes.client(&node);
                 let request = ImageResolveRequest {
                     reference: reference.to_owned(),
                 };
-                let answer = timeout(PATIENCE, local.image_resolve(request)).await;
+                let patience = if absent.contains(&node) {
+                    ABSENT_PATIENCE
+                } else {
+                    PATIENCE
+                };
+                let answer = timeout(patience, local.image_resolve(request)).await;
                 let found = answer.ok()?.ok()?.into_inner();
                 (!found.digest.is_empty()).then_some((node, found))
             })
@@ -215,6 +225,17 @@ impl ImageFinder {
             .take_until(sleep(ALL_PATIENCE))
             .collect()
             .await
+    }
+
+    /// Returns the nodes whose managers have acknowledged nothing to this leader.
+    async fn absent_managers(&self, view: &StoreView) -> Vec<NodeId> {
+        let mut members = self.handle.members().await.ok().flatten().unwrap_or_default();
+        members.retain(|member| !member.answers && member.acknowledged == 0);
+        let is_absent = |raft_id| members.iter().any(|member| member.raft_id == raft_id);
+        view.nodes()
+            .filter(|node| node.manager.as_ref().is_some_and(|it| is_absent(it.raft_id)))
+            .map(|node| node.id.clone())
+            .collect()
     }
 
     /// Another node that fetches the image from its registry.

@@ -88,6 +88,7 @@ pub(super) fn services(parts: &Parts, guard: &Guard, mounted: Mounted) -> Routes
         addresses: parts.addresses.clone(),
         shutdown: parts.members_gone.clone(),
     };
+    let members = MembersService::new(handle(), broker.clone(), parts.raft_id, parts.addresses.clone());
     Routes::new(bounded!(ControlServer::new(control)))
         .add_service(bounded!(ContainersServer::new(containers)))
         .add_service(bounded!(WatchServer::new(watch)))
@@ -103,10 +104,7 @@ pub(super) fn services(parts: &Parts, guard: &Guard, mounted: Mounted) -> Routes
                 .max_encoding_message_size(MAX_MESSAGE_BYTES),
         )
         .add_service(bounded!(RaftServer::new(raft)))
-        .add_service(bounded!(MembersServer::new(MembersService::new(
-            handle(),
-            broker.clone()
-        ))))
+        .add_service(bounded!(MembersServer::new(members)))
         .add_service(bounded!(LogsServer::new(LogsService::new(
             handle(),
             broker.clone()

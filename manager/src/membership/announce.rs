@@ -10,19 +10,24 @@ use shoal_api::{
 use shoal_core::{
     model::{ManagerStatus, NodeId, Role},
     request::Request,
-    store::StoreView,
+    store::{ENTRY_VERSION, StoreView},
 };
 use std::time::Duration;
-use tokio::{sync::watch, time::sleep};
+use tokio::{
+    sync::watch,
+    time::{sleep, timeout},
+};
 
 /// Between tries: managers that start together find a leader within a second.
 const RETRY: Duration = Duration::from_millis(500);
 
+/// A manager that has moved may hear from no leader before it is announced. After this time it asks the others to pass that on.
+const LEADER_PATIENCE: Duration = Duration::from_secs(2);
+
 #[derive(Debug)]
 pub(crate) struct Announcer {
     pub(crate) node: NodeId,
-    /// An empty address means the one that the store has.
-    pub(crate) manager: ManagerStatus,
+    pub(crate) raft_id: u64,
     pub(crate) key_digest: [u8; 32],
     pub(crate) handle: Handle,
     pub(crate) managers: Managers,
@@ -36,7 +41,7 @@ impl Announcer {
     pub(crate) async fn run(self) {
         let mut events = NodeEvents::new(self.handle.clone());
         loop {
-            events.next().await;
+            let address = self.addresses.of(self.raft_id);
             while let Some(manager) = self.news(&self.handle.view()) {
                 match self.announce(manager).await {
                     Ok(()) => drop(self.problem.send_replace(None)),
@@ -50,17 +55,22 @@ impl Announcer {
             }
             // The store knows it by now, whoever brought it there.
             self.problem.send_if_modified(|problem| problem.take().is_some());
+            tokio::select! {
+                _ = events.next() => {}
+                () = self.addresses.changed_from(self.raft_id, address.as_deref()) => {}
+            }
         }
     }
 
     /// What the store does not know yet. A node that was demoted has nothing to say.
     fn news(&self, view: &StoreView) -> Option<ManagerStatus> {
-        let mut manager = self.manager.clone();
+        let manager = ManagerStatus {
+            raft_id: self.raft_id,
+            address: self.addresses.of(self.raft_id).unwrap_or_default(),
+            entry_version: ENTRY_VERSION,
+        };
         if let Some(node) = view.node(&self.node) {
             let known = node.manager.as_ref();
-            if let Some(known) = known.filter(|_| manager.address.is_empty()) {
-                manager.address.clone_from(&known.address);
-            }
             if node.spec.role == Role::Worker
                 || (known == Some(&manager) && node.key_digest == Some(self.key_digest))
             {
@@ -74,7 +84,7 @@ impl Announcer {
     async fn await_leader(&self) {
         let joins = self.handle.view().cluster().is_none() && !self.managers.subscribe().borrow().is_empty();
         if !joins {
-            let own = self.manager.raft_id;
+            let own = self.raft_id;
             let mut leader = self.handle.leader();
             let known = leader.wait_for(|now| now.established || now.leader.is_some_and(|id| id != own));
             // It fails when the driver has ended.
@@ -82,8 +92,14 @@ impl Announcer {
         }
     }
 
+    fn has_moved(&self) -> bool {
+        let view = self.handle.view();
+        let stored = view.node(&self.node).and_then(|node| node.manager.as_ref());
+        stored.is_some_and(|stored| self.addresses.of(self.raft_id).as_ref() != Some(&stored.address))
+    }
+
     async fn announce(&self, manager: ManagerStatus) -> Result<(), String> {
-        self.await_leader().await;
+        while timeout(LEADER_PATIENCE, self.await_leader()).await.is_err() && !self.has_moved() {}
         // A sole manager need not be reachable from itself.
         if self.handle.leader().borrow().established {
             let announce = Request::Announce {
@@ -95,7 +111,7 @@ impl Announcer {
             return written.map(drop).map_err(|error| error.to_string());
         }
         let mut known = self.addresses.all();
-        known.remove(&self.manager.raft_id);
+        known.remove(&self.raft_id);
         if !known.is_empty() {
             self.managers.set(known.into_values().collect());
         }

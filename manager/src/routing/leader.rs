@@ -10,6 +10,7 @@ use crate::{
     transport::Addresses,
 };
 use bytes::Bytes;
+use futures::FutureExt as _;
 use http::{HeaderValue, Request, Response, header::HOST, request::Parts};
 use http_body_util::{BodyExt as _, Full, Limited};
 use shoal_api::{
@@ -21,6 +22,7 @@ use shoal_api::{
 };
 use std::{
     convert::Infallible,
+    pin::pin,
     sync::{Mutex, PoisonError},
     time::Duration,
 };
@@ -170,11 +172,20 @@ impl Leader {
     /// Asks another manager; an error means that it is worth trying again.
     async fn pass_on(&self, state: LeaderState, question: &Question) -> Result<Response<Body>, Status> {
         let other = state.leader.filter(|leader| *leader != self.raft_id);
-        let Some(address) = other.and_then(|leader| self.addresses.of(leader)) else {
+        let Some((leader, address)) = other.and_then(|leader| Some((leader, self.addresses.of(leader)?)))
+        else {
             return Err(no_leader());
         };
-        let way = self.way_to(&address).await?;
-        let error = match self.pass_by(way, question).await? {
+        let mut superseded = pin!(self.superseded(leader, &address));
+        let way = tokio::select! {
+            way = self.way_to(&address) => way?,
+            reason = &mut superseded => return Err(reason),
+        };
+        let passed = tokio::select! {
+            passed = self.pass_by(way, question) => passed?,
+            reason = superseded, if question.may_repeat => return Err(reason),
+        };
+        let error = match passed {
             Ok(answer) => return question.judge(answer),
             Err(error) => error,
         };
@@ -186,6 +197,20 @@ impl Leader {
         let message = format!("{}; the write may or may not have taken effect", error.message());
         let details = Details::of(ErrorCode::OutcomeUnknown, message);
         Ok(status(details.with_hint("look before you ask again")).into_http())
+    }
+
+    /// Returns once another member leads, or either end has a new address. A leader that has lost power resets no
+    /// connection, so a call to it would wait for the keep-alive.
+    async fn superseded(&self, leader: u64, address: &str) -> Status {
+        let mut state = self.handle.leader();
+        let replaced = state.wait_for(|state| state.leader.is_some_and(|now| now != leader));
+        tokio::select! {
+            () = replaced.map(drop) => {}
+            () = self.addresses.changed_from(leader, Some(address)) => {}
+        }
+        self.kept().take_if(|way| way.connection.address == address);
+        let message = format!("the leader is no longer at {address}");
+        status(Details::of(ErrorCode::Unavailable, message).with_hint(HINT_RETRY))
     }
 
     /// The answer, or why there is none although the call was sent.

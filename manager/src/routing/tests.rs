@@ -56,13 +56,12 @@ impl tower::Service<Request<Body>> for Echo {
 async fn work(channel: Channel) {
     let (up, sent) = mpsc::channel(4);
     let hello = Up::Hello(v1::Hello {
-        resume_version: 0,
         api_version: 1,
         description: Some(v1::NodeDescription {
             hostname: "one".to_owned(),
             ..v1::NodeDescription::default()
         }),
-        held: None,
+        ..v1::Hello::default()
     });
     up.send(v1::SessionUp { up: Some(hello) }).await.unwrap();
     let session = DispatcherClient::new(channel.clone())

@@ -60,10 +60,9 @@ async fn a_session_ends_with_its_certificate() {
         .unwrap();
     let (up, messages) = mpsc::channel(4);
     let hello = v1::Hello {
-        resume_version: 0,
         api_version: 1,
         description: Some(v1::NodeDescription::default()),
-        held: None,
+        ..v1::Hello::default()
     };
     up.send(v1::SessionUp {
         up: Some(v1::session_up::Up::Hello(hello)),

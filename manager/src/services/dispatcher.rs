@@ -4,31 +4,31 @@
 //! is assigned and what its reports change; this file passes both on and adds the streams that the
 //! broker wants dialled back.
 
+mod admission;
 mod openings;
 mod roster;
 
 pub(crate) use roster::{Roster, keep_roster};
 
-use super::read_failed;
 use crate::{
     driver::{Handle, LeaderState, SessionFeed, SessionMessage, WriteError},
     streams::{Broker, CallerNode},
 };
+use admission::{Admitted, admit, check_identity, checked};
 use openings::{Openings, PendingOpening, computed};
 use shoal_api::{
-    convert::{Details, Malformed, assignments_parts, reports_from_wire, status},
-    limits::{API_VERSION, MIN_API_VERSION},
+    convert::{Details, assignments_parts, reports_from_wire, status},
+    limits::API_VERSION,
     v1::{
-        self, ErrorCode, HeartbeatPeriod, Hello, Membership, ReportsTaken, SessionDown, SessionEnd,
-        SessionUp, StreamRequest, Welcome, dispatcher_server::Dispatcher, session_down::Down, session_up::Up,
+        self, ErrorCode, HeartbeatPeriod, Membership, ReportsTaken, SessionDown, SessionEnd, SessionUp,
+        StreamRequest, Welcome, dispatcher_server::Dispatcher, session_down::Down, session_up::Up,
     },
 };
 use shoal_core::{
     dispatcher::{Position, TaskReport},
     liveness,
-    model::{NodeDescription, NodeId},
+    model::NodeId,
     store::{ENTRY_VERSION, StoreView},
-    validate,
 };
 use std::time::Duration;
 use tokio::{
@@ -78,31 +78,6 @@ impl DispatcherService {
             shutdown,
         }
     }
-
-    /// A node is never given older assignments than it has, not even by a manager that lags behind.
-    async fn catch_up_with(&self, held: Position) -> Result<StoreView, Status> {
-        let view = self.handle.view();
-        if Position::of(&view) >= held {
-            return Ok(view);
-        }
-        let view = self
-            .handle
-            .read_index()
-            .await
-            .map_err(|error| read_failed(&error))?;
-        let here = Position::of(&view);
-        if here >= held {
-            return Ok(view);
-        }
-        let message = format!(
-            "the node has assignments of epoch {}, index {}; the cluster is at epoch {}, index {}",
-            held.epoch, held.index, here.epoch, here.index
-        );
-        let hint = "was a manager's state restored from a copy? `shoal cluster recover` begins a new epoch";
-        Err(status(
-            Details::of(ErrorCode::Unavailable, message).with_hint(hint),
-        ))
-    }
 }
 
 #[tonic::async_trait]
@@ -116,21 +91,19 @@ impl Dispatcher for DispatcherService {
         let node = (self.caller)(request.extensions())
             .ok_or_else(|| status(Details::of(ErrorCode::Forbidden, "only a node opens a session")))?;
         let mut up = request.into_inner();
-        let (description, held, resumes) = hello(&mut up).await?;
-        let view = self.catch_up_with(held).await?;
-        if view.node(&node).is_none() {
-            return Err(status(
-                Details::of(ErrorCode::Forbidden, format!("node {node} is not in the cluster"))
-                    .with_hint("it was removed: join again with a token"),
-            ));
-        }
+        let Admitted {
+            description,
+            resume_from,
+            history_changed,
+        } = admit(&self.handle, &node, &mut up).await?;
+        let (hostname, address) = (description.hostname.clone(), description.address.clone());
         let feed = self
             .handle
             .open_session(node.clone(), description)
             .await
             .map_err(unavailable)?;
         let (down, received) = mpsc::channel(MESSAGES);
-        let period = period(&view);
+        let period = period(&self.handle.view());
         let session = Session {
             requests: self.broker.requests_for(&node),
             handle: self.handle.clone(),
@@ -141,7 +114,10 @@ impl Dispatcher for DispatcherService {
             roster: self.roster.clone(),
             said: None,
             openings: self.openings.clone(),
-            resume_from: resumes.then_some(held),
+            resume_from,
+            history_changed,
+            hostname,
+            address,
             opening: None,
         };
         tokio::spawn(session.run(up, self.shutdown.clone()));
@@ -151,42 +127,6 @@ impl Dispatcher for DispatcherService {
 
 fn unavailable(error: WriteError) -> Status {
     status(Details::of(ErrorCode::Unavailable, error.to_string()))
-}
-
-/// The node's first message: its description, the position it holds, and whether a diff from there will do.
-async fn hello(up: &mut Streaming<SessionUp>) -> Result<(NodeDescription, Position, bool), Status> {
-    let Some(SessionUp {
-        up:
-            Some(Up::Hello(Hello {
-                api_version,
-                description,
-                held,
-                resume_version,
-            })),
-    }) = up.message().await?
-    else {
-        return Err(status(
-            Details::of(ErrorCode::Invalid, "expected hello first").with_field("hello"),
-        ));
-    };
-    if api_version < MIN_API_VERSION {
-        let message = format!("expected version {MIN_API_VERSION} of the wire or newer, found {api_version}");
-        return Err(status(
-            Details::of(ErrorCode::Unsupported, message)
-                .with_field("hello.api_version")
-                .with_hint("upgrade shoald on the node"),
-        ));
-    }
-    let description = description.ok_or_else(|| {
-        status(Details::of(ErrorCode::Invalid, "is missing").with_field("hello.description"))
-    })?;
-    let description = checked(description)
-        .map_err(|reason| status(Details::of(ErrorCode::Invalid, reason).with_field("hello.description")))?;
-    Ok((
-        description,
-        held.unwrap_or_default().into(),
-        resume_version == ENTRY_VERSION,
-    ))
 }
 
 /// Returns once the store has the node's host name. `cluster join` ends with the welcome, and the next command may name the node.
@@ -215,14 +155,6 @@ async fn leaderless(mut leader: watch::Receiver<LeaderState>) {
     }
 }
 
-fn checked(description: v1::NodeDescription) -> Result<NodeDescription, String> {
-    let description = description.try_into().map_err(|e: Malformed| e.to_string())?;
-    match validate::description(&description).first() {
-        None => Ok(description),
-        Some(fault) => Err(format!("{}: {}", fault.field, fault.message)),
-    }
-}
-
 fn period(view: &StoreView) -> Duration {
     let configured = view
         .cluster()
@@ -247,6 +179,10 @@ struct Session {
     openings: Openings,
     /// Used once: a later opening answers a worker that asked for everything, or follows a snapshot.
     resume_from: Option<Position>,
+    history_changed: bool,
+    /// The host name and address that the node last claimed.
+    hostname: String,
+    address: String,
     /// Diffs wait for it; heartbeats and reports do not.
     opening: Option<PendingOpening>,
 }
@@ -294,6 +230,7 @@ impl Session {
             api_version: API_VERSION,
             now: view.now().0,
             model_version: ENTRY_VERSION,
+            history_changed: self.history_changed,
         }))
         .await?;
         self.tell_membership().await?;
@@ -359,7 +296,9 @@ impl Session {
 
     async fn assign(&self, parts: Vec<v1::Assignments>) -> Result<(), End> {
         self.still_a_member()?;
-        for part in parts {
+        for mut part in parts {
+            let history = part.position.and_then(|at| self.handle.history_at(at.index));
+            part.history = history.unwrap_or_default();
             self.say(Down::Assignments(part)).await?;
         }
         Ok(())
@@ -369,6 +308,11 @@ impl Session {
         self.still_a_member()?;
         let passed = match message {
             Up::Heartbeat(heartbeat) => {
+                let identity = check_identity(&self.handle.view(), &self.node, &self.hostname, &self.address);
+                identity.map_err(|reason| End::Said {
+                    reason,
+                    reconnect: true,
+                })?;
                 self.look_around().await?;
                 self.feed.heartbeat(heartbeat.in_force.map(Into::into)).await
             }
@@ -382,6 +326,8 @@ impl Session {
             Up::Resync(_) => self.feed.resync().await,
             Up::Description(description) => {
                 let description = checked(description).map_err(|reason| refuse(&reason))?;
+                self.hostname.clone_from(&description.hostname);
+                self.address.clone_from(&description.address);
                 self.feed.described(description).await
             }
             Up::Hello(_) => return Err(refuse("hello was said already")),

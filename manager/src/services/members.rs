@@ -3,7 +3,7 @@
 //! A manager announces itself to the leader, which writes where it is; the membership loop does the rest.
 
 use super::write_failed;
-use crate::{access::caller_node, driver::Handle, streams::Broker};
+use crate::{access::caller_node, driver::Handle, streams::Broker, transport::Addresses};
 use shoal_api::{
     convert::{Details, Malformed, status},
     v1::{self, ErrorCode, members_server::Members},
@@ -15,11 +15,18 @@ use tonic::{Request, Response, Status};
 pub struct MembersService {
     handle: Handle,
     broker: Broker,
+    raft_id: u64,
+    addresses: Addresses,
 }
 
 impl MembersService {
-    pub fn new(handle: Handle, broker: Broker) -> Self {
-        Self { handle, broker }
+    pub(crate) fn new(handle: Handle, broker: Broker, raft_id: u64, addresses: Addresses) -> Self {
+        Self {
+            handle,
+            broker,
+            raft_id,
+            addresses,
+        }
     }
 }
 
@@ -74,6 +81,16 @@ impl Members for MembersService {
         self.handle.propose(announce, None).await.map_err(write_failed)?;
         let managers = managers(&self.handle.view());
         Ok(Response::new(v1::AnnounceResponse { managers }))
+    }
+
+    async fn identify(
+        &self,
+        _: Request<v1::IdentifyRequest>,
+    ) -> Result<Response<v1::IdentifyResponse>, Status> {
+        Ok(Response::new(v1::IdentifyResponse {
+            raft_id: self.raft_id,
+            address: self.addresses.of(self.raft_id).unwrap_or_default(),
+        }))
     }
 
     async fn open_stream(

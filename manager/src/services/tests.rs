@@ -88,10 +88,9 @@ impl Session {
 
     async fn try_open(channel: Channel, description: v1::NodeDescription) -> Result<Self, tonic::Status> {
         let hello = v1::Hello {
-            resume_version: 0,
             api_version: 1,
             description: Some(description),
-            held: None,
+            ..v1::Hello::default()
         };
         Self::greet(channel, hello).await
     }

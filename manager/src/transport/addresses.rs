@@ -57,7 +57,7 @@ impl Addresses {
         self.change(|book| book.stored = stored);
     }
 
-    pub(super) fn heard(&self, member: u64, address: String) {
+    pub(crate) fn heard(&self, member: u64, address: String) {
         self.change(|book| drop(book.heard.insert(member, address)));
     }
 
@@ -70,10 +70,12 @@ impl Addresses {
         });
     }
 
-    /// Waits until the member is somewhere else than there.
-    pub(super) async fn changed_from(&self, member: u64, address: Option<&str>) {
+    /// Waits until the member has another address than `address`, or this member moves. Either ends their connections.
+    pub(crate) async fn changed_from(&self, member: u64, address: Option<&str>) {
         let mut book = self.0.subscribe();
-        let moved = book.wait_for(|book| book.address(member).map(String::as_str) != address);
+        let own = book.borrow().own.clone();
+        let moved =
+            book.wait_for(|book| book.address(member).map(String::as_str) != address || book.own != own);
         // The sender is `self`: it does not end before this.
         drop(moved.await);
     }

@@ -1,4 +1,4 @@
-//! Keeps a member in step with its cluster: the managers' addresses, its certificate, its unlock key, and whether a manager runs here.
+//! Keeps a member in step with its cluster: its own and the managers' addresses, its certificate, its unlock key, and whether a manager runs here.
 //!
 //! One loop owns the identity. The worker goes on whatever becomes of the manager, which is started again after growing
 //! pauses if it fails. The certificate says the role; the managers say when it is to be another.
@@ -6,19 +6,23 @@
 use super::RolesError;
 use super::autolock::KeyLock;
 use super::manager::{End, ManagerSite, ManagerState, ManagerView, RunningManager};
+use super::reconnect::ReconnectCall;
 use crate::address;
 use crate::gate::Door;
 use crate::identity::{Identity, Membership};
+use crate::interfaces::Interfaces;
 use crate::key_file::UnlockKey;
+use crate::location::{Location, record_interfaces};
 use crate::renewal::{Renewed, has_expired, now, renew, renewal_due, wait_until};
 use shoal_api::call::Managers;
 use shoal_api::identity::LiveCredentials;
-use shoal_core::model::{NodeId, Role};
+use shoal_core::model::Role;
+use shoal_worker::NodeIdentity;
 use shoal_worker::membership::{KnownManager, Membership as Heard};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
@@ -49,8 +53,10 @@ enum Input {
     RenewalDue,
     SaveAgain,
     ManagerEnded(End),
-    /// The others may have removed this node's member.
-    Stranded,
+    /// The others have removed this node's member without its knowledge.
+    MemberRemoved(Box<Renewed>),
+    Moved(Box<Location>),
+    Reconnect(Box<ReconnectCall>),
     StartAgain,
     /// The key file must be sealed with this key, or with none.
     UnlockKey(Option<UnlockKey>),
@@ -61,6 +67,10 @@ enum Input {
 pub(super) struct Keeper {
     pub(super) site: ManagerSite,
     pub(super) identity: Identity,
+    pub(super) location: Location,
+    /// The host name and address that the worker reports.
+    pub(super) reported: NodeIdentity,
+    pub(super) reconnects: mpsc::Receiver<ReconnectCall>,
     pub(super) key_lock: KeyLock,
     pub(super) live: Arc<LiveCredentials>,
     pub(super) managers: Managers,
@@ -76,8 +86,12 @@ impl Keeper {
     /// Runs until it is stopped; the manager has ended when it returns.
     pub(super) async fn run(mut self, stop: CancellationToken) {
         let mut renew_at = renewal_due(&self.identity);
+        if self.record_interfaces() {
+            self.save_managers();
+        }
         loop {
             self.settle().await;
+            self.report_location();
             self.key_lock.apply(&mut self.identity, &self.site);
             self.publish();
             let handle = match &self.manager {
@@ -90,7 +104,9 @@ impl Keeper {
                 () = wait_until(renew_at) => Input::RenewalDue,
                 () = sleep_until(self.save_at.unwrap_or_else(Instant::now)), if self.save_at.is_some() => Input::SaveAgain,
                 key = self.key_lock.changed(handle) => Input::UnlockKey(key),
-                input = next(&mut self.manager, &self.identity.membership.node) => input,
+                input = next(&mut self.manager, &self.identity, &self.live) => input,
+                location = self.location.changed(&self.identity.membership, self.site.config.listen) => Input::Moved(Box::new(location)),
+                Some(call) = self.reconnects.recv() => Input::Reconnect(Box::new(call)),
             };
             match input {
                 Input::Heard => {
@@ -102,7 +118,9 @@ impl Keeper {
                 Input::RenewalDue => renew_at = self.renew().await,
                 Input::SaveAgain => self.save_managers(),
                 Input::ManagerEnded(end) => self.site.failed(&mut self.manager, end),
-                Input::Stranded => self.replace_if_removed().await,
+                Input::MemberRemoved(renewed) => self.discard_manager(*renewed).await,
+                Input::Moved(location) => self.move_to(*location).await,
+                Input::Reconnect(call) => self.reconnect(*call).await,
                 Input::StartAgain => self.start_manager().await,
                 Input::UnlockKey(key) => self.key_lock.desired = key,
             }
@@ -150,7 +168,7 @@ impl Keeper {
             manager.stop().await;
         }
         self.managers.set(addresses(&self.identity.membership, None));
-        tracing::info!("the manager of this node has stopped: it is a worker now");
+        tracing::info!("the manager of this node has stopped");
     }
 
     async fn start_manager(&mut self) {
@@ -165,22 +183,53 @@ impl Keeper {
         }
     }
 
-    /// The node was demoted and promoted again, and its member is gone: what the others say decides.
-    async fn replace_if_removed(&mut self) {
-        let ManagerState::Running(manager) = &self.manager else {
-            return;
-        };
-        let listen = manager.view.listen;
-        self.managers.set(addresses(&self.identity.membership, None));
-        match renew(&self.identity, &self.managers, None).await {
-            Ok(renewed) if !renewed.is_member => {
-                self.stop_manager(Door::Worker).await;
-                self.retire();
-            }
-            Ok(_) | Err(_) => self
-                .managers
-                .set(addresses(&self.identity.membership, Some(listen))),
+    /// Discards a manager that the others have removed. If the node was promoted again meanwhile, `settle` starts a new one.
+    async fn discard_manager(&mut self, renewed: Renewed) {
+        self.stop_manager(Door::Worker).await;
+        self.retire();
+        if let Err(error) = self.take(renewed) {
+            tracing::warn!(error = %crate::chain(&error), "the certificate was not renewed");
         }
+    }
+
+    /// Uses a new host name or address. A manager whose listener has lost its address is stopped; `settle` starts it again.
+    async fn move_to(&mut self, location: Location) {
+        tracing::info!(?location, "this machine's host name or address has changed");
+        let must_rebind = location.configured.listen != self.location.configured.listen;
+        self.location = location;
+        self.report_location();
+        if must_rebind && matches!(self.manager, ManagerState::Running(_)) {
+            self.stop_manager(Door::Failed("its address has changed".to_owned()))
+                .await;
+        }
+    }
+
+    fn report_location(&self) {
+        let address = self.location.node_address(self.identity.membership.role);
+        self.reported.set(&self.location.hostname, &address);
+        if let ManagerState::Running(RunningManager { view, .. }) = &self.manager {
+            view.discovery
+                .advertise(self.location.manager_address(view.listen));
+        }
+    }
+
+    async fn reconnect(&mut self, (request, done): ReconnectCall) {
+        request.apply(&mut self.identity.membership);
+        self.record_interfaces();
+        self.save_managers();
+        self.use_managers();
+        // The route to the new addresses may lead through another interface.
+        let location = Location::find(&self.identity.membership, self.site.config.listen).await;
+        if location != self.location {
+            self.move_to(location).await;
+        }
+        // The client may have hung up.
+        let _gone = done.send(());
+    }
+
+    fn record_interfaces(&mut self) -> bool {
+        let (membership, listen) = (&mut self.identity.membership, self.site.config.listen);
+        Interfaces::of_host().is_ok_and(|host| record_interfaces(membership, listen, &host))
     }
 
     fn retire(&self) {
@@ -200,7 +249,9 @@ impl Keeper {
             self.site.prepare(&self.identity, key).await?;
         }
         let bound = self.site.listen(&self.identity.membership).await?;
-        self.site.start(&self.identity, &self.live, bound).await
+        self.site
+            .start(&self.identity, &self.live, &self.location, bound)
+            .await
     }
 
     fn follow(&mut self) {
@@ -215,17 +266,30 @@ impl Keeper {
         let membership = &mut self.identity.membership;
         let others = managers.iter().filter(|manager| manager.node != membership.node);
         let others: Vec<String> = others.map(|manager| manager.address.clone()).collect();
+        let before = membership.clone();
         // A worker that forgot all of them would never find back.
-        if others == membership.managers || (others.is_empty() && membership.role == Role::Worker) {
-            return;
+        if !others.is_empty() || membership.role == Role::Manager {
+            membership.managers = others;
         }
-        membership.managers = others;
-        self.save_managers();
-        let listen = match &self.manager {
-            ManagerState::Running(manager) => Some(manager.view.listen),
-            ManagerState::None | ManagerState::Failed(_) => None,
-        };
-        self.managers.set(addresses(&self.identity.membership, listen));
+        let is_confirmed = |address: &String| managers.iter().any(|manager| manager.address == *address);
+        membership
+            .suggested_managers
+            .retain(|address| !is_confirmed(address));
+        if *membership != before {
+            self.save_managers();
+            self.use_managers();
+        }
+    }
+
+    /// Passes the managers' addresses to the worker and the manager.
+    fn use_managers(&self) {
+        let membership = &self.identity.membership;
+        let mut listen = None;
+        if let ManagerState::Running(manager) = &self.manager {
+            listen = Some(manager.view.listen);
+            manager.view.discovery.look_at(membership.manager_addresses());
+        }
+        self.managers.set(addresses(membership, listen));
     }
 
     fn save_managers(&mut self) {
@@ -301,25 +365,41 @@ pub(super) fn member(identity: &Identity, manager: &ManagerState<RunningManager>
 /// This node's own manager first, which is the nearest.
 pub(super) fn addresses(membership: &Membership, listen: Option<SocketAddr>) -> Vec<String> {
     let own = listen.map(|listen| address::own(listen).to_string());
-    own.into_iter()
-        .chain(membership.managers.iter().cloned())
-        .collect()
+    own.into_iter().chain(membership.manager_addresses()).collect()
 }
 
 /// What happens next to the manager by itself; nothing, if there is none.
-async fn next(manager: &mut ManagerState<RunningManager>, node: &NodeId) -> Input {
+async fn next(
+    manager: &mut ManagerState<RunningManager>,
+    identity: &Identity,
+    live: &Arc<LiveCredentials>,
+) -> Input {
     match manager {
         ManagerState::None => std::future::pending().await,
         ManagerState::Running(manager) => {
             let view = manager.view.clone();
             tokio::select! {
                 end = manager.ended() => Input::ManagerEnded(end),
-                () = view.stranded(node) => Input::Stranded,
+                renewed = removed(&view, identity, live) => Input::MemberRemoved(Box::new(renewed)),
             }
         }
         ManagerState::Failed(failure) => {
             sleep_until(failure.again_at).await;
             Input::StartAgain
+        }
+    }
+}
+
+/// Asks the other managers whenever this one has no leader, and returns once their leader does not list it as a member.
+async fn removed(view: &ManagerView, identity: &Identity, live: &Arc<LiveCredentials>) -> Renewed {
+    let membership = &identity.membership;
+    loop {
+        view.stranded().await;
+        if let Ok(others) = Managers::new(membership.manager_addresses(), live, &membership.cluster)
+            && let Ok(renewed) = renew(identity, &others, None).await
+            && !renewed.members.contains(&view.discovery.raft_id())
+        {
+            return renewed;
         }
     }
 }

@@ -8,13 +8,13 @@ use crate::config::NodeConfig;
 use crate::files::make_dir;
 use crate::gate::Door;
 use crate::identity::{Identity, Membership};
+use crate::location::{Configured, Location};
 use crate::resolver::NodeResolver;
 use shoal_agent_runtime::Runtime;
 use shoal_api::identity::{JoinToken, LiveCredentials};
-use shoal_core::model::{NodeId, Role};
 use shoal_manager::StopReason;
 use shoal_manager::driver::{Ended, Handle};
-use shoal_manager::{Manager, ManagerConfig, prepare_joining};
+use shoal_manager::{Discovery, Manager, ManagerConfig, prepare_joining};
 use std::fs;
 use std::io;
 use std::net::SocketAddr;
@@ -137,6 +137,7 @@ impl EndKind {
 #[derive(Clone, Debug)]
 pub(super) struct ManagerView {
     pub(super) listen: SocketAddr,
+    pub(super) discovery: Discovery,
     handle: Handle,
     /// Why the cluster does not take it.
     problem: watch::Receiver<Option<String>>,
@@ -147,9 +148,9 @@ impl ManagerView {
         &self.handle
     }
 
-    /// Waits until this member knows that it is to be none any more and has heard no leader for a while. The others may have
-    /// removed it without its knowledge, and wait for another manager here if the node was promoted again.
-    pub(super) async fn stranded(&self, node: &NodeId) {
+    /// Waits until this member has a state and has heard no leader for a while. The others may have removed it without its
+    /// knowledge, and wait for another manager here if the node was promoted again.
+    pub(super) async fn stranded(&self) {
         let mut leader = self.handle.leader();
         loop {
             if leader.wait_for(|now| now.leader.is_none()).await.is_err() {
@@ -157,11 +158,7 @@ impl ManagerView {
                 return std::future::pending().await;
             }
             let back = leader.wait_for(|now| now.leader.is_some());
-            let is_demoted = || {
-                let view = self.handle.view();
-                view.node(node).is_some_and(|node| node.spec.role == Role::Worker)
-            };
-            if timeout(STRANDED, back).await.is_err() && is_demoted() {
+            if timeout(STRANDED, back).await.is_err() && self.handle.view().cluster().is_some() {
                 return;
             }
         }
@@ -191,23 +188,22 @@ impl ManagerState<RunningManager> {
 impl ManagerSite {
     /// The listener of a member's manager.
     pub(super) async fn listen(&self, membership: &Membership) -> Result<Bound, RolesError> {
-        bind(membership.listen.unwrap_or(self.config.listen)).await
+        bind(Configured::now(membership, self.config.listen).listen).await
     }
 
     pub(super) async fn start(
         &self,
         identity: &Identity,
         live: &Arc<LiveCredentials>,
+        location: &Location,
         (listener, listen): Bound,
     ) -> Result<RunningManager, RolesError> {
-        let membership = &identity.membership;
-        let found = address::found(&membership.managers);
-        let others = membership.managers.iter().cloned();
+        let others = identity.membership.manager_addresses().into_iter();
         let config = ManagerConfig {
             folder: self.config.state("raft"),
             credentials: identity.credentials.clone(),
             live: Arc::clone(live),
-            address: address::of_manager(membership.advertise.as_deref(), listen, found),
+            address: location.manager_address(listen),
             // Itself last: it can answer once it leads or knows who does.
             managers: others.chain([address::own(listen).to_string()]).collect(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
@@ -226,6 +222,7 @@ impl ManagerSite {
         Ok(RunningManager {
             view: ManagerView {
                 listen,
+                discovery: manager.discovery().clone(),
                 handle: manager.handle().clone(),
                 problem: manager.problem(),
             },

@@ -6,10 +6,11 @@ use super::autolock::KeyLock;
 use super::keeper::{Keeper, Member, addresses, member};
 use super::manager::{Bound, End, ManagerSite, ManagerState};
 use super::own::OwnManager;
+use super::reconnect::ReconnectCall;
 use super::{NodeStatus, Roles, RolesError};
-use crate::address;
 use crate::gate::Door;
 use crate::identity::{Identity, Membership};
+use crate::location::Location;
 use shoal_api::call::Managers;
 use shoal_api::identity::LiveCredentials;
 use shoal_api::v1::Node;
@@ -19,10 +20,9 @@ use shoal_worker::dial::Dial;
 use shoal_worker::local::NodeFacts;
 use shoal_worker::network::NodeSide;
 use shoal_worker::{Contact, Worker, WorkerConfig};
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
@@ -37,6 +37,7 @@ pub(super) struct Running {
     /// For workers and for managers, where this node is one.
     pub(super) tokens: (String, String),
     pub(super) managers: Managers,
+    pub(super) reconnect: mpsc::Sender<ReconnectCall>,
     worker: Worker,
     stop: CancellationToken,
     keeper: JoinHandle<()>,
@@ -60,9 +61,10 @@ impl Roles {
     ) -> Result<Running, RolesError> {
         let site = self.site();
         let live = LiveCredentials::new(&identity.credentials)?;
+        let location = Location::find(&identity.membership, self.config.listen).await;
         let (mut manager, mut tokens, mut listen) = (ManagerState::None, Default::default(), None);
         if let Some(bound) = listener.filter(|_| site.is_prepared()) {
-            match site.start(&identity, &live, bound).await {
+            match site.start(&identity, &live, &location, bound).await {
                 Ok(started) => {
                     (tokens, listen) = (started.tokens.clone(), Some(started.view.listen));
                     manager = ManagerState::Running(started);
@@ -86,7 +88,7 @@ impl Roles {
         let role = watch::Sender::new(membership.role);
         let started = async {
             let managers = Managers::new(addresses(membership, listen), &live, &membership.cluster)?;
-            let worker = self.start_worker(membership, listen, role.subscribe(), managers.clone());
+            let worker = self.start_worker(membership, &location, role.subscribe(), managers.clone());
             Ok((worker.await?, managers))
         };
         let (worker, managers) = match started.await {
@@ -100,7 +102,11 @@ impl Roles {
             }
         };
         self.worker.send_replace(Some(worker.view()));
+        let (reconnect, reconnects) = mpsc::channel(1);
         let keeper = Keeper {
+            location,
+            reported: worker.identity(),
+            reconnects,
             site,
             live,
             managers: managers.clone(),
@@ -117,6 +123,7 @@ impl Roles {
             member: keeper.member.subscribe(),
             tokens,
             managers,
+            reconnect,
             worker,
             keeper: tokio::spawn(keeper.run(stop.clone())),
             stop,
@@ -126,7 +133,7 @@ impl Roles {
     async fn start_worker(
         &self,
         membership: &Membership,
-        listen: Option<SocketAddr>,
+        location: &Location,
         role: watch::Receiver<Role>,
         managers: Managers,
     ) -> Result<Worker, RolesError> {
@@ -138,15 +145,11 @@ impl Roles {
             state_dir: self.config.state_dir.clone(),
             run_dir: self.config.run_dir.clone(),
         };
-        let found = address::found(&membership.managers);
-        let advertised = match (membership.data_path, &membership.advertise) {
-            (None, Some(advertise)) => address::resolve(advertise).await,
-            (data_path, _) => data_path,
-        };
         let config = WorkerConfig {
             state_dir: self.config.state("worker"),
             facts,
-            address: address::of_node(advertised, listen, found),
+            hostname: location.hostname.clone(),
+            address: location.node_address(membership.role),
             node: membership.node.clone(),
             labels: self.config.labels.clone(),
             generic: self.config.generic_resources.clone(),

@@ -43,10 +43,10 @@ fn a_worker_takes_its_part_of_a_service() -> Result<()> {
         said.contains("(worker)") && said.contains("198.51.100.11:2377"),
         "{said}"
     );
-    let again = join(two, one, "worker").unwrap_err();
+    let again = join(two, one, "manager")?;
     ensure!(
-        format!("{again:#}").contains("already belongs to cluster"),
-        "{again:#}"
+        again.contains("already belongs to cluster") && again.contains("as a worker"),
+        "{again}"
     );
     finish(hosts)
 }

@@ -12,6 +12,7 @@ mod encrypted;
 mod examples;
 mod faults;
 mod host_users;
+mod identity;
 mod images;
 mod init_flags;
 mod joining;

@@ -82,6 +82,7 @@ async fn in_session(folder: &Path, programs: &Path, net: NetConfig) -> Outcome<(
     })
     .await?;
     let config = WorkerConfig {
+        hostname: "example".to_owned(),
         state_dir: folder.join("worker"),
         facts: NodeFacts {
             node_id: node().to_string(),

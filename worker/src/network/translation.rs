@@ -60,6 +60,11 @@ pub(crate) struct Translation {
     tables: Tables,
     /// The revision at which the managers last changed something in them.
     changed: Revision,
+    /// The position of the managers' tables.
+    at: Position,
+    /// The overlay's revisions only grow, but positions go back when the managers are restored from a backup. So each restore
+    /// raises what is added to a position's epoch to make its revision.
+    epoch_offset: u64,
 }
 
 impl Translation {
@@ -81,6 +86,8 @@ impl Translation {
                 ..Tables::default()
             },
             changed: Revision::default(),
+            at,
+            epoch_offset: 0,
             side,
         };
         translation.update(at, &whole(known));
@@ -93,13 +100,14 @@ impl Translation {
 
     /// Up to where the tables are in force if the kernel has those of this revision: later ones may have changed nothing.
     pub(crate) fn position(&self, in_kernel: Revision) -> Position {
-        let is_current = in_kernel >= self.changed;
-        let Revision { epoch, index } = if is_current {
-            self.tables.revision
-        } else {
-            in_kernel
-        };
-        Position { epoch, index }
+        if in_kernel >= self.changed {
+            return self.at;
+        }
+        let epoch = in_kernel.epoch.checked_sub(self.epoch_offset);
+        epoch.map_or_else(Position::default, |epoch| Position {
+            epoch,
+            index: in_kernel.index,
+        })
     }
 
     /// What the overlay shall have; what did not change is shared with what was given before.
@@ -109,8 +117,11 @@ impl Translation {
 
     /// The managers said something new. False where the overlay's tables stay as they are.
     pub(crate) fn update(&mut self, at: Position, diff: &TablesDiff) -> bool {
+        if at < std::mem::replace(&mut self.at, at) {
+            self.epoch_offset = self.tables.revision.epoch + 1;
+        }
         let revision = Revision {
-            epoch: at.epoch,
+            epoch: at.epoch + self.epoch_offset,
             index: at.index,
         };
         let changed = self.tables.revision.epoch != revision.epoch || !diff.is_empty();

@@ -3,7 +3,7 @@
 //! Parts of a large change are collected before they are applied; while one is being written to disk no
 //! further one is read, so that a slow disk holds back the manager and not the heartbeats.
 
-use super::{Leaving, SessionParts};
+use super::{Leaving, Resume, SessionParts};
 use crate::assignment::{Position, UpdateRefusal};
 use crate::clock;
 use crate::crash;
@@ -81,7 +81,12 @@ pub(super) struct Conversation<'a> {
     up: mpsc::Sender<v1::SessionUp>,
     down: Streaming<v1::SessionDown>,
     heartbeat: Interval,
-    model_version: u32,
+    /// This node's address when the session was opened.
+    own_address: String,
+    /// Identifies the last assignments that were received.
+    received: Resume,
+    /// The kernel's tables are of a history that the cluster does not have.
+    has_foreign_tables: bool,
     said: Option<Said>,
     sequence: u64,
     joiner: AssignmentsJoiner,
@@ -98,11 +103,17 @@ impl<'a> Conversation<'a> {
             .max_encoding_message_size(MAX_MESSAGE_BYTES);
         let (up, queue) = mpsc::channel(UP_QUEUE);
         let description = parts.description.borrow().clone();
+        let own_address = description.address.clone();
+        let resume = *parts.resume.borrow();
+        let membership = parts.membership.borrow().position();
         let hello = v1::Hello {
             api_version: API_VERSION,
             description: Some(description.into()),
             held: Some(position_to_wire(held(parts).await)),
-            resume_version: parts.resume_version.load(Ordering::Relaxed),
+            // A manager of an earlier release names no history, and would not notice another one.
+            resume_version: if resume.history == 0 { 0 } else { resume.version },
+            history: resume.history,
+            membership: membership.map(position_to_wire),
         };
         send(&up, Up::Hello(hello)).await?;
         let opened = tokio::time::timeout(WELCOME_TIMEOUT, async {
@@ -120,6 +131,9 @@ impl<'a> Conversation<'a> {
             Some(Down::End(end)) => return Err(ended(end)),
             Some(_) | None => return Err(Fate::Broken("the manager did not welcome this node".to_owned())),
         };
+        if welcome.history_changed {
+            start_over(parts).await?;
+        }
         tokio::spawn(tell_start(containers, Arc::clone(&parts.start_is_known)));
         Ok(Self {
             parts,
@@ -127,7 +141,12 @@ impl<'a> Conversation<'a> {
             up,
             down,
             heartbeat: interval(period(welcome.heartbeat_period_ns)),
-            model_version: welcome.model_version,
+            own_address,
+            received: Resume {
+                version: welcome.model_version,
+                history: 0,
+            },
+            has_foreign_tables: welcome.history_changed,
             said: None,
             sequence: 0,
             joiner: AssignmentsJoiner::default(),
@@ -136,8 +155,12 @@ impl<'a> Conversation<'a> {
         })
     }
 
-    pub(super) async fn run(&mut self) -> Fate {
-        let fate = self.talk().await;
+    /// Runs the session until it ends, or until `manager_lost` returns.
+    pub(super) async fn run(&mut self, manager_lost: impl Future<Output = ()>) -> Fate {
+        let fate = tokio::select! {
+            fate = self.talk() => fate,
+            () = manager_lost => Fate::Broken("the manager's machine is unreachable".to_owned()),
+        };
         self.unsay();
         fate
     }
@@ -174,6 +197,10 @@ impl<'a> Conversation<'a> {
                 }
                 Ok(()) = description.changed() => {
                     let now = description.borrow_and_update().clone();
+                    if now.address != self.own_address {
+                        // The connection may use the old address, and would stay silent until its keep-alive fails.
+                        return Fate::Broken("this node has a new address".to_owned());
+                    }
                     self.tell(Up::Description(now.into())).await
                 }
             };
@@ -188,7 +215,11 @@ impl<'a> Conversation<'a> {
     }
 
     async fn beat(&self) -> Result<(), Fate> {
-        let in_force = Some(position_to_wire((self.parts.in_force)()));
+        let in_force = match self.has_foreign_tables {
+            true => Position::default(),
+            false => (self.parts.in_force)(),
+        };
+        let in_force = Some(position_to_wire(in_force));
         self.tell(Up::Heartbeat(v1::Heartbeat { in_force })).await
     }
 
@@ -264,13 +295,14 @@ impl<'a> Conversation<'a> {
     }
 
     async fn assignments(&mut self, part: v1::Assignments) -> Result<(), Fate> {
+        self.received.history = part.history;
         let whole = match self.joiner.take(part) {
             Ok(Some(whole)) => whole,
             Ok(None) => return Ok(()),
             Err(malformed) => return Err(Fate::Broken(format!("assignments: {malformed}"))),
         };
         // Until it is known to be in force.
-        self.parts.resume_version.store(0, Ordering::Relaxed);
+        self.parts.resume.send_replace(Resume::default());
         let (answer, applying) = oneshot::channel();
         let message = Message::Update(Box::new(wire::update(whole)), answer);
         let sent = self.parts.supervisor.send(message).await;
@@ -283,9 +315,8 @@ impl<'a> Conversation<'a> {
         let now = Instant::now();
         self.resync = match result {
             Ok(()) => {
-                self.parts
-                    .resume_version
-                    .store(self.model_version, Ordering::Relaxed);
+                self.parts.resume.send_replace(self.received);
+                self.has_foreign_tables = false;
                 None
             }
             Err(Refused::Order(refusal @ UpdateRefusal::Older { .. })) => {
@@ -307,6 +338,15 @@ impl<'a> Conversation<'a> {
             None => Ok(()),
         }
     }
+}
+
+/// Forgets every position, so that the restored cluster's state is accepted even if it is older. Tasks run on until it arrives.
+async fn start_over(parts: &SessionParts) -> Result<(), Fate> {
+    tracing::warn!("the managers were restored from an older copy: this node resynchronises fully");
+    parts.resume.send_replace(Resume::default());
+    parts.membership.send_replace(Membership::Unknown);
+    let sent = parts.supervisor.send(Message::ForgetPosition).await;
+    sent.or(Err(Fate::Broken("the worker is stopping".to_owned())))
 }
 
 /// The answer to the update that is being applied; never, if there is none.

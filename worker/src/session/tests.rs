@@ -92,6 +92,7 @@ async fn rig() -> Rig {
         while let Some(message) = messages.recv().await {
             match message {
                 Message::Position(answer) => drop(answer.send(set.at)),
+                Message::ForgetPosition => set.at = Position::default(),
                 Message::Update(update, answer) => {
                     let taken = set.apply((*update).clone()).map(drop).map_err(Refused::Order);
                     seen.send(*update).await.unwrap();
@@ -114,7 +115,7 @@ async fn rig() -> Rig {
         membership: watch::Sender::default(),
         leaving: watch::Sender::default().subscribe(),
         start_is_known: Arc::default(),
-        resume_version: Arc::default(),
+        resume: watch::Sender::default(),
     };
     tokio::spawn(keep_open(parts, link));
     Rig {
@@ -127,6 +128,10 @@ async fn rig() -> Rig {
 
 impl Rig {
     async fn accept(&mut self) -> (Held, v1::Hello) {
+        self.welcome(false).await
+    }
+
+    async fn welcome(&mut self, history_changed: bool) -> (Held, v1::Hello) {
         let mut held = within(self.sessions.recv()).await.unwrap();
         let Up::Hello(hello) = held.next().await else {
             panic!("a session begins with its hello");
@@ -134,6 +139,7 @@ impl Rig {
         held.tell(Down::Welcome(v1::Welcome {
             heartbeat_period_ns: 100_000_000,
             model_version: 7,
+            history_changed,
             ..v1::Welcome::default()
         }))
         .await;
@@ -187,6 +193,7 @@ fn part(prev: Option<u64>, index: u64, removed: &[&str], last: bool) -> Down {
         removed_tasks: removed.iter().map(|id| (*id).to_owned()).collect(),
         last,
         tables: None,
+        history: 100 + index,
     })
 }
 
@@ -256,6 +263,21 @@ async fn only_the_first_session_asks_for_everything() {
     held.tell(Down::End(end)).await;
     let (_held, hello) = rig.accept().await;
     assert_eq!((hello.held.unwrap().index, hello.resume_version), (5, 7));
+    assert_eq!(hello.history, 105);
+}
+
+#[tokio::test]
+async fn a_restored_cluster_replaces_newer_assignments() {
+    let mut rig = rig().await;
+    let (held, _) = rig.accept().await;
+    held.tell(part(None, 9, &[], true)).await;
+    drop(held);
+    let (held, hello) = rig.welcome(true).await;
+    assert_eq!(hello.held.unwrap().index, 9);
+    held.tell(part(None, 4, &[], true)).await;
+    drop(held);
+    let (_held, hello) = rig.accept().await;
+    assert_eq!((hello.held.unwrap().index, hello.history), (4, 104));
 }
 
 #[tokio::test]

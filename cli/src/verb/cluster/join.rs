@@ -1,9 +1,14 @@
 //! `shoal cluster join`: makes the node whose daemon is asked a member of a cluster that exists.
 //!
-//! The token decides the role. A refusal leaves the node as it was.
+//! The token decides the role. A refusal leaves the node as it was. A member only learns the managers' new addresses.
 
 use super::Client;
-use crate::{failure::usage, output::print, verb::node::AvailabilityArg, wire::refused};
+use crate::{
+    failure::usage,
+    output::{note, print},
+    verb::node::AvailabilityArg,
+    wire::refused,
+};
 use anyhow::Result;
 use shoal_api::{identity::JoinToken, v1};
 
@@ -12,8 +17,8 @@ const PORT: u16 = 2377;
 
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct JoinArgs {
-    /// Join token, as `shoal cluster join-token` on a manager prints it
-    #[arg(long)]
+    /// Join token, as `shoal cluster join-token` on a manager prints it (a member needs none)
+    #[arg(long, default_value = "", hide_default_value = true)]
     token: String,
     /// Address to listen on if this node becomes a manager, IP|INTERFACE[:PORT] (the daemon's setting if not given)
     #[arg(long, value_name = "ADDRESS", default_value = "", hide_default_value = true)]
@@ -53,20 +58,19 @@ fn manager(text: &str) -> Result<String, String> {
 
 pub(crate) async fn run(client: &Client, args: JoinArgs) -> Result<()> {
     // Said before a daemon is asked: a token that was cut while it was copied is the usual fault.
-    let token: JoinToken = args
-        .token
-        // From `$(cat FILE)`, if Windows saved the file.
-        .trim_start_matches('\u{feff}')
-        .parse()
-        .map_err(|error| usage(format!("--token: {error}")))?;
+    // The byte-order mark is from `$(cat FILE)`, if Windows saved the file.
+    let token = Some(args.token.trim_start_matches('\u{feff}')).filter(|token| !token.is_empty());
+    let token = token.map(|token| token.parse::<JoinToken>()).transpose();
+    let token = token.map_err(|error| usage(format!("--token: {error}")))?;
     let connection = client.connect().await?;
     let request = v1::JoinClusterRequest {
-        token: token.to_string(),
+        token: token.map(|token| token.to_string()).unwrap_or_default(),
         managers: args.managers,
         listen_address: args.listen_addr,
         advertise_address: args.advertise_addr,
         data_path_address: args.data_path_addr,
         availability: args.availability.wire().into(),
+        reconnect: true,
     };
     let joined = connection.bootstrap().join(request).await;
     let joined = joined.map_err(refused)?.into_inner();
@@ -74,6 +78,15 @@ pub(crate) async fn run(client: &Client, args: JoinArgs) -> Result<()> {
         v1::Role::Manager => "manager",
         v1::Role::Worker | v1::Role::Unspecified => "worker",
     };
+    if joined.reconnected {
+        for problem in &joined.problems {
+            note(&format!("Not ready yet: {problem}"));
+        }
+        return print(&format!(
+            "This node ({}) already belongs to cluster {} as a {role}. It now also uses the given addresses.\n",
+            joined.node_id, joined.cluster_id
+        ));
+    }
     print(&format!(
         "This node ({}) joined cluster {} as a {role}.\n",
         joined.node_id, joined.cluster_id

@@ -231,3 +231,22 @@ fn a_key_is_recorded_once() {
     assert_eq!(nodes.node(&first).key_digest, Some([7; 32]));
     assert_eq!(nodes.world.plan(&shown).unwrap().0, []);
 }
+
+#[test]
+fn managers_may_swap_their_addresses() {
+    let (mut nodes, first) = Nodes::new();
+    let second = nodes.join(Role::Manager);
+    nodes.world.carry_out(&announced(&first, 1, "a:1"));
+    nodes.world.carry_out(&announced(&second, 2, "b:1"));
+    nodes.refused(&announced(&first, 1, "b:1"), "has the address b:1 already");
+    for (id, address) in [(&first, "b"), (&second, "a")] {
+        nodes.change(id, |node| {
+            node.description = Some(NodeDescription {
+                address: address.to_owned(),
+                ..NodeDescription::default()
+            });
+        });
+    }
+    nodes.world.carry_out(&announced(&first, 1, "b:1"));
+    nodes.world.carry_out(&announced(&second, 2, "a:1"));
+}

@@ -160,3 +160,26 @@ async fn a_manager_that_comes_back_elsewhere_is_found() {
     .await;
     cluster.stop().await;
 }
+
+#[tokio::test]
+async fn managers_that_have_all_moved_need_one_address() {
+    let mut cluster = Cluster::of(3).await;
+    let credentials: Vec<_> = cluster.managers.iter().map(|it| it.credentials.clone()).collect();
+    for manager in cluster.managers.drain(..) {
+        manager.stop().await;
+    }
+    let (mut first, mut starting) = (None, Vec::new());
+    for (state, credentials) in cluster.states.iter().zip(credentials) {
+        let listener = crate::testing::listen_alone().await;
+        let first = first.get_or_insert(listener.local_addr().unwrap().to_string());
+        starting.push(TestManager::start_at(
+            state.path(),
+            credentials,
+            listener,
+            vec![first.clone()],
+        ));
+    }
+    cluster.managers = futures::future::join_all(starting).await;
+    cluster.vote(3).await;
+    cluster.stop().await;
+}

@@ -355,7 +355,8 @@ async fn a_worker_that_reconnects_is_sent_only_what_it_missed() {
     let mut session = Session::open(own.clone()).await;
     control.create_service(joining("early", &[])).await.unwrap();
     session.task().await;
-    let held = first_assignments(Session::open(own.clone()).await).await.position;
+    let first = first_assignments(Session::open(own.clone()).await).await;
+    let (held, history) = (first.position, first.history);
     let mut session = Session::open(own.clone()).await;
     control.create_service(joining("late", &[])).await.unwrap();
     Told::default()
@@ -363,12 +364,20 @@ async fn a_worker_that_reconnects_is_sent_only_what_it_missed() {
         .await;
 
     let ours = shoal_core::store::ENTRY_VERSION;
-    for (resume_version, prev, services) in [(ours, held, 1), (ours - 1, None, 2), (0, None, 2)] {
+    for (resume_version, history, prev, services) in [
+        (ours, history, held, 1),
+        (ours - 1, history, None, 2),
+        (0, history, None, 2),
+        (ours, history + 1, None, 2),
+        (ours, 0, None, 2),
+    ] {
         let hello = v1::Hello {
             api_version: 1,
             description: Some(description("one")),
             held,
             resume_version,
+            history,
+            membership: None,
         };
         let sent = first_assignments(Session::greet(own.clone(), hello).await.unwrap()).await;
         assert_eq!((sent.prev, sent.full), (prev, prev.is_none()));
@@ -376,6 +385,30 @@ async fn a_worker_that_reconnects_is_sent_only_what_it_missed() {
             (sent.tasks.len(), sent.tables.unwrap().services.len()),
             (2, services)
         );
+    }
+    manager.stop().await;
+}
+
+#[tokio::test]
+async fn a_worker_that_is_ahead_of_the_cluster_starts_over_unless_its_epoch_is_newer() {
+    let state = tempfile::tempdir().unwrap();
+    let manager = TestManager::found(state.path()).await;
+    let own = manager.client(&manager.credentials).await.unwrap();
+    let hello = |epoch, model_version| v1::Hello {
+        api_version: 1,
+        description: Some(v1::NodeDescription {
+            model_version,
+            ..description("one")
+        }),
+        held: Some(v1::Position { epoch, index: 999 }),
+        ..v1::Hello::default()
+    };
+    let mut session = Session::greet(own.clone(), hello(0, 12)).await.unwrap();
+    assert!(matches!(session.next().await, Down::Welcome(welcome) if welcome.history_changed));
+    assert!(first_assignments(session).await.full);
+    for refused in [hello(1, 12), hello(0, 11)] {
+        let refusal = Session::greet(own.clone(), refused).await.err().unwrap();
+        assert!(details_of(&refusal).hint.contains("cluster recover"), "{refusal}");
     }
     manager.stop().await;
 }

@@ -501,3 +501,15 @@ fn a_full_message_becomes_what_is_different_in_it() {
     applied.apply(&diff);
     assert_eq!(applied, sketch.tables());
 }
+
+#[test]
+fn revisions_grow_when_a_restore_sets_the_position_back() {
+    let mut translation = translated_from(&Sketch::new());
+    translation.update(at(9), &TablesDiff::default());
+    let before = translation.tables().revision;
+    assert!(translation.update(at(4), &TablesDiff::default()));
+    let after = translation.tables().revision;
+    assert!(after > before);
+    assert_eq!(translation.position(before), Position::default());
+    assert_eq!(translation.position(after), at(4));
+}

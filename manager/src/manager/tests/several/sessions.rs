@@ -21,7 +21,6 @@ impl Worker {
         let channel = cluster.managers[with].client(credentials).await.unwrap();
         let (up, sent) = mpsc::channel(16);
         let hello = v1::Hello {
-            resume_version: 0,
             api_version: 1,
             description: Some(v1::NodeDescription {
                 hostname: format!("host-{node}"),
@@ -33,7 +32,7 @@ impl Worker {
                 }),
                 ..v1::NodeDescription::default()
             }),
-            held: None,
+            ..v1::Hello::default()
         };
         let said = |up| v1::SessionUp { up: Some(up) };
         up.send(said(Up::Hello(hello))).await.unwrap();

@@ -1,0 +1,88 @@
+//! Postpones evictions after most managers have moved to other addresses.
+//!
+//! The other nodes then fall silent although their tasks run, until an operator has pointed each at the new addresses. They
+//! count as unknown meanwhile: they keep their tasks and get no new ones.
+
+use super::{Draft, sessions::set_state, watched};
+use crate::{
+    liveness::Liveness,
+    model::{Node, NodeId, NodeState, Timestamp},
+    store::{Event, Object, StoreView},
+};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+/// Time for an operator to run a command on every node.
+const GRACE: Duration = Duration::from_secs(600);
+
+/// The status message of such a node. A new leader recognises the node by it.
+const MESSAGE: &str =
+    "silent since the managers moved: run `shoal cluster join MANAGER_ADDRESS` on this node";
+
+#[derive(Debug, Default)]
+pub(super) struct MovedManagers {
+    /// When each manager last changed its address under this leader.
+    moved: BTreeMap<NodeId, Timestamp>,
+    /// Nodes that have not been heard since.
+    awaited: BTreeSet<NodeId>,
+    until: Timestamp,
+}
+
+impl MovedManagers {
+    /// Continues the wait that an earlier leader began.
+    pub(super) fn of(view: &StoreView) -> Self {
+        let mut waiting = Self::default();
+        for node in view.nodes().filter(|node| node.status.message == MESSAGE) {
+            waiting.awaited.insert(node.id.clone());
+            waiting.until = waiting.until.max(node.status.at.after(GRACE));
+        }
+        waiting
+    }
+
+    pub(super) fn observe(&mut self, view: &StoreView, event: &Event) {
+        let (Object::Node(new), Some(Object::Node(old))) = (&event.object, &event.old) else {
+            return;
+        };
+        if address(old).zip(address(new)).is_none_or(|(old, new)| old == new) {
+            return;
+        }
+        let now = view.now();
+        self.moved.retain(|_, at| now < at.after(GRACE));
+        self.moved.insert(new.id.clone(), now);
+        if self.moved.len() * 2 > view.nodes().filter(|node| node.manager.is_some()).count() {
+            self.awaited = watched(view).collect();
+            self.until = now.after(GRACE);
+        }
+    }
+
+    pub(super) fn heard(&mut self, node: &NodeId) {
+        self.awaited.remove(node);
+    }
+
+    /// Marks the awaited nodes that are overdue as unknown and extends their deadline. Returns the nodes that changed.
+    pub(super) fn postpone(
+        &mut self,
+        draft: &mut Draft<'_>,
+        liveness: &mut Liveness,
+        period: Duration,
+    ) -> Vec<NodeId> {
+        if draft.now >= self.until {
+            self.awaited.clear();
+            return Vec::new();
+        }
+        let mut overdue = liveness.before(draft.now);
+        overdue.retain(|node| self.awaited.contains(node));
+        for node in &overdue {
+            liveness.heard(node, draft.now, period);
+        }
+        overdue.retain(|node| set_state(draft, node, NodeState::Unknown, MESSAGE));
+        overdue
+    }
+}
+
+fn address(node: &Node) -> Option<&str> {
+    let manager = node.manager.as_ref()?;
+    Some(manager.address.as_str()).filter(|address| !address.is_empty())
+}

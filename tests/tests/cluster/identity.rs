@@ -1,0 +1,123 @@
+//! Nodes whose addresses, names, roles or histories change without the cluster being asked.
+
+use super::{cluster, finish, leader, managers::wait_manager, named, wait_nodes};
+use anyhow::{Context, Result, ensure};
+use shoal_tests::{Host, Lan, PATIENCE, SLEEP, until};
+
+/// Replaces a host's address, as DHCP does.
+fn renumber(host: &Host, number: usize) -> Result<()> {
+    host.run("ip", "address flush dev lan")?;
+    host.run("ip", &format!("address add 198.51.100.{number}/24 dev lan"))?;
+    host.run("ip", "route add default via 198.51.100.1").map(drop)
+}
+
+fn wait_output(host: &Host, command: &str, expect: &str) -> Result<()> {
+    let words: Vec<&str> = command.split(' ').collect();
+    until(&format!("`{command}` to print {expect:?}"), PATIENCE, || {
+        let output = host.shoal(&words)?;
+        ensure!(output.contains(expect), "{output}");
+        Ok(())
+    })
+    .with_context(|| host.daemon_log())
+}
+
+#[test]
+fn a_running_node_follows_its_address_and_name_but_takes_no_other_nodes() -> Result<()> {
+    let lan = Lan::new()?;
+    let mut hosts = cluster(&lan, &["one"], &["two"])?;
+    renumber(&hosts[1], 112)?;
+    hosts[1].run("hostname", "second")?;
+    wait_output(&hosts[0], "node inspect second", "198.51.100.112")?;
+    hosts[1].run("hostname", "one")?;
+    wait_output(&hosts[0], "node inspect second", "belongs to node")?;
+    hosts[1].set_daemon_args(&["--advertise", "198.51.100.11"]);
+    hosts[1].kill_daemon()?;
+    hosts[1].spawn_daemon()?;
+    wait_output(&hosts[1], "cluster info", "address 198.51.100.11 belongs to node")?;
+    wait_output(
+        &hosts[0],
+        "node inspect --format {{.Status.Addr}} one",
+        "198.51.100.11",
+    )?;
+    finish(hosts)
+}
+
+#[test]
+fn members_are_pointed_at_managers_that_have_all_moved() -> Result<()> {
+    let lan = Lan::new()?;
+    let hosts = cluster(&lan, &["one", "two", "three"], &["four"])?;
+    hosts[0].create("web", &["--constraint", "node.hostname==four"], &SLEEP)?;
+    let before = hosts[0].running("web", 1)?;
+    // No manager may learn another's new address by itself.
+    lan.net.run("ip", "link set lan down")?;
+    for (index, host) in hosts[..3].iter().enumerate() {
+        renumber(host, 101 + index)?;
+    }
+    lan.net.run("ip", "link set lan up")?;
+    hosts[3].shoal_fails(1, &["cluster", "join", "198.51.100.101:9"])?;
+    for host in &hosts[1..] {
+        host.shoal(&["cluster", "join", "198.51.100.101"])?;
+    }
+    for (name, address) in [("one", "101:2377"), ("two", "102:2377"), ("three", "103:2377")] {
+        wait_output(&hosts[0], &format!("node inspect {name}"), address)?;
+    }
+    wait_nodes(&hosts[0], 4)?;
+    let after = hosts[0].running("web", 1)?;
+    ensure!(before == after, "{before:?} became {after:?}");
+    finish(hosts)
+}
+
+#[test]
+fn a_manager_returns_that_was_demoted_and_promoted_while_it_was_down() -> Result<()> {
+    let lan = Lan::new()?;
+    let mut hosts = cluster(&lan, &["one", "two", "three"], &[])?;
+    hosts[2].kill_daemon()?;
+    hosts[0].shoal(&["node", "demote", "three"])?;
+    wait_manager(&hosts[0], "three", &[""])?;
+    hosts[0].shoal(&["node", "promote", "three"])?;
+    hosts[2].spawn_daemon()?;
+    wait_manager(&hosts[0], "three", &["Reachable"]).with_context(|| hosts[2].daemon_log())?;
+    wait_output(&hosts[2], "node ls", "three")?;
+    finish(hosts)
+}
+
+#[test]
+fn a_worker_follows_a_manager_that_was_restored_from_a_backup() -> Result<()> {
+    let lan = Lan::new()?;
+    let mut hosts = cluster(&lan, &["one"], &["two"])?;
+    let on_two = |port| ["--constraint", "node.hostname==two", "--publish", port];
+    let state = hosts[0].state_dir().display().to_string();
+    hosts[0].kill_daemon()?;
+    hosts[0].run("cp", &format!("-a {state}/raft {state}/backup"))?;
+    hosts[0].start_daemon()?;
+    hosts[0].create("lost", &on_two("8001:80"), &SLEEP)?;
+    hosts[0].running("lost", 1)?;
+    hosts[0].kill_daemon()?;
+    hosts[0].run("rm", &format!("-r {state}/raft"))?;
+    hosts[0].run("mv", &format!("{state}/backup {state}/raft"))?;
+    hosts[0].start_daemon()?;
+    until("the task of the lost history to end", PATIENCE, || {
+        let containers = hosts[1].containers()?;
+        ensure!(containers.is_empty(), "{containers:?}");
+        Ok(())
+    })?;
+    hosts[0].create("new", &on_two("8002:80"), &SLEEP)?;
+    hosts[0].running("new", 1)?;
+    until("the networks to be as desired", PATIENCE, || {
+        hosts[0].shoal(&["network", "verify"])
+    })?;
+    finish(hosts)
+}
+
+#[test]
+fn a_write_moves_to_the_next_leader_when_the_leader_goes_silent() -> Result<()> {
+    let lan = Lan::new()?;
+    let mut hosts = cluster(&lan, &["one", "two", "three"], &[])?;
+    let first = leader(&hosts[0])?;
+    let other = usize::from(first == "one");
+    hosts[other].shoal(&["network", "create", "before"])?;
+    named(&mut hosts, &first)?.run("ip", "link set lan down")?;
+    hosts[other].shoal(&["network", "create", "after"])?;
+    ensure!(leader(&hosts[other])? != first, "{first} still leads");
+    finish(hosts)
+}
