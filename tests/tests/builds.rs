@@ -307,6 +307,7 @@ fn a_build_is_reproducible_and_its_archive_has_the_same_files() -> Result<()> {
     let archive = host.folder().join("made.tar").display().to_string();
     host.shoal(&["image", "save", "-o", &archive, "made:1"])?;
     let other = Host::with_cluster("other")?;
+    other.write_file(&archive, fs::read(&archive)?)?;
     other.shoal(&["image", "load", "-i", &archive])?;
     let unpacked = other.shoal(&list)?;
     ensure!(unpacked == built, "built:\n{built}\nunpacked:\n{unpacked}");

@@ -485,6 +485,7 @@ fn saves_for_others(host: &Host) -> Result<()> {
         ensure!(inspected.contains("sha256:"), "{archive}: {inspected}");
     }
     let there = Host::with_cluster("there")?;
+    there.write_file(&path, stdout)?;
     let loaded = there.shoal(&["image", "load", "-q", "-i", &path])?;
     ensure!(
         loaded.contains("busybox:1") && loaded.contains("r.example/box:2"),
