@@ -123,7 +123,8 @@ pub(super) fn table_node(node: &Node) -> Option<TableNode> {
         address: described.address.parse().ok()?,
         key: described.encryption.map(|encryption| encryption.key),
         next_key: described.encryption.and_then(|encryption| encryption.next_key),
-        down: !is_up(node),
+        // Nodes that fall silent together are `Unknown` for a minute before they are `Down`.
+        down: node.status.state != NodeState::Ready,
     })
 }
 

@@ -40,7 +40,7 @@ pub struct TableNode {
     /// The one that it is about to use instead.
     #[serde(default)]
     pub next_key: Option<PublicKey>,
-    /// Whether the managers have marked it as down.
+    /// Whether the managers have marked it as down or silent.
     #[serde(default)]
     pub down: bool,
 }
