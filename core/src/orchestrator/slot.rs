@@ -245,8 +245,8 @@ pub(super) fn relocate(draft: &mut Draft<'_>, service: &Service, task: &Task, ev
     stop(draft, task, DesiredState::Shutdown, eviction.message());
     // The next task of a container is made once this one has ended, since it gets its files.
     let follows = service.spec.own.is_none() && has_place(draft.view(), service, &task.slot);
-    // A planned move is not a restart, so the restart policy does not prevent it.
-    let is_move = eviction.is_planned() && drain::is_movable(service);
+    // A planned move is not a restart, so the restart policy does not prevent it. A task that lacks a path never ran.
+    let is_move = eviction == Eviction::PathMissing || (eviction.is_planned() && drain::is_movable(service));
     if follows && (is_move || !restart::is_final(&policy, task)) {
         let heritage = moved(draft.view(), service, task);
         create(draft, service, &task.slot, heritage);
