@@ -192,6 +192,7 @@ impl Sessions {
             }
             self.hand_over_address(draft, &id, &mut changed);
         }
+        self.retry_claims(draft, &mut changed);
         let (mut taken, mut used) = (Vec::new(), changed.len());
         while used < budget {
             let Some(batch) = self.batches.front_mut() else {
@@ -232,7 +233,33 @@ impl Sessions {
         for id in &verdicts.down {
             self.hand_over_address(draft, id, &mut changed);
         }
+        self.retry_claims(draft, &mut changed);
         changed
+    }
+
+    /// Gives ready nodes the host names and addresses that they were denied, if one of the `changed` nodes has released them.
+    fn retry_claims(&mut self, draft: &mut Draft<'_>, changed: &mut Vec<NodeId>) {
+        if changed.is_empty() {
+            return;
+        }
+        let is_denied = |(id, claimed): &(&NodeId, &NodeDescription)| {
+            let node = draft
+                .view()
+                .node(id)
+                .filter(|node| node.status.state == NodeState::Ready);
+            let stored = node.and_then(|node| node.description.as_ref());
+            stored.is_some_and(|it| it.address != claimed.address || it.hostname != claimed.hostname)
+        };
+        let denied = self.described.iter().filter(is_denied);
+        let denied: Vec<_> = denied
+            .map(|(id, claimed)| (id.clone(), claimed.clone()))
+            .collect();
+        for (id, claimed) in denied {
+            if turn_node(draft, &id, Turned::Opened(Box::new(claimed))) {
+                changed.push(id.clone());
+                self.hand_over_address(draft, &id, changed);
+            }
+        }
     }
 
     /// A machine that leaves and joins again is another node at the same address. The one that it was, or whoever had the
