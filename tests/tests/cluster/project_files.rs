@@ -16,7 +16,7 @@ x-all: &all
 ";
 
 fn write_project(host: &Host, services: &str) -> Result<()> {
-    host.write_file(FILE, &format!("{ALL}services:\n{services}"))
+    host.write_file(FILE, format!("{ALL}services:\n{services}"))
 }
 
 fn deploy(client: &Host, flags: &[&str]) -> Result<String> {
@@ -50,7 +50,7 @@ fn laptop(lan: &Lan, manager: &Host) -> Result<Host> {
     let laptop = lan.client("laptop")?;
     laptop.write_file(
         "/srv/prod.toml",
-        &manager.shoal(&["cluster", "client-cert", "--name", "me"])?,
+        manager.shoal(&["cluster", "client-cert", "--name", "me"])?,
     )?;
     laptop.shoal(&["context", "import", "prod", "/srv/prod.toml"])?;
     Ok(laptop)
