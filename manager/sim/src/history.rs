@@ -206,7 +206,15 @@ fn check_slot(view: &StoreView, service: &ServiceId, slot: &Slot) -> Result<(), 
     let is_held = live
         .iter()
         .any(|task| task.desired == shoal_core::model::DesiredState::Ready);
-    let replaced = (starts_first || is_held) && live.len() == 2 && live[0].revision != live[1].revision;
+    // A start-first drain replaces a running task by a later one of the same revision.
+    let is_move = |old: &Task, new: &Task| {
+        starts_first && old.sequence < new.sequence && old.status.state == TaskState::Running
+    };
+    let replaced = match live[..] {
+        [a, b] if a.revision != b.revision => starts_first || is_held,
+        [a, b] => is_move(a, b) || is_move(b, a),
+        _ => false,
+    };
     if live.len() <= 1 || replaced {
         return Ok(());
     }

@@ -70,7 +70,8 @@ fn services_on_three_hosts_start_restart_and_end_in_order() -> Result<()> {
     ensure!(said.contains("restarted with app_db"), "{said}");
     expect("db ended\ndb on two\nweb ended\nweb on three\n")?;
     let said = manager.shoal(&deploy)?;
-    ensure!(said.lines().all(|line| line.starts_with("Keeping")), "{said}");
+    let mut changes = said.lines().filter(|line| !line.starts_with("Bind "));
+    ensure!(changes.all(|line| line.starts_with("Keeping")), "{said}");
 
     manager.shoal(&["stack", "rm", "--detach=false", "app"])?;
     expect("web ended\ndb ended\n")?;

@@ -459,6 +459,8 @@ async fn booted_without_a_manager_a_task_waits_for_its_dependency() {
     rig.until_state(2, TaskState::Running).await;
     rig.stop().await;
     let rig = Rig::start(dir.path(), Arc::default(), "b").await;
+    // The supervisor has not run yet, so it starts without a session, as a daemon does.
+    rig.link.send(Link::Lost).unwrap();
     rig.until_state(1, TaskState::Failed).await;
     rig.until_state(2, TaskState::Failed).await;
     rig.link.send(Link::CutOff).unwrap();
