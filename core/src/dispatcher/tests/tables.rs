@@ -601,9 +601,12 @@ fn every_node_knows_where_the_others_are_reached() {
             .map(|node| node.address.to_string())
     };
     assert_eq!(address(&world).as_deref(), Some("192.0.2.3"));
-    // Who is down is still a member.
-    let told = world.apply(vec![node(&there, "192.0.2.3", NodeState::Down).into()]);
-    assert_eq!(told, BTreeMap::new());
+    // A node that is silent or down is still a member, and is marked.
+    for state in [NodeState::Unknown, NodeState::Ready, NodeState::Down] {
+        world.apply(vec![node(&there, "192.0.2.3", state).into()]);
+        assert_eq!(address(&world).as_deref(), Some("192.0.2.3"));
+        assert_eq!(world.held[&here].1.nodes[&there].down, state != NodeState::Ready);
+    }
     // One that listens locally only has none.
     world.apply(vec![node(&there, "", NodeState::Ready).into()]);
     assert_eq!(address(&world), None);
