@@ -205,7 +205,6 @@ impl Scheduler {
                 self.by_volume.add(&task);
             } else {
                 let refused = chooser.refused(&self.table);
-                self.requeue_successors(draft.view(), key, &mut tasks);
                 tasks.insert(id);
                 return used - 1 + self.park(draft, (key, tasks), (demand, refused), budget - used + 1);
             }
@@ -238,10 +237,21 @@ impl Scheduler {
         };
         let detail = refused.tell(&demand);
         let count = tasks.len().min(budget);
+        let mut successors = BTreeSet::new();
         for id in std::iter::from_fn(|| tasks.pop_first()).take(count) {
+            // It may take the place of its predecessor, so it needs a decision of its own.
+            let view = draft.view();
+            if view
+                .task(&id)
+                .is_some_and(|task| predecessor(view, task).is_some())
+            {
+                successors.insert(id);
+                continue;
+            }
             hold_back(draft, &id, refused.code(), detail.clone());
             parked.insert(id);
         }
+        tasks.extend(successors);
         if !tasks.is_empty() {
             self.pending.insert(key.clone(), tasks);
         }

@@ -139,11 +139,7 @@ fn replace(draft: &mut Draft<'_>, service: &Service, old: &OldSlot, order: Updat
         stop(draft, live, DesiredState::Shutdown, "replaced by the update");
     }
     if has_successor {
-        let heritage = Heritage {
-            held: awaits_node,
-            ..Heritage::default()
-        };
-        create(draft, service, &old.slot, heritage);
+        create(draft, service, &old.slot, Heritage::default());
     }
 }
 

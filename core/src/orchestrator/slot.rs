@@ -145,12 +145,13 @@ fn stays_beside(
             return false;
         }
     }
-    starts_first(service, old, new) || is_unassigned(new)
+    starts_first(service, old, new.revision) || is_unassigned(new)
 }
 
-fn starts_first(service: &Service, old: &Task, new: &Task) -> bool {
+/// Returns whether a task of `revision` starts before the old task stops.
+pub(super) fn starts_first(service: &Service, old: &Task, revision: u64) -> bool {
     let config = match &service.update {
-        Some(update) if old.revision != new.revision => updater::config(service, update),
+        Some(update) if old.revision != revision => updater::config(service, update),
         Some(_) | None => &service.spec.update,
     };
     config.order == UpdateOrder::StartFirst
@@ -234,7 +235,6 @@ fn restart_ended(draft: &mut Draft<'_>, service: &Service, task: &Task) {
         restarts,
         not_before: Some(not_before),
         revision,
-        held: false,
     };
     create(draft, service, &task.slot, heritage);
 }
@@ -263,7 +263,6 @@ pub(super) fn moved(view: &StoreView, service: &Service, task: &Task) -> Heritag
         restarts,
         not_before: task.not_before,
         revision: running_revision(view, service, task),
-        held: false,
     }
 }
 
@@ -315,7 +314,7 @@ fn promote(
             dependency.get_or_insert(wait.detail);
         }
         let old_runs = slot.iter().filter(|other| other.id != task.id).any(|other| {
-            is_in_the_way(view, other) || (is_live(other) && !starts_first(service, other, task))
+            is_in_the_way(view, other) || (is_live(other) && !starts_first(service, other, task.revision))
         });
         if delayed.is_none() && !old_runs && dependency.is_none() {
             next.desired = DesiredState::Running;

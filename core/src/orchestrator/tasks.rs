@@ -3,7 +3,7 @@
 //! A new task of a slot is held at `ready` while an older one of the slot may still run, so that a slot
 //! never runs twice.
 
-use super::sharing;
+use super::{sharing, slot};
 use crate::{
     allocator::{Lack, late, reserved},
     dependencies::recovery,
@@ -85,8 +85,6 @@ pub(crate) struct Heritage {
     pub(crate) not_before: Option<Timestamp>,
     /// The revision to go on with while the service's current one still awaits others.
     pub(crate) revision: Option<u64>,
-    /// Holds the task at `ready` although its predecessor has not been asked to stop yet.
-    pub(crate) held: bool,
 }
 
 /// Must the slot's next task wait for this one? Not where an update starts the new task first: the old one is asked to
@@ -106,7 +104,8 @@ pub(crate) fn awaits_others(service: &Service, slot: &[Arc<Task>], revision: u64
 pub(crate) fn create(draft: &mut Draft<'_>, service: &Service, slot: &Slot, heritage: Heritage) {
     let before = of_slot(draft.view(), service, slot);
     let revision = heritage.revision.unwrap_or(service.revision);
-    let held = heritage.held
+    let stops_first = |old: &Arc<Task>| is_live(old) && !slot::starts_first(service, old, revision);
+    let held = before.iter().any(stops_first)
         || before.iter().any(|task| is_in_the_way(draft.view(), task))
         || before
             .last()

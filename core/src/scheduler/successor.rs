@@ -9,13 +9,13 @@ use super::{
     table::Entry,
 };
 use crate::{
-    model::{DesiredState, RevisionKey, Task, TaskId, TaskState},
+    model::{DesiredState, Task, TaskId, TaskState},
     orchestrator::tasks::{is_in_the_way, is_live, is_unassigned, stop},
     planner::Draft,
     store::StoreView,
     volumes,
 };
-use std::{collections::BTreeSet, sync::Arc};
+use std::sync::Arc;
 
 impl Scheduler {
     /// Gives a task that found no node the place of its predecessor, if it fits there. Returns whether it was placed.
@@ -53,24 +53,6 @@ impl Scheduler {
             self.stale.insert(node);
         }
         false
-    }
-
-    /// Moves tasks with a running predecessor from `tasks` back to the queue. Each needs a decision of its own.
-    pub(super) fn requeue_successors(
-        &mut self,
-        view: &StoreView,
-        key: &RevisionKey,
-        tasks: &mut BTreeSet<TaskId>,
-    ) {
-        tasks.retain(|id| {
-            let is_successor = view
-                .task(id)
-                .is_some_and(|task| predecessor(view, task).is_some());
-            if is_successor {
-                self.pending.entry(key.clone()).or_default().insert(id.clone());
-            }
-            !is_successor
-        });
     }
 }
 
