@@ -151,7 +151,7 @@ impl Worker {
         let (link, linked) = watch::channel(Link::Lost);
         let (contact, contacted) = watch::channel(Contact::Lost("it has only just started".to_owned()));
         let (membership, member) = watch::channel(Membership::default());
-        let leaving = watch::Sender::default();
+        let (leaving, (messages, inbox)) = (watch::Sender::default(), mpsc::channel(MESSAGES));
         let supervisor = Supervisor::new(Parts {
             runtime: node_runtime,
             board: Arc::clone(&board),
@@ -165,7 +165,6 @@ impl Worker {
             clients: Arc::clone(&clients),
             pauses: Arc::clone(&pauses),
         });
-        let (messages, inbox) = mpsc::channel(MESSAGES);
         let view = WorkerView {
             board: Arc::clone(&board),
             facts: Arc::new(config.facts),

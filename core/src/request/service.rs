@@ -60,6 +60,7 @@ pub(super) fn update(
     check_version("service", &service.spec.name, version, service.meta.version)?;
     let stack = service.stack.as_ref().and_then(|id| tx.base().stack(id));
     check(wanted.spec, stack.map(|stack| &stack.spec.name))?;
+    super::volumes::check_options(tx.base(), service, &wanted.spec.task.container)?;
     let shared = |spec: &ServiceSpec| spec.task.container.shares_with().map(str::to_owned);
     if shared(wanted.spec) != shared(&service.spec) {
         check_shared(tx.base(), wanted.spec)?;

@@ -462,7 +462,7 @@ impl Deploy<'_> {
             return Err(at(Refusal::new(RefusalCode::Conflict, message)
                 .with_hint("rename the stack, or remove that service")));
         }
-        volumes::check_options(&current.spec.task.container, &spec.task.container).map_err(at)?;
+        volumes::check_options(tx.base(), current, &spec.task.container).map_err(at)?;
         tx.going.remove(&current.id);
         let mut details = self.drift(name, current);
         let wanted = service::Wanted { spec, force: false };

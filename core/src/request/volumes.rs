@@ -1,29 +1,50 @@
-//! Checks a change of a volume's options in a stack.
+//! Checks a change of a volume's options before any task is stopped for it.
 //!
 //! Nodes apply changed options when they create the next container. They cannot apply removed ones, because a mount without
-//! options also means "use the volume as it is".
+//! options also means "use the volume as it is", and added ones would hide the volume's files.
 
 use super::transaction::Planned;
 use crate::{
-    model::{ContainerSpec, MountSource},
+    model::{ContainerSpec, MountSource, Service},
     refusal::{Refusal, RefusalCode},
+    store::StoreView,
 };
 use std::collections::BTreeSet;
 
-/// Refuses a spec that drops all options of a volume which the running service mounts with options.
-pub(super) fn check_options(old: &ContainerSpec, new: &ContainerSpec) -> Planned<()> {
-    let (had, has) = (named(old, true), named(new, true));
-    let without = named(new, false);
-    let Some(name) = had.intersection(&without).find(|name| !has.contains(*name)) else {
-        return Ok(());
+/// Refuses new options for a volume that is on a node's disk, and in a stack the removal of all options.
+pub(super) fn check_options(view: &StoreView, service: &Service, new: &ContainerSpec) -> Planned<()> {
+    let (had, has) = (named(&service.spec.task.container, true), named(new, true));
+    let is_on_disk = |name: &String| {
+        let mut descriptions = view.nodes().filter_map(|node| node.description.as_ref());
+        descriptions.any(|described| described.volumes.contains(name))
     };
-    let message = format!("volume {name:?} was created with driver options, which cannot be removed from it");
+    let had_none = named(&service.spec.task.container, false);
+    let added = has
+        .intersection(&had_none)
+        .find(|name| !had.contains(*name) && is_on_disk(name));
+    let has_none = named(new, false);
+    let removed = had
+        .intersection(&has_none)
+        .find(|name| !has.contains(*name) && service.stack.is_some());
+    let (name, reason) = match (added, removed) {
+        (Some(name), _) => (
+            name,
+            "is on a node's disk, and driver options would hide its files",
+        ),
+        (_, Some(name)) => (
+            name,
+            "was created with driver options, which cannot be removed from it",
+        ),
+        (None, None) => return Ok(()),
+    };
     let hint = format!(
-        "give the volume another name, or remove the stack and run `shoal volume --node NODE rm {name}` for each node that has it"
+        "give the volume another name, or remove the service and run `shoal volume --node NODE rm {name}` for each node that has it"
     );
-    Err(Refusal::new(RefusalCode::InUse, message)
-        .with_field("task.container.mounts")
-        .with_hint(hint))
+    Err(
+        Refusal::new(RefusalCode::InUse, format!("volume {name:?} {reason}"))
+            .with_field("task.container.mounts")
+            .with_hint(hint),
+    )
 }
 
 fn named(spec: &ContainerSpec, with_options: bool) -> BTreeSet<&String> {

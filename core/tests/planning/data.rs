@@ -208,3 +208,26 @@ fn a_deploy_that_drops_the_options_of_a_volume_is_refused() {
     let refusal = deploy(None).unwrap_err();
     assert!(refusal.message.contains("cannot be removed"), "{refusal:?}");
 }
+
+#[test]
+fn options_for_a_volume_on_a_nodes_disk_are_refused_before_its_task_stops() {
+    let mut world = World::new(1);
+    add_node(&mut world, "n1");
+    create(&mut world, service("db", 1, volume("data")));
+    world.run_workers();
+    let stored = world.view().service_by_name("db").unwrap();
+    let mut spec = stored.spec.clone();
+    if let MountSource::Volume { driver, .. } = &mut spec.task.container.mounts[0].source {
+        driver.options = [("type", "nfs"), ("device", ":/new")]
+            .map(|(key, value)| (key.into(), value.into()))
+            .into();
+    }
+    let request = Request::UpdateService {
+        reference: "db".to_owned(),
+        version: stored.meta.version,
+        spec,
+        force: false,
+    };
+    let refusal = world.request(&request).unwrap_err();
+    assert!(refusal.message.contains("would hide its files"), "{refusal:?}");
+}

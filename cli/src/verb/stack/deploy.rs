@@ -44,7 +44,7 @@ pub(crate) struct DeployArgs {
     /// Treat relative binds as paths of the nodes, and send no project files
     #[arg(long)]
     host_paths: bool,
-    /// Also ship the files and read-only folders that the running stack has as host paths
+    /// Also ship the files and read-only folders that the running stack has as host paths or data
     #[arg(long, conflicts_with = "host_paths")]
     ship_files: bool,
     #[command(flatten)]

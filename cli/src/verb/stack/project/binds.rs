@@ -21,7 +21,7 @@ pub(crate) enum Policy {
     Auto,
     /// `--host-paths`.
     Host,
-    /// `--ship-files`: also ships the files that a running stack has as host paths.
+    /// `--ship-files`: also ships the files and read-only folders that a running stack has as host paths or data.
     Ship,
     /// A manager does not know project files yet.
     OldCluster,
@@ -218,7 +218,17 @@ impl Decider<'_> {
     fn fate(&self, path: &str, source: Source) -> Fate {
         let host = |reason: &str| Fate::Host(reason.to_owned());
         match self.policy {
-            Policy::Host => return host("--host-paths"),
+            Policy::Host => {
+                let volume = self
+                    .existing_volume(path)
+                    .map(|root| self.project.volume_name(self.stack, root));
+                return match volume.filter(|_| source.kind != Kind::File) {
+                    Some(name) => host(&format!(
+                        "--host-paths; warning: its data is in volume {name}, which is not mounted"
+                    )),
+                    None => host("--host-paths"),
+                };
+            }
             Policy::OldCluster => return host("project files are shipped once all managers are upgraded"),
             Policy::Auto | Policy::Ship => {}
         }
@@ -232,7 +242,12 @@ impl Decider<'_> {
             let path = kept.to_owned();
             return Fate::Kept { path, is_data };
         }
-        if let Some(root) = self.existing_volume(path).filter(|_| is_data && kept.is_none()) {
+        // Data stays data when its last writer goes, unless the user asks for it to be shipped.
+        let was_data = may_be_folder && self.policy == Policy::Auto && !self.runs_shipped(path);
+        if let Some(root) = self
+            .existing_volume(path)
+            .filter(|_| (is_data || was_data) && kept.is_none())
+        {
             return Fate::Volume {
                 root: root.to_owned(),
             };
@@ -349,6 +364,19 @@ impl Decider<'_> {
                 }
                 _ => None,
             }
+        })
+    }
+
+    /// Returns whether the running stack has shipped files in the place of this bind.
+    fn runs_shipped(&self, path: &str) -> bool {
+        self.uses_of(path).iter().any(|(service, _, mount)| {
+            let mut running = self
+                .cluster
+                .running
+                .get(*service)
+                .into_iter()
+                .flat_map(|it| &it.mounts);
+            running.any(|old| old.target == mount.target && matches!(old.source, MountSource::Image { .. }))
         })
     }
 

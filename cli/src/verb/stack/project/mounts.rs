@@ -20,8 +20,8 @@ pub(super) type Images = BTreeMap<String, Image>;
 pub(super) struct Image {
     /// With a digest.
     pub(super) reference: String,
-    /// The size of the files if this deploy sends them.
-    pub(super) sent: Option<u64>,
+    /// The size of the files, unless the running stack has them already.
+    pub(super) bytes: Option<u64>,
 }
 
 pub(super) fn rewrite(

@@ -8,7 +8,10 @@ use super::{
 };
 use crate::{output::one_line, units::human_size};
 use shoal_core::{host_paths, model::StackSpec};
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::Path,
+};
 
 pub(super) fn absolute_binds(stack: &StackSpec, project: &Project) -> String {
     let containers = stack.services.values().map(|service| &service.task.container);
@@ -29,7 +32,7 @@ pub(super) fn project_binds(
     cluster: &Cluster,
 ) -> String {
     let per_node = per_node_volumes(stack, fates);
-    let sent = |path: &str| images.get(path).and_then(|image| image.sent).map(human_size);
+    let size = |path: &str| images.get(path).and_then(|image| image.bytes).map(human_size);
     let result = |path: &String, fate: &Fate| match fate {
         Fate::Host(reason) => format!("host path {path} ({reason})"),
         Fate::Kept { path, is_data: true } => format!("data in host path {path}, as in the running stack"),
@@ -47,10 +50,18 @@ pub(super) fn project_binds(
                 .unwrap_or_default();
             format!("data in host path {path} on node {node}, where its services run")
         }
-        Fate::Shipped => format!(
-            "shipped with the stack, read-only ({})",
-            sent(path).unwrap_or_else(|| "unchanged".to_owned())
-        ),
+        Fate::Shipped => {
+            let size = size(path).unwrap_or_else(|| "unchanged".to_owned());
+            let mut folders = Path::new(path).ancestors().filter_map(Path::to_str);
+            let copy = match folders.find(|folder| fates.get(*folder).is_some_and(Fate::is_data)) {
+                Some(data) => format!(
+                    "; warning: a copy, which writes to {} do not change",
+                    project.relative(data)
+                ),
+                None => String::new(),
+            };
+            format!("shipped with the stack, read-only ({size}){copy}")
+        }
         Fate::Volume { root } => {
             let name = project.volume_name(&stack.name, root);
             let place = match cluster.node_with_volume(&name) {
@@ -58,7 +69,7 @@ pub(super) fn project_binds(
                 Some(node) => format!(" on node {}", cluster.name_of(&node.id)),
                 None => String::new(),
             };
-            let content = match sent(root) {
+            let content = match size(root) {
                 Some(size) => format!("seeded once from this folder ({size})"),
                 None if place.is_empty() && !images.contains_key(root) => "which starts empty".to_owned(),
                 None => "which deploys do not overwrite".to_owned(),

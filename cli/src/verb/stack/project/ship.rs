@@ -103,18 +103,16 @@ impl<'a> Shipper<'a> {
             reference: name.clone(),
         };
         let stored = self.connection.local().image_resolve(request).await;
-        let (digest, sent) = match stored.map_err(refused)?.into_inner().digest {
-            digest if !digest.is_empty() => (digest, None),
+        let bytes = tree.bytes;
+        let digest = match stored.map_err(refused)?.into_inner().digest {
+            digest if !digest.is_empty() => digest,
             // A plan only needs a digest that differs from the running one.
-            _ if self.plan => (format!("sha256:{hash}"), Some(tree.bytes)),
-            _ => {
-                let bytes = tree.bytes;
-                (self.upload(&name, tree).await?, Some(bytes))
-            }
+            _ if self.plan => format!("sha256:{hash}"),
+            _ => self.upload(&name, tree).await?,
         };
         Ok(Image {
             reference: format!("{name}@{digest}"),
-            sent,
+            bytes: Some(bytes),
         })
     }
 
@@ -124,7 +122,7 @@ impl<'a> Shipper<'a> {
         let is_there = self.plan || fetch(self.connection, &reference).await.is_ok();
         is_there.then_some(Image {
             reference,
-            sent: None,
+            bytes: None,
         })
     }
 

@@ -167,6 +167,23 @@ fn data_stays_where_an_earlier_deploy_left_it() {
 }
 
 #[test]
+fn data_that_loses_its_writer_is_shipped_only_on_request() {
+    let (stack, mut cluster) = (stack(&[("web", &["data:ro"])]), cluster(true, 2));
+    let described = cluster.nodes[1].description.as_mut().unwrap();
+    described.volumes.insert("shop_project_data".to_owned());
+    assert_eq!(fates(&stack, &cluster, Policy::Auto), ["volume /p/data"]);
+    assert_eq!(fates(&stack, &cluster, Policy::Ship), ["shipped"]);
+
+    run(&mut cluster, &stack);
+    cluster.running.get_mut("web").unwrap().mounts[0].source = MountSource::Image {
+        image: "shoal.invalid/project-files:a@sha256:b".to_owned(),
+        digest: None,
+        subpath: None,
+    };
+    assert_eq!(fates(&stack, &cluster, Policy::Auto), ["shipped"]);
+}
+
+#[test]
 fn readers_of_data_see_the_data_and_not_a_shipped_copy() {
     let mut stack = stack(&[
         ("db", &["all/db"]),
@@ -177,7 +194,7 @@ fn readers_of_data_see_the_data_and_not_a_shipped_copy() {
     let fates = decide(&stack, &project, &cluster(true, 3), Policy::Auto);
     let image = Image {
         reference: "shoal.invalid/project-files:a@sha256:b".to_owned(),
-        sent: None,
+        bytes: None,
     };
     rewrite(
         &mut stack,

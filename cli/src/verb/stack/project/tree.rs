@@ -87,7 +87,7 @@ impl Tree {
                     let inner = entry.with_context(|| unreadable(&place))?.file_name();
                     ensure!(
                         !inner.as_encoded_bytes().starts_with(b".wh."),
-                        "{} has a name that images reserve for deleted files",
+                        "{} has a name that images reserve for deleted files: rename it",
                         place.join(&inner).display()
                     );
                     open.push((name.join(&inner), place.join(&inner)));
