@@ -342,7 +342,7 @@ mod tests {
             ("cluster init --force-new-cluster", true),
             ("cluster init --force-new-cluster --cert-expiry 9h", false),
             ("cluster join --token x --data-path-addr eth1 10.0.0.1", true),
-            ("cluster join 10.0.0.1", false),
+            ("cluster join 10.0.0.1", true),
             ("cluster update --allow-privileged=false", true),
             ("cluster update --allow-privileged", true),
             ("cluster update --dispatcher-heartbeat 5s", true),

@@ -57,12 +57,21 @@ async fn what_a_volume_was_made_with_is_mounted_while_containers_use_it() {
     assert!(is_mounted(&world.config));
     let users = world.runtime.volume_users().await.unwrap();
     assert_eq!(users, [("data".to_owned(), vec![first.id.clone()])].into());
-    // An existing volume stays what it is.
+    // A mount without options uses the volume as it is.
     let tmpfs = made_with(&[("type", "tmpfs"), ("device", "tmpfs"), ("o", "size=1m,uid=1000")]);
-    let second = with_volume(&world, tmpfs.clone(), &["sh", "-c", "echo x > /data/file"]);
+    let second = with_volume(
+        &world,
+        VolumeSpec::default(),
+        &["sh", "-c", "echo x > /data/file"],
+    );
     assert_eq!(world.run(second).await.0.code, 0);
     assert_eq!(fs::read_to_string(folder.join("file")).unwrap(), "x\n");
     assert!(is_mounted(&world.config));
+    // Other options take effect for the container that has them.
+    for (options, expected) in [(tmpfs.clone(), ""), (bind(&folder), "file")] {
+        let (_, log) = world.run(with_volume(&world, options, &["ls", "/data"])).await;
+        assert_eq!(log.trim(), expected);
+    }
     world.runtime.remove(&first.id).await.unwrap();
     assert!(!is_mounted(&world.config));
     // Removing the volume leaves what was mounted.

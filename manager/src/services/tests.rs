@@ -485,7 +485,9 @@ async fn a_removed_node_that_keeps_silent_loses_its_session() {
     let mut others = tokio::task::JoinSet::new();
     for seed in 2..6 {
         let (_, channel) = joined(&manager, seed).await;
-        let session = Session::open(channel).await;
+        let session = Session::try_open(channel, description(&format!("n{seed}")))
+            .await
+            .unwrap();
         others.spawn(async move {
             while session.say(Up::Heartbeat(v1::Heartbeat::default())).await {
                 tokio::time::sleep(std::time::Duration::from_millis(200)).await;
