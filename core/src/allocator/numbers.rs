@@ -248,7 +248,7 @@ impl Pool {
                 late: self
                     .resting
                     .iter()
-                    .find_map(|rest| self.dropped.awaited(rest, now))
+                    .find_map(|rest| self.dropped.overdue(rest, now))
                     .cloned(),
             };
             self.spent = Some(lack.clone());

@@ -20,17 +20,36 @@ const LOOK_AGAIN: Duration = Duration::from_secs(1);
 
 /// What the live nodes have dropped from their tables. The default says that no node is late.
 #[derive(Clone, Debug, Default)]
-pub struct Dropped(Option<(Timestamp, NodeId)>);
+pub struct Dropped {
+    awaited: Option<(Timestamp, NodeId)>,
+    /// When the nodes were asked, if that is known.
+    asked_at: Option<Timestamp>,
+}
 
 impl Dropped {
     /// Numbers given back before `time` are dropped everywhere; for later ones, `awaited` has not confirmed it yet.
     pub(crate) fn before(time: Timestamp, awaited: NodeId) -> Self {
-        Self(Some((time, awaited)))
+        Self {
+            awaited: Some((time, awaited)),
+            asked_at: None,
+        }
+    }
+
+    pub(crate) fn asked_at(self, time: Timestamp) -> Self {
+        Self {
+            asked_at: Some(time),
+            ..self
+        }
+    }
+
+    /// Returns the awaited node if it has had time to answer. A leader that has just taken over blames none.
+    pub(super) fn overdue(&self, rest: &Rest, now: Timestamp) -> Option<&NodeId> {
+        self.awaited(rest, now).filter(|_| self.asked_at < Some(now))
     }
 
     /// The node that a rest waits for, if its ten seconds are over.
     pub(super) fn awaited(&self, rest: &Rest, now: Timestamp) -> Option<&NodeId> {
-        let (before, node) = self.0.as_ref()?;
+        let (before, node) = self.awaited.as_ref()?;
         let may_wait = (rest.until..rest.until.after(LONGEST_WAIT)).contains(&now);
         (may_wait && rest.until >= before.after(REST)).then_some(node)
     }

@@ -42,7 +42,9 @@ impl InForce {
     pub(super) fn dropped(&mut self, view: &StoreView, now: Timestamp) -> Dropped {
         self.advance(view, now);
         let awaited = self.awaited.first().cloned();
-        awaited.map_or_else(Dropped::default, |node| Dropped::before(self.known, node))
+        awaited.map_or_else(Dropped::default, |node| {
+            Dropped::before(self.known, node).asked_at(self.began)
+        })
     }
 
     fn advance(&mut self, view: &StoreView, now: Timestamp) {
