@@ -54,12 +54,15 @@ impl Host {
     /// The same, whatever comes of it.
     pub fn try_create(&self, name: &str, flags: &[&str], command: &[&str]) -> Result<Output> {
         let mut words = vec!["service", "create", "-q", "--name", name];
+        let is_job = flags.iter().any(|flag| flag.ends_with("-job"));
         for (flag, value) in [
             ("--network", "none"),
             ("--stop-signal", "KILL"),
             ("--update-monitor", "1s"),
         ] {
-            if !flags.iter().any(|given| given.split('=').next() == Some(flag)) {
+            let is_given = flags.iter().any(|given| given.split('=').next() == Some(flag));
+            let is_refused = is_job && flag.starts_with("--update-");
+            if !is_given && !is_refused {
                 words.extend([flag, value]);
             }
         }

@@ -3,7 +3,7 @@
 //! Marking is cheap and may be too broad, never too narrow: looking at something that is in order changes
 //! nothing. Everything is sorted, so that the order of work is the same for everyone.
 
-use super::{Scheduling, awaiting::Awaiting, draft::Touched};
+use super::{Scheduling, awaiting::Awaiting, draft::Touched, sessions::is_watched};
 use crate::{
     allocator::Lack,
     dependencies,
@@ -422,6 +422,11 @@ impl Dirty {
         self.slots
             .extend(std::mem::take(&mut self.recovering).into_values().flatten());
         self.removals.extend(self.leaving.values().flatten().cloned());
+        if !view.node(node).is_some_and(|node| is_watched(node)) {
+            // Released addresses no longer wait for it.
+            let resting = view.networks().filter(|network| !network.status.resting.is_empty());
+            self.networks.extend(resting.map(|network| network.id.clone()));
+        }
         let mut cost = 1;
         for task in view.tasks_on_node(node) {
             self.slots.insert((task.service.clone(), task.slot.clone()));
