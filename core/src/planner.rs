@@ -155,6 +155,11 @@ impl Planner {
         let verdicts = self.liveness.judge(ctx.now, self.period);
         let nodes = self.sessions.write_verdicts(&mut draft, &verdicts);
         let (changed, reports_taken, used) = self.sessions.write(&mut draft, ctx.budget);
+        if !(nodes.is_empty() && changed.is_empty()) {
+            // A node that this turn declares down is no longer waited for.
+            let dropped = self.dropped(draft.view(), ctx.now);
+            draft.set_dropped(dropped);
+        }
         self.dirty.nodes.extend(nodes.into_iter().chain(changed));
         self.absorb(&mut draft, Scheduling::Elsewhere);
         self.dirty.fire(ctx.now);

@@ -62,6 +62,13 @@ impl Numbers {
         }
     }
 
+    pub(crate) fn set_dropped(&mut self, dropped: Dropped) {
+        for pool in self.pools.values_mut() {
+            pool.dropped = dropped.clone();
+        }
+        self.dropped = dropped;
+    }
+
     /// One number in each network, or none at all. The caller puts their holder into the view.
     pub(crate) fn give<'a>(
         &mut self,

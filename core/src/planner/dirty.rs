@@ -424,7 +424,9 @@ impl Dirty {
         self.removals.extend(self.leaving.values().flatten().cloned());
         if !view.node(node).is_some_and(|node| is_watched(node)) {
             // Released addresses no longer wait for it.
-            let resting = view.networks().filter(|network| !network.status.resting.is_empty());
+            let resting = view
+                .networks()
+                .filter(|network| !network.status.resting.is_empty());
             self.networks.extend(resting.map(|network| network.id.clone()));
         }
         let mut cost = 1;

@@ -54,6 +54,10 @@ impl<'a> Draft<'a> {
     }
 
     /// The state as the plan so far leaves it.
+    pub(crate) fn set_dropped(&mut self, dropped: crate::allocator::Dropped) {
+        self.numbers.set_dropped(dropped);
+    }
+
     pub(crate) fn view(&self) -> &StoreView {
         &self.view
     }
