@@ -4,7 +4,7 @@
 //! has just made. Several changes of one object become one. It decides nothing.
 
 use crate::{
-    allocator::{Asked, Going, Lack, Numbers, reserved},
+    allocator::{Asked, Dropped, Going, Lack, Numbers, reserved},
     model::{
         Attachment, IdGen, Network, NetworkId, Node, ResolvedUse, Service, Task, TaskId, Timestamp, WallTime,
     },
@@ -53,11 +53,11 @@ impl<'a> Draft<'a> {
         }
     }
 
-    /// The state as the plan so far leaves it.
-    pub(crate) fn set_dropped(&mut self, dropped: crate::allocator::Dropped) {
+    pub(crate) fn set_dropped(&mut self, dropped: Dropped) {
         self.numbers.set_dropped(dropped);
     }
 
+    /// The state as the plan so far leaves it.
     pub(crate) fn view(&self) -> &StoreView {
         &self.view
     }

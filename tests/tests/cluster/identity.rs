@@ -85,7 +85,14 @@ fn a_manager_returns_that_was_demoted_and_promoted_while_it_was_down() -> Result
 fn a_worker_follows_a_manager_that_was_restored_from_a_backup() -> Result<()> {
     let lan = Lan::new()?;
     let mut hosts = cluster(&lan, &["one"], &["two"])?;
-    let on_two = |port| ["--constraint", "node.hostname==two", "--publish", port];
+    let on_two = |port| {
+        [
+            "--network=bridge",
+            "--constraint=node.hostname==two",
+            "--publish",
+            port,
+        ]
+    };
     let state = hosts[0].state_dir().display().to_string();
     hosts[0].kill_daemon()?;
     hosts[0].run("cp", &format!("-a {state}/raft {state}/backup"))?;
