@@ -284,6 +284,7 @@ impl Manager {
             }
         };
         self.parts.members_gone.cancel();
+        self.parts.nodes.close_idle();
         if timeout(DRAIN, &mut self.server).await.is_err() {
             tracing::debug!("calls that did not end were cut off");
             self.server.abort();

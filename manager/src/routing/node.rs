@@ -83,6 +83,11 @@ impl Nodes {
         &self.own
     }
 
+    /// Drops the cached connections. Each holds a stream open, which would delay the manager's shutdown.
+    pub(crate) fn close_idle(&self) {
+        self.connections.lock().clear();
+    }
+
     /// A client of one node's own services, for this manager's own questions.
     pub(crate) fn client(&self, node: &NodeId) -> LocalClient<OneNode> {
         LocalClient::new(OneNode {
