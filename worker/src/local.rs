@@ -110,6 +110,14 @@ impl LocalService {
             .map(|worker| Arc::clone(&worker.board))
     }
 
+    /// Returns once the worker has stopped for good, or at once if there is none.
+    pub(crate) async fn worker_ended(&self) {
+        let contact = self.worker.borrow().as_ref().map(|worker| worker.contact.clone());
+        if let Some(mut contact) = contact {
+            while contact.changed().await.is_ok() {}
+        }
+    }
+
     fn task_streams(&self) -> TaskStreams {
         TaskStreams {
             board: self.board().unwrap_or_default(),

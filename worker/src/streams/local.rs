@@ -34,6 +34,8 @@ impl Streams {
             }
             sent = carry_up(from_service, up) => sent,
             () = carry_down(down, to_service) => Err(Gone),
+            // A manager caches this stream, which would keep the network of a node that has left alive.
+            () = self.local.worker_ended() => Err(Gone),
         }
     }
 }
