@@ -2,8 +2,6 @@
 //!
 //! The build fails for an RPC that names nobody, so that a new one cannot be forgotten.
 
-mod stubs;
-
 use prost_reflect::{DescriptorPool, DynamicMessage, ExtensionDescriptor, MethodDescriptor, Value};
 use std::{
     env,
@@ -91,7 +89,7 @@ fn config() -> prost_build::Config {
     let mut config = prost_build::Config::new();
     config
         .btree_map(["."])
-        .service_generator(Box::<stubs::Stubs>::default());
+        .service_generator(tonic_prost_build::configure().service_generator());
     config
 }
 

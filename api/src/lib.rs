@@ -14,5 +14,4 @@ pub mod limits;
 pub mod logs;
 mod quiet;
 pub mod storage;
-pub mod stub;
 pub mod v1;
