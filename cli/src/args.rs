@@ -149,6 +149,8 @@ pub(crate) fn is_run(words: impl IntoIterator<Item = OsString>) -> bool {
 
 #[cfg(test)]
 mod documentation;
+#[cfg(test)]
+mod golden;
 
 #[cfg(test)]
 mod tests {

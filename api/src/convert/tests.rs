@@ -3,6 +3,7 @@
 //! Values are drawn from seeds; bytes that are torn or foreign must never panic.
 
 mod draw;
+mod golden;
 
 use super::{AssignmentsJoiner, Malformed, assignments_parts, details_of, refusal_details, status};
 use crate::{limits, storage, v1};
