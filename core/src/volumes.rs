@@ -12,7 +12,7 @@ use crate::{
     constraint, host_paths,
     model::{
         ContainerSpec, HostPath, MAX_NODE_VOLUMES, MountSource, Node, NodeId, NodeState,
-        PROJECT_FOLDER_LABEL, Service, ServiceId, Slot, Task, TaskSpec, VolumeNode,
+        PROJECT_FOLDER_LABEL, Service, ServiceId, Slot, Task, TaskSpec, VolumeDriver, VolumeNode,
     },
     orchestrator::tasks::{is_live, is_unassigned, of_slot},
     placeholders,
@@ -62,17 +62,22 @@ pub(crate) fn has_data(view: &StoreView, spec: &ContainerSpec) -> bool {
 
 /// Returns the names of a container's local volumes and bind sources, with placeholders as written.
 ///
-/// A volume with options is left out: they name another place, such as a server.
+/// A volume whose options mount a file system, such as an NFS share, is left out.
 fn written_names(spec: &ContainerSpec) -> impl Iterator<Item = &String> {
     spec.mounts.iter().filter_map(|mount| match &mount.source {
         MountSource::Volume {
             name: Some(name),
             driver,
             ..
-        } if matches!(driver.name.as_str(), "" | "local") && driver.options.is_empty() => Some(name),
+        } if is_node_local(driver) => Some(name),
         MountSource::Bind { path, .. } => Some(path),
         MountSource::Volume { .. } | MountSource::Tmpfs { .. } | MountSource::Image { .. } => None,
     })
+}
+
+fn is_node_local(driver: &VolumeDriver) -> bool {
+    matches!(driver.name.as_str(), "" | "local")
+        && (driver.options.is_empty() || VolumeDriver::bound_dir(&driver.options).is_some())
 }
 
 /// Returns those names as they are for tasks of the slot on this node.

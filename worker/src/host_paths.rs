@@ -179,6 +179,12 @@ impl HostPaths {
     }
 }
 
+/// Returns whether the path is a directory on a file system that no other machine shares.
+pub(crate) fn is_local_dir(path: &Path) -> bool {
+    let probe = Probe::of(path);
+    probe.is_folder && !probe.on_network
+}
+
 /// Returns the bind sources of a service's task. Standalone containers never move, so theirs are not tracked.
 pub(crate) fn of_task(task: &AssignedTask) -> Vec<String> {
     let binds = binds(&task.spec.container).filter(|_| !task.own);

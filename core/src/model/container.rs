@@ -327,6 +327,17 @@ pub struct VolumeDriver {
     pub options: BTreeMap<String, String>,
 }
 
+impl VolumeDriver {
+    /// Returns the host directory that these options of the `local` driver bind, if `o` has `bind` or `rbind`.
+    pub fn bound_dir(options: &BTreeMap<String, String>) -> Option<&String> {
+        let is_bind = options
+            .get("o")?
+            .split(',')
+            .any(|flag| matches!(flag, "bind" | "rbind"));
+        options.get("device").filter(|_| is_bind)
+    }
+}
+
 /// A device of the host that the container may use.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Device {

@@ -231,3 +231,21 @@ fn options_for_a_volume_on_a_nodes_disk_are_refused_before_its_task_stops() {
     let refusal = world.request(&request).unwrap_err();
     assert!(refusal.message.contains("would hide its files"), "{refusal:?}");
 }
+
+#[test]
+fn a_volume_that_binds_a_local_directory_holds_its_task() {
+    let mut world = World::new(1);
+    let first = add_node(&mut world, "n1");
+    let mut source = volume("data");
+    if let MountSource::Volume { driver, .. } = &mut source {
+        let options = [("type", "none"), ("o", "bind"), ("device", "/srv/db")];
+        driver.options = options.map(|(key, value)| (key.into(), value.into())).into();
+    }
+    create(&mut world, service("db", 1, source));
+    give_volume(&mut world, &first, "data");
+    add_node(&mut world, "n2");
+    set_availability(&mut world, &first, Availability::Drain);
+    world.run_workers();
+    assert_eq!(nodes_of(&world, "db"), [None]);
+    assert!(why(&world, "db").contains("volume data is on node n1, which is drained"));
+}
