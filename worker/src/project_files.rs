@@ -39,6 +39,11 @@ pub(crate) fn is_project_files(image: &ImageSummary) -> bool {
     names.peek().is_some() && names.all(|name| is_project_image(name))
 }
 
+/// Returns whether an image holds project files that have not been used for the grace period.
+fn is_expired(image: &ImageSummary) -> bool {
+    is_project_files(image) && image.last_use.elapsed().is_ok_and(|age| age > GRACE_PERIOD)
+}
+
 impl ProjectFiles {
     pub(crate) fn new(images: Images, others: OtherNodes, role: watch::Receiver<Role>) -> Self {
         Self {
@@ -127,12 +132,43 @@ impl ProjectFiles {
         let wanted = wanted_images(&self.images, board, self).await;
         let wanted = wanted.map_err(|error| chain(&error))?;
         let listed = self.images.list().await.map_err(|error| chain(&error))?;
-        let unused = listed.into_iter().filter(|image| {
-            let is_old = image.last_use.elapsed().is_ok_and(|age| age > GRACE_PERIOD);
-            is_project_files(image) && is_old && !wanted.contains(&image.digest)
-        });
+        let unused = listed
+            .into_iter()
+            .filter(|image| is_expired(image) && !wanted.contains(&image.digest));
         let unused = unused.map(|image| (image.digest, image.last_use)).collect();
         let removed = self.images.remove_unused(unused).await;
         removed.map(drop).map_err(|error| chain(&error))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use shoal_core::model::PROJECT_REPOSITORY;
+    use std::time::SystemTime;
+
+    fn image(tags: &[&str], idle: Duration) -> ImageSummary {
+        let digest: Digest = format!("sha256:{}", "0".repeat(64)).parse().unwrap();
+        ImageSummary {
+            id: digest.clone(),
+            digest,
+            repo_tags: tags.iter().map(|tag| (*tag).to_owned()).collect(),
+            repo_digests: Vec::new(),
+            created: 0,
+            size: 0,
+            containers: 0,
+            labels: Default::default(),
+            last_use: SystemTime::now() - idle,
+            is_step: false,
+        }
+    }
+
+    #[test]
+    fn only_project_files_expire_and_only_after_the_grace_period() {
+        let files = format!("{PROJECT_REPOSITORY}:site");
+        assert!(is_expired(&image(&[&files], GRACE_PERIOD * 2)));
+        assert!(!is_expired(&image(&[&files], GRACE_PERIOD / 2)));
+        assert!(!is_expired(&image(&[&files, "mine:latest"], GRACE_PERIOD * 2)));
+        assert!(!is_expired(&image(&[], GRACE_PERIOD * 2)));
     }
 }
