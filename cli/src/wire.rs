@@ -21,11 +21,11 @@ use tokio_stream::StreamExt;
 pub(crate) fn refused(status: tonic::Status) -> Error {
     // Only what this side made has a source: the connection broke.
     if let Some(source) = std::error::Error::source(&status) {
-        // TLS has a long word for it.
+        // HTTP/2 streams pass on only the text of rustls' error for a connection that was cut.
         let was_closed = std::iter::successors(Some(source), |error| error.source())
             .filter_map(|error| error.downcast_ref::<std::io::Error>())
             .any(|error| error.kind() == std::io::ErrorKind::UnexpectedEof);
-        let reason = if was_closed {
+        let reason = if was_closed || innermost(source).contains("close_notify") {
             "the other side closed it".to_owned()
         } else {
             innermost(source)
