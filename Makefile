@@ -7,7 +7,7 @@ KIND ?= dev
 PROGRAMS ?= target/dist/release
 CARGO ?= $(shell command -v cargo || echo $(HOME)/.cargo/bin/cargo)
 
-.PHONY: setup demo demo-dev test test-upgrade test-vm bench install install-files package
+.PHONY: setup demo demo-dev test test-unit test-all test-upgrade test-vm bench install install-files package
 
 # Installs the packages that are missing.
 setup:
@@ -25,15 +25,24 @@ demo-dev: setup
 	$(CARGO) xtask image
 	PROGRAMS=$(CURDIR)/target/dist/$(KIND) scripts/demo-dev
 
-# What an emulated machine needs.
 VM_PACKAGES = qemu-system-x86 cpio
+TEST_PACKAGES = python3-pip vde-wirefilter vdeplug golang-cfssl strace
 
-# Everything that must hold before a change lands. One test boots systemd in namespaces of its own.
+# Lints, unit tests, a short simulation and the host tests. Every change must pass it. Needs root.
 test:
-	@scripts/setup $(VM_PACKAGES) systemd python3-pip vde-wirefilter vdeplug golang-cfssl strace
+	@scripts/setup $(TEST_PACKAGES)
 	$(CARGO) xtask ci
 
-# The last part of it: the demo and a smoke test on Debian's kernel with cgroup v2 alone, in an emulated machine.
+# The tests that need neither root nor more than the build's packages.
+test-unit:
+	$(CARGO) test --workspace --lib --bins --test planning
+
+# `make test`, plus the slow host tests, packages, the soak, a long simulation and the emulated machine.
+test-all:
+	@scripts/setup $(TEST_PACKAGES) $(VM_PACKAGES) systemd
+	$(CARGO) xtask ci --all
+
+# The demo and a smoke test in an emulated machine, on Debian's kernel with cgroup v2.
 test-vm:
 	@scripts/setup $(VM_PACKAGES)
 	$(CARGO) xtask vm --dev

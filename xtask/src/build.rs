@@ -1,7 +1,6 @@
-//! `cargo xtask build`: the six programs in one folder, which is an installation: `shoald` finds its helpers beside itself.
+//! `cargo xtask build`: builds the six programs into one directory, where `shoald` finds its helpers.
 //!
-//! For users they are optimised, and `shoal-shim` and `shoal-spawn` are built for size by an invocation of their own, because
-//! one shim stays with every container. For tests all of them come out of the build that the unit tests use.
+//! Release builds compile `shoal-shim` and `shoal-spawn` separately, statically and for size, because every container has a shim.
 
 use crate::command::{cargo, cargo_for_tests, root, run as run_command};
 use anyhow::{Context, Result};
@@ -16,15 +15,15 @@ mod portable;
 
 #[derive(Args, Default)]
 pub(crate) struct BuildArgs {
-    /// The programs of the tests: mostly unoptimised, and with crash points.
+    /// Build the programs for tests: unoptimised and with crash points.
     #[arg(long, alias = "crash-points")]
     pub(crate) dev: bool,
-    /// For other machines: any distribution with glibc 2.28 or later.
+    /// Build for other machines: any distribution with glibc 2.28 or later.
     #[arg(long, conflicts_with = "dev")]
     pub(crate) portable: bool,
 }
 
-/// Static linking makes the shim's memory its own and small; fixed addresses spare it the relocations.
+/// Static linking and fixed addresses keep the shim's private memory small.
 const STATIC_FLAGS: &str = "-C target-feature=+crt-static -C relocation-model=static";
 
 /// The packages of `shoal`, `shoald`, `shoal-net` and `shoal-docker`.
@@ -48,13 +47,13 @@ pub(crate) const PROGRAMS: [&str; 6] = [
     "shoal-spawn",
 ];
 
-/// What tests need and no user may have. The simulator's bugs are among it, so that the crates it shares with the programs
-/// are compiled once; no bug is there until one is named.
+/// Features for tests only. They include the simulator's planted bugs, so that it shares one build with the programs. A
+/// planted bug is inactive until the simulator selects it.
 pub(crate) const TEST_FEATURES: &str = "shoal-node/crash-points,shoal-sim/planted-bugs";
 
 const TRIPLE: &str = "x86_64-unknown-linux-gnu";
 
-/// Builds and returns the folder.
+/// Builds the programs and returns their directory.
 pub(crate) fn run(args: &BuildArgs) -> Result<PathBuf> {
     let dist = root().join("target/dist").join(match args {
         BuildArgs { dev: true, .. } => "dev",
@@ -87,7 +86,6 @@ pub(crate) fn run(args: &BuildArgs) -> Result<PathBuf> {
 fn build_for_tests() -> Result<()> {
     let mut command = cargo_for_tests("build");
     command.args(PROGRAMS.iter().flat_map(|name| ["--bin", name]));
-    command.args(["--features", TEST_FEATURES]);
     run_command(command)
 }
 
@@ -97,16 +95,16 @@ fn build_for_this_machine() -> Result<()> {
     run_command(command)
 }
 
-/// The demo's server: static as well, so that its image holds one file.
+/// Builds the demo's server statically, so that its image holds one file.
 pub(crate) fn build_hello() -> Result<PathBuf> {
     let mut command = cargo_static(&["hello"]);
-    // Optimising the standard library anew would be most of the work.
+    // Link-time optimisation of the standard library would be most of the work.
     command.env("CARGO_PROFILE_TINY_LTO", "off");
     run_command(command)?;
     Ok(root().join("target/static").join(TRIPLE).join("tiny/hello"))
 }
 
-/// A target folder of its own: the flags would otherwise rebuild everything else back and forth.
+/// Uses a separate target directory, since changing `RUSTFLAGS` would rebuild everything else.
 fn cargo_static(packages: &[&str]) -> Command {
     let mut command = cargo(["build", "--profile", "tiny", "--target", TRIPLE]);
     command
@@ -117,7 +115,7 @@ fn cargo_static(packages: &[&str]) -> Command {
     command
 }
 
-/// Renames over what may be running: a program that is executed cannot be written to.
+/// Replaces a program by renaming, since a running program cannot be overwritten.
 fn install(from: &Path, to: &Path) -> Result<()> {
     let fresh = to.with_extension("new");
     fs::copy(from, &fresh)

@@ -1,57 +1,79 @@
-//! `cargo xtask ci`: everything that must hold before a change lands, cheapest first.
+//! `cargo xtask ci`: the checks behind `make test` and `make test-all`.
 //!
-//! `make test` is this verb. Most of its time is the compiler's, so the parts use what the first build makes: the programs of
-//! the host tests and of the emulated machine are those of the unit tests, unoptimised but for the crates that compute.
-//! Its parts are separate functions so that a failure's heading says which part it was.
+//! The steps run cheapest first. All tests share one development build.
 
 use crate::{
-    build::{self, BuildArgs, TEST_FEATURES},
+    build::{self, BuildArgs},
     command::{cargo, cargo_for_tests, run as run_command},
-    hosts, image, lints, sim, tidy, vm,
+    hosts, image, sim, tidy, vm,
 };
 use anyhow::{Context, Result};
-use std::path::Path;
+use clap::Args;
 
-/// Seeds run on every change; a longer run is `cargo xtask sim --seeds N`.
-const CI_SEEDS: u64 = 300;
+/// Simulated clusters in every run. `cargo xtask sim --seeds N` runs more.
+const SHORT_SEEDS: u64 = 40;
 
-/// A planted bug must be found within so many; most are by the first.
-const PLANTED_SEEDS: u64 = 2_000;
+const LONG_SEEDS: u64 = 300;
 
-pub(crate) fn run() -> Result<()> {
-    tidy::run().context("tidy")?;
-    run_command(cargo(["fmt", "--all", "--check"])).context("format")?;
-    lints::run().context("lints")?;
+/// The simulator must find each planted bug within this many seeds. It finds most with the first.
+const PLANTED_BUG_SEEDS: u64 = 2_000;
+
+#[derive(Args)]
+pub(crate) struct CiArgs {
+    /// Also run the slow host tests, packages, the soak, a long simulation and the emulated machine.
+    #[arg(long)]
+    all: bool,
+}
+
+pub(crate) fn run(args: &CiArgs) -> Result<()> {
+    lint().context("lints")?;
     let programs = build::run(&BuildArgs {
         dev: true,
         ..BuildArgs::default()
     })
     .context("build")?;
-    unit_tests(&programs).context("unit tests")?;
-    image::run().context("demo image")?;
-    hosts::run_beside(simulate).context("host tests and simulation")?;
-    vm::run(&vm::VmArgs { dev: true }).context("second kernel")
-}
-
-/// The runtime's own tests go through its crash points, with programs that have them.
-fn unit_tests(programs: &Path) -> Result<()> {
+    // The integration tests of the runtime and the network need root, and programs with crash points.
     let mut tests = cargo_for_tests("test");
-    // Not the examples in comments: there are none, and looking for them reads every library once more.
     tests
-        .args(["--tests", "--exclude", "shoal-tests", "--features", TEST_FEATURES])
+        .args(["--exclude", "shoal-tests"])
         .env("SHOAL_TEST_BINARIES", programs);
-    run_command(tests)
-}
-
-fn simulate() -> Result<()> {
-    for (planted, seeds) in [(false, CI_SEEDS), (true, PLANTED_SEEDS)] {
-        sim::run(&sim::SimArgs {
-            seeds,
-            start: 1,
-            planted,
-            rest: Vec::new(),
-        })
-        .context("simulation")?;
+    run_command(tests).context("unit and integration tests")?;
+    image::run().context("demo image")?;
+    let simulation = if args.all {
+        long_simulation
+    } else {
+        short_simulation
+    };
+    hosts::run_beside(&hosts::HostsArgs { all: args.all }, simulation)
+        .context("host tests and simulation")?;
+    if args.all {
+        vm::run(&vm::VmArgs { dev: true }).context("emulated machine")?;
     }
     Ok(())
+}
+
+fn lint() -> Result<()> {
+    tidy::run()?;
+    run_command(cargo(["fmt", "--all", "--check"]))?;
+    let mut clippy = cargo_for_tests("clippy");
+    clippy.args(["--all-targets", "--", "--deny", "warnings"]);
+    run_command(clippy)
+}
+
+fn short_simulation() -> Result<()> {
+    simulate(SHORT_SEEDS, false)
+}
+
+fn long_simulation() -> Result<()> {
+    simulate(LONG_SEEDS, false)?;
+    simulate(PLANTED_BUG_SEEDS, true)
+}
+
+fn simulate(seeds: u64, planted: bool) -> Result<()> {
+    sim::run(&sim::SimArgs {
+        seeds,
+        start: 1,
+        planted,
+        rest: Vec::new(),
+    })
 }

@@ -1,7 +1,6 @@
-//! Running other programs: said aloud, timed, and an error that names the command.
-//!
-//! Used by every verb that calls cargo; nothing else in the tool starts a process.
+//! Runs other programs. Each command is logged and timed, and its error names it.
 
+use crate::build::TEST_FEATURES;
 use anyhow::{Context, Result, bail};
 use std::{
     ffi::OsStr,
@@ -19,39 +18,39 @@ pub(crate) fn root() -> PathBuf {
         .map_or_else(PathBuf::new, PathBuf::from)
 }
 
-/// The cargo that called us. What it says of this tool (`CARGO_MANIFEST_DIR` and the like) is not passed on: ring's build script
-/// looks at it, and would be run anew, with all that depends on ring, whenever somebody has called cargo directly in between.
+/// Returns a command for the cargo that runs xtask.
+///
+/// xtask's own `CARGO_MANIFEST_DIR` and similar variables are removed. ring's build script depends on them, so ring and its
+/// dependents would be rebuilt after every direct call of cargo.
 pub(crate) fn cargo<S: AsRef<OsStr>>(args: impl IntoIterator<Item = S>) -> Command {
     let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     command.args(args).current_dir(root());
-    let of_this_tool = |name: &OsStr| {
+    let is_own_variable = |name: &OsStr| {
         let name = name.to_string_lossy();
         ["CARGO_MANIFEST_", "CARGO_PKG_", "CARGO_BIN_", "CARGO_CRATE_"]
             .iter()
             .any(|start| name.starts_with(start))
     };
-    for (name, _) in std::env::vars_os().filter(|(name, _)| of_this_tool(name)) {
+    for (name, _) in std::env::vars_os().filter(|(name, _)| is_own_variable(name)) {
         command.env_remove(name);
     }
     command
 }
 
-/// A cargo that compiles for tests, with `scripts/test-rustc`. It always selects the whole workspace, even to build one
-/// program: the selected packages decide the features of their dependencies, and a dependency is compiled once for each
-/// set of features.
-pub(crate) fn cargo_for_tests(verb: &str) -> Command {
-    let mut command = cargo([verb, "--workspace"]);
-    command.env("RUSTC_WORKSPACE_WRAPPER", root().join("scripts/test-rustc"));
-    command
+/// Returns a cargo command with the test features for the whole workspace.
+///
+/// Selecting fewer packages would change the features of dependencies, and so compile them again.
+pub(crate) fn cargo_for_tests(subcommand: &str) -> Command {
+    cargo([subcommand, "--workspace", "--features", TEST_FEATURES])
 }
 
-/// Runs to the end; an exit code other than 0 is an error.
+/// Runs a command and fails unless it exits with 0.
 pub(crate) fn run(command: Command) -> Result<()> {
     timed(command, Command::status)
 }
 
-/// The same, with the standard output given to `read`, which reads all of it.
-pub(crate) fn run_with_output<T>(command: Command, read: impl FnOnce(ChildStdout) -> Result<T>) -> Result<T> {
+/// Like [`run`], but passes the standard output to `read`, which must consume it.
+fn run_with_output<T>(command: Command, read: impl FnOnce(ChildStdout) -> Result<T>) -> Result<T> {
     let mut value = None;
     timed(command, |command| {
         let mut child = command.stdout(Stdio::piped()).spawn()?;
@@ -61,8 +60,8 @@ pub(crate) fn run_with_output<T>(command: Command, read: impl FnOnce(ChildStdout
     value.context("the program has no standard output")?
 }
 
-/// Runs `cargo test`, and beside it `background` at the lowest priority. That begins with the tests' first output, when cargo
-/// has released its lock on the target folder.
+/// Runs `cargo test` and, at the lowest priority, `background`. The latter starts at the first output of the tests, when cargo
+/// has released its lock on the target directory.
 pub(crate) fn run_with_background(tests: Command, background: fn() -> Result<()>) -> Result<()> {
     run_with_output(tests, |output| {
         let mut output = BufReader::new(output);
@@ -87,11 +86,11 @@ fn timed(mut command: Command, run: impl FnOnce(&mut Command) -> io::Result<Exit
         .collect();
     let line = words.join(" ");
     eprintln!("xtask: {line}");
-    let (begun, cpu_before) = (Instant::now(), children_cpu_seconds()?);
+    let (started, cpu_before) = (Instant::now(), children_cpu_seconds()?);
     let status = run(&mut command).with_context(|| format!("cannot start {line}"))?;
     eprintln!(
         "xtask: {:.1} s, {:.1} s of CPU time",
-        begun.elapsed().as_secs_f64(),
+        started.elapsed().as_secs_f64(),
         children_cpu_seconds()? - cpu_before
     );
     if !status.success() {
@@ -100,9 +99,9 @@ fn timed(mut command: Command, run: impl FnOnce(&mut Command) -> io::Result<Exit
     Ok(())
 }
 
-/// User and system time of all children that have ended, and of theirs.
+/// Returns the user and system time of all descendants that have exited.
 fn children_cpu_seconds() -> Result<f64> {
-    /// The unit of these fields for every program, whatever the kernel's own clock (`USER_HZ`).
+    /// `USER_HZ`, the unit of these fields.
     const TICKS_A_SECOND: f64 = 100.0;
     let stat = fs::read_to_string("/proc/self/stat").context("cannot read /proc/self/stat")?;
     // Fields 16 and 17 of proc_pid_stat(5); the second is the program's name in parentheses, which may have spaces.

@@ -1,15 +1,15 @@
-//! `cargo xtask hosts`: the tests on real hosts, and a look at the machine before and after.
+//! `cargo xtask hosts`: runs the tests on real hosts and checks the machine for leaks.
 //!
-//! A test that passes and leaves a mount, a cgroup, a namespace, a link or a process behind has failed.
-//! Each test checks what carries its own tag; this is the check of the whole machine around all of them.
+//! Each test checks for resources with its own tag. This check compares the mounts, cgroups, links, processes and system
+//! directories of the whole machine before and after the run.
 
 use crate::{
-    build::TEST_FEATURES,
     clients,
     command::{cargo_for_tests, root, run_with_background},
     firewalls,
 };
 use anyhow::{Context, Result, bail};
+use clap::Args;
 use std::{
     collections::BTreeSet,
     fs,
@@ -18,25 +18,46 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// The kernel takes cgroups, namespaces and links down some time after their last user is gone.
-const SETTLE: Duration = Duration::from_secs(10);
+/// The kernel removes cgroups, namespaces and links some time after their last user has exited.
+const CLEANUP_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Folders below this depth of the cgroup trees are never ours directly.
+/// Shoal creates no cgroup below this depth.
 const CGROUP_DEPTH: usize = 6;
 
-pub(crate) fn run() -> Result<()> {
-    run_beside(|| Ok(()))
+/// Test programs that only `--all` runs.
+const SLOW_PROGRAMS: [&str; 3] = ["churn", "package", "soak"];
+
+/// Tests of the other programs that only `--all` runs, as arguments of `--skip`.
+const SLOW_TESTS: &[&str] = &[];
+
+#[derive(Args)]
+pub(crate) struct HostsArgs {
+    /// Also run the slow tests, packages and the soak.
+    #[arg(long)]
+    pub(crate) all: bool,
 }
 
-/// These tests often wait; `background` gets the processor time that they leave.
-pub(crate) fn run_beside(background: fn() -> Result<()>) -> Result<()> {
+pub(crate) fn run(args: &HostsArgs) -> Result<()> {
+    run_beside(args, || Ok(()))
+}
+
+/// Runs the host tests. They often wait, and `background` gets the CPU time that they leave.
+pub(crate) fn run_beside(args: &HostsArgs, background: fn() -> Result<()>) -> Result<()> {
     clients::run()?;
     firewalls::run()?;
-    let before = Machine::look()?;
-    run_with_background(tests(&names()?), background)?;
-    let deadline = Instant::now() + SETTLE;
+    let mut programs = names()?;
+    programs.retain(|name| args.all || !SLOW_PROGRAMS.contains(&name.as_str()));
+    let mut command = tests(&programs);
+    if !args.all {
+        command
+            .arg("--")
+            .args(SLOW_TESTS.iter().flat_map(|name| ["--skip", name]));
+    }
+    let before = Inventory::take()?;
+    run_with_background(command, background)?;
+    let deadline = Instant::now() + CLEANUP_TIMEOUT;
     loop {
-        let left = Machine::look()?.beyond(&before);
+        let left = Inventory::take()?.added_since(&before);
         if left.is_empty() {
             return Ok(());
         }
@@ -47,10 +68,9 @@ pub(crate) fn run_beside(background: fn() -> Result<()>) -> Result<()> {
     }
 }
 
-/// Runs these files of `tests/tests`. Features and compiler are those of the unit tests, whose build has made them already.
+/// Returns the command that runs these test programs of `tests/tests`.
 pub(crate) fn tests(names: &[String]) -> Command {
     let mut command = cargo_for_tests("test");
-    command.args(["--features", TEST_FEATURES]);
     for name in names {
         command.args(["--test", name]);
     }
@@ -58,11 +78,11 @@ pub(crate) fn tests(names: &[String]) -> Command {
     command
 }
 
-/// All of them: a file or a folder for each program of tests.
+/// Returns the names of all test programs.
 fn names() -> Result<Vec<String>> {
-    let folder = root().join("tests/tests");
+    let dir = root().join("tests/tests");
     let mut names = Vec::new();
-    for entry in fs::read_dir(&folder).with_context(|| format!("cannot list {}", folder.display()))? {
+    for entry in fs::read_dir(&dir).with_context(|| format!("cannot list {}", dir.display()))? {
         let path = entry?.path();
         names.extend(path.file_stem().map(|name| name.to_string_lossy().into_owned()));
     }
@@ -70,48 +90,48 @@ fn names() -> Result<Vec<String>> {
     Ok(names)
 }
 
-/// What a machine has that a test could leave behind.
-struct Machine {
-    things: BTreeSet<String>,
+/// The resources of this machine that a test could leak.
+struct Inventory {
+    resources: BTreeSet<String>,
 }
 
-impl Machine {
-    fn look() -> Result<Self> {
-        let mut things = BTreeSet::new();
-        mounts(&mut things)?;
-        links(&mut things)?;
-        processes(&mut things)?;
-        folders(Path::new("/sys/fs/cgroup"), CGROUP_DEPTH, &mut things);
-        for folder in ["/run", "/run/netns", "/var/lib", "/etc", "/var/tmp"] {
-            entries(Path::new(folder), &mut things);
+impl Inventory {
+    fn take() -> Result<Self> {
+        let mut resources = BTreeSet::new();
+        mounts(&mut resources)?;
+        links(&mut resources)?;
+        processes(&mut resources)?;
+        cgroups(Path::new("/sys/fs/cgroup"), CGROUP_DEPTH, &mut resources);
+        for dir in ["/run", "/run/netns", "/var/lib", "/etc", "/var/tmp"] {
+            entries(Path::new(dir), &mut resources);
         }
-        Ok(Self { things })
+        Ok(Self { resources })
     }
 
-    fn beyond(&self, before: &Self) -> Vec<String> {
-        self.things.difference(&before.things).cloned().collect()
+    fn added_since(&self, before: &Self) -> Vec<String> {
+        self.resources.difference(&before.resources).cloned().collect()
     }
 }
 
-fn mounts(things: &mut BTreeSet<String>) -> Result<()> {
+fn mounts(resources: &mut BTreeSet<String>) -> Result<()> {
     let text = fs::read_to_string("/proc/self/mountinfo").context("cannot read the mount table")?;
-    // Fields 5 and on: mount point, options and file system; the ids before them are not ours to judge.
-    things.extend(text.lines().map(|line| {
+    // Fields 5 and on: mount point, options and file system. The ids before them may change.
+    resources.extend(text.lines().map(|line| {
         let fields: Vec<_> = line.split(' ').skip(4).collect();
         format!("mount {}", fields.join(" "))
     }));
     Ok(())
 }
 
-fn links(things: &mut BTreeSet<String>) -> Result<()> {
+fn links(resources: &mut BTreeSet<String>) -> Result<()> {
     for entry in fs::read_dir("/sys/class/net").context("cannot list the network links")? {
-        things.insert(format!("link {}", entry?.file_name().to_string_lossy()));
+        resources.insert(format!("link {}", entry?.file_name().to_string_lossy()));
     }
     Ok(())
 }
 
-/// Processes by what they run; only ours are of interest, the machine's own come and go.
-fn processes(things: &mut BTreeSet<String>) -> Result<()> {
+/// Lists only the programs that tests start, since the machine's other processes come and go.
+fn processes(resources: &mut BTreeSet<String>) -> Result<()> {
     let output = Command::new("ps")
         .args(["-eo", "pid=,comm=,args="])
         .output()
@@ -127,7 +147,7 @@ fn processes(things: &mut BTreeSet<String>) -> Result<()> {
         "hello",
         "busybox",
     ];
-    things.extend(
+    resources.extend(
         String::from_utf8_lossy(&output.stdout)
             .lines()
             .filter(|line| {
@@ -140,20 +160,20 @@ fn processes(things: &mut BTreeSet<String>) -> Result<()> {
     Ok(())
 }
 
-fn folders(path: &Path, depth: usize, things: &mut BTreeSet<String>) {
-    // A cgroup may go while it is being listed: then it is not left behind.
+fn cgroups(path: &Path, depth: usize, resources: &mut BTreeSet<String>) {
+    // A cgroup that disappears during the listing is no leak.
     for entry in fs::read_dir(path).into_iter().flatten().flatten() {
         if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
-            things.insert(format!("cgroup {}", entry.path().display()));
+            resources.insert(format!("cgroup {}", entry.path().display()));
             if depth > 0 {
-                folders(&entry.path(), depth - 1, things);
+                cgroups(&entry.path(), depth - 1, resources);
             }
         }
     }
 }
 
-fn entries(path: &Path, things: &mut BTreeSet<String>) {
+fn entries(path: &Path, resources: &mut BTreeSet<String>) {
     for entry in fs::read_dir(path).into_iter().flatten().flatten() {
-        things.insert(format!("file {}", entry.path().display()));
+        resources.insert(format!("file {}", entry.path().display()));
     }
 }

@@ -1,7 +1,4 @@
-//! The tree's own tool: `cargo xtask ci | tidy | build | image | sim | clients | firewalls | hosts | soak | upgrade | vm | bench`.
-//!
-//! `make` and `.ci/run` call it; it calls cargo. It decides nothing about the product and is not
-//! shipped. Each verb is a file of its own.
+//! `cargo xtask`: checks, builds, simulates and measures Shoal. `make` calls it; it is not shipped.
 
 #![expect(
     clippy::print_stdout,
@@ -19,7 +16,6 @@ mod command;
 mod firewalls;
 mod hosts;
 mod image;
-mod lints;
 mod sim;
 mod soak;
 mod tidy;
@@ -27,56 +23,53 @@ mod upgrade;
 mod vm;
 
 #[derive(Parser)]
-#[command(
-    name = "xtask",
-    about = "Checks, builds, simulates and measures Shoal's tree."
-)]
+#[command(name = "xtask", about = "Checks, builds, simulates and measures Shoal.")]
 struct Args {
     #[command(subcommand)]
-    verb: Verb,
+    task: Task,
 }
 
 #[derive(Subcommand)]
-enum Verb {
-    /// Everything that must hold before a change lands, in the order that fails soonest.
-    Ci,
-    /// The rules of the house that no lint can check.
+enum Task {
+    /// Run the lints and tests that every change must pass.
+    Ci(ci::CiArgs),
+    /// Check file sizes, headers, crate dependencies and paths in documents.
     Tidy,
-    /// All five programs, side by side in target/dist/<kind>.
+    /// Build the six programs into target/dist/KIND.
     Build(build::BuildArgs),
-    /// The images of the examples as `docker save` archives in target/dist.
+    /// Build the example images as `docker save` archives in target/dist.
     Image,
-    /// Simulated clusters, one per seed.
+    /// Simulate one cluster per seed.
     Sim(sim::SimArgs),
-    /// Clients of Docker's API that the tests on hosts use.
+    /// Unpack the Docker clients that the host tests use.
     Clients,
-    /// ufw, firewalld and Docker's engine for the tests on hosts, unpacked and not installed.
+    /// Unpack ufw, firewalld and Docker's engine for the host tests, without installing them.
     Firewalls,
-    /// The tests that need root and a real kernel, with a look at what they left behind.
-    Hosts,
-    /// Users read and write while members of their cluster fail, on real hosts.
+    /// Run the tests that need root and a real kernel, and check for leaks.
+    Hosts(hosts::HostsArgs),
+    /// Read and write on real hosts while members of the cluster fail.
     Soak(soak::SoakArgs),
-    /// Upgrades clusters of the last release node by node, under load.
+    /// Upgrade clusters of the last release node by node, under load.
     Upgrade(upgrade::UpgradeArgs),
-    /// The demo and a smoke test on a second kernel, in an emulated machine.
+    /// Run the demo and a smoke test on a second kernel, in an emulated machine.
     Vm(vm::VmArgs),
-    /// The figures of docs/benchmarks.md.
+    /// Measure the figures of docs/benchmarks.md.
     Bench(bench::BenchArgs),
 }
 
 fn main() -> anyhow::Result<()> {
-    match Args::parse().verb {
-        Verb::Ci => ci::run(),
-        Verb::Tidy => tidy::run(),
-        Verb::Build(args) => build::run(&args).map(|_| ()),
-        Verb::Image => image::run(),
-        Verb::Sim(args) => sim::run(&args),
-        Verb::Clients => clients::run(),
-        Verb::Firewalls => firewalls::run(),
-        Verb::Hosts => hosts::run(),
-        Verb::Soak(args) => soak::run(&args),
-        Verb::Upgrade(args) => upgrade::run(args),
-        Verb::Vm(args) => vm::run(&args),
-        Verb::Bench(args) => bench::run(&args),
+    match Args::parse().task {
+        Task::Ci(args) => ci::run(&args),
+        Task::Tidy => tidy::run(),
+        Task::Build(args) => build::run(&args).map(|_| ()),
+        Task::Image => image::run(),
+        Task::Sim(args) => sim::run(&args),
+        Task::Clients => clients::run(),
+        Task::Firewalls => firewalls::run(),
+        Task::Hosts(args) => hosts::run(&args),
+        Task::Soak(args) => soak::run(&args),
+        Task::Upgrade(args) => upgrade::run(args),
+        Task::Vm(args) => vm::run(&args),
+        Task::Bench(args) => bench::run(&args),
     }
 }

@@ -1,11 +1,8 @@
-//! `cargo xtask sim`: builds the simulator and hands it the seeds.
+//! `cargo xtask sim`: builds and runs the simulator.
 //!
-//! The simulator itself is in `manager/sim`; a failing seed is its own reproduction.
+//! The simulator is in `manager/sim`. Running a failing seed again reproduces the failure.
 
-use crate::{
-    build::TEST_FEATURES,
-    command::{cargo_for_tests, root, run as run_command},
-};
+use crate::command::{cargo_for_tests, root, run as run_command};
 use anyhow::Result;
 use clap::Args;
 use std::{path::PathBuf, process::Command};
@@ -21,7 +18,7 @@ pub(crate) struct SimArgs {
     /// Look for every planted bug instead.
     #[arg(long)]
     pub(crate) planted: bool,
-    /// Handed to the simulator as they are.
+    /// Further arguments for the simulator.
     #[arg(last = true)]
     pub(crate) rest: Vec<String>,
 }
@@ -40,10 +37,9 @@ pub(crate) fn run(args: &SimArgs) -> Result<()> {
     run_command(command)
 }
 
-/// In the build of the tests: `scripts/test-rustc` optimises the crates in which a simulated cluster spends its time.
 fn build_for_tests() -> Result<PathBuf> {
     let mut command = cargo_for_tests("build");
-    command.args(["--bin", "shoal-sim", "--features", TEST_FEATURES]);
+    command.args(["--bin", "shoal-sim"]);
     run_command(command)?;
     Ok(root().join("target/debug/shoal-sim"))
 }

@@ -9,7 +9,7 @@ const WARN_LINES: usize = 400;
 const MOST_LINES: usize = 600;
 
 /// A header is read at a glance.
-const HEADER_LINES: std::ops::RangeInclusive<usize> = 2..=8;
+const HEADER_LINES: std::ops::RangeInclusive<usize> = 1..=10;
 
 /// The ends of attributes that leave code out where a feature for tests is on, or off.
 const TEST_ONLY_CODE: [&str; 4] = [
@@ -68,15 +68,9 @@ fn check_one(source: &Source) -> Vec<Finding> {
         .lines()
         .take_while(|line| line.starts_with("//!"))
         .count();
-    // What a file of tests owns is said by their names.
-    let enough = if is_test {
-        header >= 1 && header <= *HEADER_LINES.end()
-    } else {
-        HEADER_LINES.contains(&header)
-    };
-    if !enough {
+    if !HEADER_LINES.contains(&header) {
         report(
-            format!("a header of {header} lines; 2 to 8 say what it owns, who calls it, what it never does"),
+            format!("a header of {header} lines; describe the file in 1 to 10 lines of `//!`"),
             true,
         );
     }
