@@ -1,8 +1,8 @@
-//! AppArmor's profile for containers: loaded where the kernel has AppArmor, and loaded again when somebody unloads it.
+//! Loads the default AppArmor profile for containers, and reloads it if it has been unloaded.
 //!
-//! Called when the runtime opens and before each process that is to be confined by it. Where it cannot be loaded,
-//! containers run without it, and what is missing is said with a remedy; where it is loaded, `shoal-spawn` applies it or
-//! starts nothing.
+//! Runs when the runtime opens and before each process that uses the profile starts. If loading fails,
+//! containers run without a profile and the failure is reported as a [`HostProblem`]. If the profile is
+//! loaded, `shoal-spawn` either applies it or refuses to start the process.
 
 use std::io;
 use std::path::PathBuf;
@@ -16,153 +16,158 @@ use tokio::sync::Mutex;
 use crate::container::spec::ContainerSpec;
 use crate::oci_spec::SpecError;
 
-/// The name under which the kernel knows it.
+/// Name of the default profile in the kernel.
 pub const PROFILE: &str = "shoal-default";
 
-/// What Docker calls its own, which says the same.
-const DOCKERS_NAME: &str = "docker-default";
+/// Name of Docker's equivalent profile, accepted as an alias.
+const DOCKER_PROFILE: &str = "docker-default";
 
-/// No profile at all.
+/// Profile name that disables AppArmor confinement.
 const UNCONFINED: &str = "unconfined";
 
-/// What it says, for `apparmor_parser` to compile.
+/// Source of the default profile, compiled by `apparmor_parser`.
 const POLICY: &str = include_str!("apparmor/shoal-default");
 
-/// Where distributions put the compiler.
+/// Paths where distributions install `apparmor_parser`.
 const PARSERS: [&str; 2] = ["/usr/sbin/apparmor_parser", "/sbin/apparmor_parser"];
 
-/// Compiling takes a tenth of a second; on a machine that starts up and is slow, some.
-const PARSER_LIMIT: Duration = Duration::from_secs(30);
+/// Compiling normally takes 0.1 s, but can take seconds on a slow machine during boot.
+const PARSER_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// What failed is not tried for every container again.
-const RETRY: Duration = Duration::from_secs(60);
+/// Minimum time between load attempts after a failure, so that not every container triggers one.
+const RETRY_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Something about this host that takes away from what the runtime does, and what to do about it.
+/// A host misconfiguration that limits the runtime, with a suggested fix.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HostProblem {
-    /// What is wrong, and what follows from it.
-    pub what: String,
-    /// What the host's administrator can do.
+    /// The problem and its consequences.
+    pub description: String,
+    /// The fix that the host's administrator can apply.
     pub remedy: String,
 }
 
-/// The profile of one host.
+/// AppArmor state of the host.
 #[derive(Debug)]
 pub(crate) struct AppArmor {
-    /// `None` where the kernel has no AppArmor, or it is switched off.
+    /// `None` if the kernel lacks AppArmor or it is disabled.
     host: Option<Host>,
-    failed: Mutex<Option<(Instant, HostProblem)>>,
+    last_failure: Mutex<Option<(Instant, HostProblem)>>,
 }
 
-/// Where things are.
+/// Host paths used to query and load profiles.
 #[derive(Debug)]
 struct Host {
-    /// The kernel's list of what is loaded.
-    loaded: PathBuf,
+    /// The kernel's list of loaded profiles.
+    profiles_file: PathBuf,
     parsers: Vec<PathBuf>,
 }
 
 impl AppArmor {
-    /// Of this host.
+    /// Creates the state for this host. `active` is whether the kernel has AppArmor enabled.
     pub(crate) fn new(active: bool) -> Self {
         let host = active.then(|| Host {
-            loaded: "/sys/kernel/security/apparmor/profiles".into(),
+            profiles_file: "/sys/kernel/security/apparmor/profiles".into(),
             parsers: PARSERS.iter().map(PathBuf::from).collect(),
         });
-        Self::of(host)
+        Self::with_host(host)
     }
 
-    fn of(host: Option<Host>) -> Self {
+    fn with_host(host: Option<Host>) -> Self {
         Self {
             host,
-            failed: Mutex::default(),
+            last_failure: Mutex::default(),
         }
     }
 
-    /// Loads it whatever is loaded: an older shoal's may say something else.
+    /// Loads the default profile even if it is already loaded, since an older Shoal may have loaded a
+    /// different policy.
     pub(crate) async fn load(&self) {
         if let Some(host) = &self.host {
-            host.load_into(&mut *self.failed.lock().await).await;
+            host.try_load(&mut *self.last_failure.lock().await).await;
         }
     }
 
-    /// The profile that a new process gets; none where there is none to be had.
+    /// Returns the default profile's name, reloading it if necessary, or `None` if it is unavailable.
     pub(crate) async fn profile(&self) -> Option<String> {
         let host = self.host.as_ref()?;
-        let mut failed = self.failed.lock().await;
-        if !host.has_it() && failed.as_ref().is_none_or(|(at, _)| at.elapsed() >= RETRY) {
-            host.load_into(&mut failed).await;
+        let mut failed = self.last_failure.lock().await;
+        if !host.has_default_profile()
+            && failed
+                .as_ref()
+                .is_none_or(|(at, _)| at.elapsed() >= RETRY_INTERVAL)
+        {
+            host.try_load(&mut failed).await;
         }
-        host.has_it().then(|| PROFILE.to_owned())
+        host.has_default_profile().then(|| PROFILE.to_owned())
     }
 
-    /// The profile that a container's processes get, by what its spec says. As with Docker, a privileged one has none unless
-    /// it names one.
-    pub(crate) async fn of_container(&self, spec: &ContainerSpec) -> Result<Option<String>, SpecError> {
-        let named = match spec.apparmor.as_deref() {
+    /// Returns the profile for a container's processes. As in Docker, a privileged container has none unless
+    /// its spec names one.
+    pub(crate) async fn profile_for(&self, spec: &ContainerSpec) -> Result<Option<String>, SpecError> {
+        let name = match spec.apparmor.as_deref() {
             None if spec.privileged => return Ok(None),
-            None | Some(PROFILE | DOCKERS_NAME) => return Ok(self.profile().await),
+            None | Some(PROFILE | DOCKER_PROFILE) => return Ok(self.profile().await),
             Some(UNCONFINED) => return Ok(None),
-            Some(named) => named,
+            Some(name) => name,
         };
         let refuse = |message| Err(SpecError::new("apparmor", message));
         match &self.host {
             None => refuse(format!(
-                "profile {named:?} cannot be applied: this node's kernel has no AppArmor, or it is switched off; take the \
-                 option away, or keep the service to nodes that have it"
+                "cannot apply profile {name:?}: this node's kernel has no AppArmor, or it is disabled; \
+                 remove the option, or constrain the service to nodes with AppArmor"
             )),
-            Some(host) if !host.has(named) => refuse(format!(
-                "profile {named:?} is not loaded on this node: load it with `apparmor_parser -r FILE`"
+            Some(host) if !host.is_loaded(name) => refuse(format!(
+                "profile {name:?} is not loaded on this node: load it with `apparmor_parser -r FILE`"
             )),
-            Some(_) => Ok(Some(named.to_owned())),
+            Some(_) => Ok(Some(name.to_owned())),
         }
     }
 
-    /// Why containers run without it, if they do.
+    /// Returns the reason why containers run without the default profile, if they do.
     pub(crate) async fn problem(&self) -> Option<HostProblem> {
         let host = self.host.as_ref()?;
-        let failed = self.failed.lock().await;
+        let failed = self.last_failure.lock().await;
         failed
             .as_ref()
             .map(|(_, problem)| problem.clone())
-            .filter(|_| !host.has_it())
+            .filter(|_| !host.has_default_profile())
     }
 }
 
 impl Host {
-    fn has_it(&self) -> bool {
-        self.has(PROFILE)
+    fn has_default_profile(&self) -> bool {
+        self.is_loaded(PROFILE)
     }
 
-    fn has(&self, profile: &str) -> bool {
-        let loaded = std::fs::read_to_string(&self.loaded).unwrap_or_default();
+    fn is_loaded(&self, profile: &str) -> bool {
+        let loaded = std::fs::read_to_string(&self.profiles_file).unwrap_or_default();
         let names = loaded.lines().filter_map(|line| line.rsplit_once(" ("));
         names.into_iter().any(|(name, _mode)| name == profile)
     }
 
-    async fn load_into(&self, failed: &mut Option<(Instant, HostProblem)>) {
-        let problem = match tokio::time::timeout(PARSER_LIMIT, self.compile_and_load()).await {
-            Ok(Ok(())) if self.has_it() => None,
+    async fn try_load(&self, failed: &mut Option<(Instant, HostProblem)>) {
+        let problem = match tokio::time::timeout(PARSER_TIMEOUT, self.compile_and_load()).await {
+            Ok(Ok(())) if self.has_default_profile() => None,
             Ok(Ok(())) => Some((
-                format!("{} does not list it afterwards", self.loaded.display()),
+                format!("{} does not list it after loading", self.profiles_file.display()),
                 "mount securityfs at /sys/kernel/security".to_owned(),
             )),
             Ok(Err(problem)) => Some(problem),
-            Err(_late) => Some((
-                "apparmor_parser does not come to an end".to_owned(),
-                "run apparmor_parser on a profile of the host's by hand".to_owned(),
+            Err(_elapsed) => Some((
+                "apparmor_parser timed out".to_owned(),
+                "check that apparmor_parser works by running it on one of the host's profiles".to_owned(),
             )),
         };
-        *failed = problem.map(|(why, remedy)| {
-            tracing::warn!(profile = PROFILE, why, "containers run without an AppArmor profile");
-            let what = format!(
-                "AppArmor is active, but containers run without a profile: {PROFILE} could not be loaded: {why}"
+        *failed = problem.map(|(reason, remedy)| {
+            tracing::warn!(profile = PROFILE, reason, "containers run without an AppArmor profile");
+            let description = format!(
+                "AppArmor is active, but containers run without a profile: {PROFILE} could not be loaded: {reason}"
             );
-            (Instant::now(), HostProblem { what, remedy })
+            (Instant::now(), HostProblem { description, remedy })
         });
     }
 
-    /// Or says why not, and what to do.
+    /// Runs `apparmor_parser` on the policy. On failure, returns the reason and a remedy.
     async fn compile_and_load(&self) -> Result<(), (String, String)> {
         let Some(parser) = self.parsers.iter().find(|path| path.exists()) else {
             return Err((
@@ -186,22 +191,23 @@ impl Host {
             .spawn()
             .map_err(failed)?;
         if let Some(mut input) = child.stdin.take() {
-            // One that does not read it says why when it ends.
-            let _its_end_says_more = input.write_all(POLICY.as_bytes()).await;
+            // Ignore write errors: if the parser exits early, its exit status and stderr explain why.
+            let _ignored = input.write_all(POLICY.as_bytes()).await;
         }
-        let ended = child.wait_with_output().await.map_err(failed)?;
-        if ended.status.success() {
+        let output = child.wait_with_output().await.map_err(failed)?;
+        if output.status.success() {
             return Ok(());
         }
-        let said = String::from_utf8_lossy(&ended.stderr);
+        let stderr = String::from_utf8_lossy(&output.stderr);
         Err((
             format!(
-                "{} ended with {}: {}",
+                "{} failed with {}: {}",
                 parser.display(),
-                ended.status,
-                said.trim().replace('\n', "; ")
+                output.status,
+                stderr.trim().replace('\n', "; ")
             ),
-            "see what the kernel's log says of apparmor, and whether the package apparmor is of this distribution"
+            "check the kernel's log for apparmor messages, and that the apparmor package matches this \
+             distribution"
                 .to_owned(),
         ))
     }

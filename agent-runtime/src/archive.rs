@@ -1,8 +1,8 @@
-//! Loading images from archives: what `docker save`, BuildKit, skopeo and podman write.
+//! Loads images from archives written by `docker save`, BuildKit, skopeo or podman.
 //!
-//! An archive may list its parts before or after the files themselves, so every file is first spooled (and hashed)
-//! under a name of ours; names in the archive are keys of a map and never paths. Then the layers are unpacked side
-//! by side, and everything is committed at once.
+//! The manifest may come before or after the files that it lists, so all files are first spooled and hashed
+//! under generated names. Entry names are only used as map keys, never as paths. The layers are then unpacked
+//! in parallel, and all images are committed atomically.
 
 pub(crate) mod import;
 mod layout;
@@ -24,41 +24,41 @@ use crate::image::{Digest, ImageEvent, Progress, Reference, ReferenceError};
 use crate::unpack::{TarError, UnpackError};
 use spool::Spool;
 
-/// Layers that are unpacked at once: more threads than this only fight over the disk.
+/// Number of layers unpacked in parallel. More threads only contend for the disk.
 const PARALLEL_LAYERS: usize = 3;
 
-/// Why an archive was not loaded.
+/// An error from loading an image archive.
 #[derive(Debug, thiserror::Error)]
 pub enum LoadError {
     /// The archive cannot be read.
     #[error("cannot load the image archive")]
     Archive(#[from] TarError),
-    /// The archive cannot be decompressed or has an entry that is refused.
+    /// The archive cannot be decompressed or contains a forbidden entry.
     #[error("cannot load the image archive")]
     Unpack(#[source] UnpackError),
-    /// An entry of the archive that no image archive has.
+    /// An entry is not valid in an image archive.
     #[error("cannot load the image archive: entry {entry:?} is refused: {problem}")]
     Entry { entry: String, problem: String },
-    /// It is a tar archive, but not of images.
+    /// The tar archive contains no image.
     #[error(
-        "the archive holds no image: expected manifest.json (docker save) or index.json (OCI layout) in it; \
-         a root file system is brought in with \"image import\""
+        "the archive holds no image: expected manifest.json (docker save) or index.json (OCI layout) \
+         in it; to load a root file system, use \"image import\""
     )]
     NoImage,
-    /// A part that the archive's list names is not in it.
-    #[error("the archive is incomplete: {name:?} is missing, which {wanted_by} names")]
-    Missing { name: String, wanted_by: String },
-    /// A part is not what its name or descriptor says.
+    /// A file that a manifest or index refers to is missing.
+    #[error("the archive is incomplete: {name:?}, referenced by {referrer}, is missing")]
+    Missing { name: String, referrer: String },
+    /// A file does not match its name or descriptor.
     #[error("the archive lies: {name:?} has {found}, expected {expected}")]
-    Lie {
+    Mismatch {
         name: String,
         expected: String,
         found: String,
     },
-    /// A list or configuration is broken.
+    /// A manifest, index or configuration is invalid.
     #[error("cannot load the image archive")]
     Document(#[from] DocumentError),
-    /// A name in the archive is none.
+    /// An image name in the archive is invalid.
     #[error("cannot load the image archive")]
     Reference(#[from] ReferenceError),
     /// Unpacking or storing failed.
@@ -72,17 +72,17 @@ pub enum LoadError {
     Stopped,
 }
 
-/// An image of an archive before its layers are unpacked.
+/// An image in an archive, before its layers are unpacked.
 #[derive(Debug, Clone)]
-pub(crate) struct Found {
+pub(crate) struct ArchivedImage {
     /// The manifest's bytes.
     pub(crate) manifest: Vec<u8>,
-    /// The index through which it was found, to be kept with it.
+    /// The index that refers to the manifest, if any. It is stored with the image.
     pub(crate) index: Option<Vec<u8>>,
     pub(crate) names: Vec<Reference>,
 }
 
-/// Loads every image of the archive, all or none.
+/// Loads all images of the archive atomically.
 pub(crate) fn load(
     store: &Arc<ImageStore>,
     reader: impl Read,
@@ -90,9 +90,9 @@ pub(crate) fn load(
 ) -> Result<Vec<(ImageRecord, Vec<Reference>)>, LoadError> {
     let staging = Staging::begin(store)?;
     let spool = Spool::read(reader, staging.dir(), store.limits, progress)?;
-    let found = layout::find_images(&spool)?;
+    let archived = layout::find_images(&spool)?;
     let mut images = Vec::new();
-    for image in found {
+    for image in archived {
         images.push(stage_image(&staging, &spool, image)?);
     }
     unpack_all(&staging, &images, progress)?;
@@ -111,8 +111,8 @@ pub(crate) fn load(
 }
 
 /// Stages the documents and layer blobs of one image.
-fn stage_image(staging: &Staging, spool: &Spool, found: Found) -> Result<NewImage, LoadError> {
-    let Document::Manifest(manifest) = parse_document(&found.manifest, "the image's manifest")? else {
+fn stage_image(staging: &Staging, spool: &Spool, archived: ArchivedImage) -> Result<NewImage, LoadError> {
+    let Document::Manifest(manifest) = parse_document(&archived.manifest, "the image's manifest")? else {
         return Err(LoadError::NoImage);
     };
     let config_blob = spool.blob(&manifest.config, "the manifest")?;
@@ -132,19 +132,19 @@ fn stage_image(staging: &Staging, spool: &Spool, found: Found) -> Result<NewImag
         Ok(digest)
     };
     Ok(NewImage {
-        manifest: stage_bytes(&found.manifest)?,
+        manifest: stage_bytes(&archived.manifest)?,
         config: manifest.config.digest,
         layers,
-        index: found.index.as_deref().map(stage_bytes).transpose()?,
-        names: found.names,
+        index: archived.index.as_deref().map(stage_bytes).transpose()?,
+        names: archived.names,
     })
 }
 
-/// Unpacks every layer that is not here yet, a few at a time.
+/// Unpacks the layers that are not in the store yet, [`PARALLEL_LAYERS`] at a time.
 fn unpack_all(staging: &Staging, images: &[NewImage], progress: &Progress) -> Result<(), LoadError> {
     let mut plans: Vec<LayerPlan> = Vec::new();
     for plan in images.iter().flat_map(|image| plan_layers(&image.layers)) {
-        if plans.iter().any(|known| known.chain_id == plan.chain_id) {
+        if plans.iter().any(|planned| planned.chain_id == plan.chain_id) {
             continue;
         }
         if staging.has_layer(&plan.chain_id) {
@@ -161,7 +161,7 @@ fn unpack_all(staging: &Staging, images: &[NewImage], progress: &Progress) -> Re
             });
             let unpacked = staging.unpack_blob(plan);
             if unpacked.is_err() {
-                // The others need not begin what will be thrown away.
+                // Stop the other threads from starting layers that would be discarded.
                 next.store(plans.len(), std::sync::atomic::Ordering::Relaxed);
             }
             unpacked?;

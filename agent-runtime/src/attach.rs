@@ -1,7 +1,7 @@
-//! The streams of a container's first process, for somebody who comes and goes.
+//! Attaching to the standard streams of a container's main process.
 //!
-//! What it writes is copied to whoever is attached, beside its log; what is written to it goes straight into its pipe or
-//! terminal. Dropping a session leaves the container as it is.
+//! Output is copied to every attached client as well as to the log. Input goes directly to the process's pipe
+//! or terminal. Dropping a session does not affect the container.
 
 use std::fmt;
 use std::io;
@@ -15,56 +15,55 @@ use rustix::termios::{Winsize, tcsetwinsize};
 use crate::container::id::ContainerId;
 use crate::exec::{ExecOutput, ExecStdin, Terminal, TerminalSize};
 
-/// What is wanted of a container's streams.
+/// Options for attaching to a container.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct AttachSpec {
-    /// Whether the caller will write to its standard input: of a container that has a terminal, or whose spec says
-    /// `stdin_open`.
+    /// Whether the caller will write to stdin. Requires a terminal or `stdin_open` in the container's spec.
     pub stdin: bool,
-    /// Whether what it wrote before comes first: as much as its log has, and then without a gap what follows.
+    /// Whether to replay the log first. Live output follows without a gap.
     pub replay: bool,
 }
 
-/// The streams of a container could not be had.
+/// Error from attaching to a container.
 #[derive(Debug, thiserror::Error)]
 pub enum AttachError {
-    /// There is no such container.
+    /// The container does not exist.
     #[error("no container {0}")]
     NotFound(ContainerId),
-    /// The container has ended: what it wrote is in its log.
+    /// The container has exited. Its output is in its log.
     #[error("container {0} is not running")]
     NotRunning(ContainerId),
-    /// Its spec does not keep its standard input open, or somebody has closed it.
+    /// The spec does not keep stdin open, or stdin has been closed.
     #[error("the standard input of container {0} is not open")]
     NoStdin(ContainerId),
-    /// The container's shim is of a version that cannot be attached to.
-    #[error("container {0} was made by an older shoal, and cannot be attached to until it is made anew")]
+    /// The container's shim is too old to support attach.
+    #[error("container {0} was created by an older shoal; recreate it to attach")]
     OldShim(ContainerId),
-    /// The container's shim could not be reached, broke off, or refused.
+    /// The shim was unreachable, closed the connection or rejected the request.
     #[error("talking to the shim of container {id}")]
     Shim {
-        /// The container.
+        /// The container ID.
         id: ContainerId,
-        /// Why.
+        /// The underlying error.
         #[source]
         source: io::Error,
     },
 }
 
-/// A client at the streams of a container's first process. Its parts can be used side by side.
+/// A client attached to a container's main process. The fields can be used concurrently.
 #[derive(Debug)]
 pub struct AttachSession {
-    /// Its standard input, where the caller asked for one. Dropping it does not close it: another may go on writing;
-    /// [`Runtime::close_stdin`](crate::Runtime::close_stdin) does.
+    /// The container's stdin, if requested. Dropping it leaves stdin open for other clients; use
+    /// [`Runtime::close_stdin`](crate::Runtime::close_stdin) to close it.
     pub stdin: Option<ExecStdin>,
-    /// What it writes, until it has ended or closed its streams. It has to be read: a container whose output nobody
-    /// takes is held up once pipes are full, so that nothing is lost.
+    /// Output until the container exits or closes its streams. The caller must keep reading: output is never
+    /// dropped, so the container blocks once the pipes are full.
     pub output: AttachStream,
-    /// The size of its terminal.
+    /// Handle for resizing the terminal.
     pub control: AttachControl,
 }
 
-/// What a container writes: a `Stream` of [`ExecOutput`].
+/// A container's output, as a `Stream` of [`ExecOutput`].
 pub struct AttachStream(pub(crate) BoxStream<'static, io::Result<ExecOutput>>);
 
 impl Stream for AttachStream {
@@ -81,7 +80,7 @@ impl fmt::Debug for AttachStream {
     }
 }
 
-/// The terminal of a container.
+/// Handle to an attached container's terminal.
 #[derive(Debug, Clone)]
 pub struct AttachControl {
     pub(crate) id: ContainerId,
@@ -89,7 +88,7 @@ pub struct AttachControl {
 }
 
 impl AttachControl {
-    /// Sets the size of its terminal; the program is told by SIGWINCH. Without a terminal there is nothing to do.
+    /// Resizes the terminal, which sends SIGWINCH to the process. Does nothing without a terminal.
     pub fn resize(&self, size: TerminalSize) -> Result<(), AttachError> {
         let Some(terminal) = &self.terminal else {
             return Ok(());

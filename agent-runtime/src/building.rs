@@ -1,14 +1,12 @@
-//! What a build of an image needs of this node's store: the files of an image to read or to change, and an image made
-//! of another one with what was changed on top.
+//! Image store operations for the builder: mounting an image's files and committing changes as a new image.
 //!
-//! Called by the builder, which decides what is built. Images between the steps of a build are images like any other,
-//! without names; a key finds them again.
+//! Intermediate build images are ordinary unnamed images, looked up by their cache key.
 
 mod adopt;
 mod archive;
+mod commit;
 mod compress;
 mod download;
-mod keep;
 mod layer_file;
 
 use std::fs::File;
@@ -25,14 +23,15 @@ use crate::image::{Digest, Images, LookupError, blocking};
 use crate::snapshot::{Rootfs, SnapshotError, view};
 use crate::unpack::{UnpackError, decompressed, unpack_layer};
 
-pub(crate) use compress::compressed;
+pub use commit::{CommittedImage, HistoryStep, ImageRecipe};
+pub(crate) use compress::compress_image;
 pub use download::{DownloadError, Downloaded};
-pub use keep::{HistoryStep, Kept, Layered};
 
-/// Begins the keys of images that builds ended with: without a name they are listed, unlike those of steps.
-pub const FINISHED: &str = "image:";
+/// Prefix of the cache keys of final build images. These are listed even when unnamed, unlike intermediate
+/// images.
+pub const FINAL_IMAGE_PREFIX: &str = "image:";
 
-/// Why the files of a build could not be read, changed or kept.
+/// An error from mounting, changing or committing a build's files.
 #[derive(Debug, thiserror::Error)]
 pub enum BuildingError {
     #[error(transparent)]
@@ -49,37 +48,36 @@ pub enum BuildingError {
     Unpack(#[from] UnpackError),
     #[error("cannot write the image's configuration")]
     Json(#[from] serde_json::Error),
-    /// The kernel keeps changes in a form that no image has.
+    /// Overlayfs recorded a change as a redirect or metacopy, which a layer cannot represent.
     #[error(
-        "this kernel writes {path} as a reference to the layer below; write N to \
+        "overlayfs stored {path} as a reference to a lower layer; write N to \
          /sys/module/overlay/parameters/redirect_dir and metacopy, and build again"
     )]
     Redirected { path: String },
-    /// Names that begin so say in an image that another file is gone.
-    #[error("{path} cannot be in an image: names that begin with .wh. mean removed files there")]
+    /// A file name has the whiteout prefix.
+    #[error("{path} cannot be in an image: names that begin with .wh. are reserved for whiteouts")]
     Reserved { path: String },
     #[error("interrupted because the daemon is stopping")]
     Stopped,
 }
 
-/// The files of an image, with room for changes: they are kept or forgotten with the container id that they were
-/// prepared for.
+/// A writable mount of an image. The changes belong to the container ID that it was prepared for.
 #[derive(Debug)]
-pub struct Changing {
+pub struct WritableRoot {
     root: OwnedFd,
-    // Its lock keeps others from mounting the same files.
+    // Holds the snapshot lock, which prevents a second mount of the same directories.
     _files: Rootfs,
 }
 
-impl Changing {
-    /// The root directory, attached to no place of the host.
+impl WritableRoot {
+    /// Returns the root directory of the detached mount.
     #[must_use]
     pub fn root(&self) -> &OwnedFd {
         &self.root
     }
 }
 
-/// A directory for what a build needs for a while; gone with the value, or at the next start.
+/// A temporary directory for a build. Removed on drop, or at the daemon's next start.
 #[derive(Debug)]
 pub struct WorkDirectory(StageDir);
 
@@ -91,111 +89,118 @@ impl WorkDirectory {
 }
 
 impl Images {
-    /// The merged files of an image, to read only.
+    /// Mounts an image read-only and returns the root of the detached mount.
     ///
     /// # Errors
-    /// When the image is not here, or its layers cannot be mounted.
-    pub async fn files(&self, image: &Digest) -> Result<OwnedFd, BuildingError> {
+    /// Fails if the image is missing or its layers cannot be mounted.
+    pub async fn mount_read_only(&self, image: &Digest) -> Result<OwnedFd, BuildingError> {
         let (store, image) = (self.store(), image.clone());
-        let found = blocking(move || {
+        let result = blocking(move || {
             let record = store.image_by_digest(&image)?;
             let record = record.ok_or(SnapshotError::NoImage { image })?;
-            store.note_use(&record.manifest);
+            store.mark_used(&record.manifest);
             let layers = record.layers.iter().rev();
             let mut lowers: Vec<PathBuf> = layers.map(|layer| store.layer_dir(&layer.chain_id)).collect();
-            // An overlay without an upper directory has two layers at least.
+            // An overlay without an upper directory needs at least two layers.
             lowers.extend((lowers.len() < 2).then(|| store.empty_dir()));
             if lowers.len() == 1 {
                 return Ok(File::open(store.empty_dir())
                     .on("open", &store.empty_dir())?
                     .into());
             }
-            Ok(view::merged(&lowers, None, true)?)
+            Ok(view::mount_overlay(&lowers, None, true)?)
         });
-        found.await.unwrap_or(Err(BuildingError::Stopped))
+        result.await.unwrap_or(Err(BuildingError::Stopped))
     }
 
-    /// The merged files of an image to change. What is changed lies with `container`, and goes when that is removed.
+    /// Mounts an image writable. Changes go to the snapshot of `container` and are removed with it.
     ///
     /// # Errors
-    /// When the image is not here, or its layers cannot be mounted.
-    pub async fn change(&self, image: &Digest, container: &ContainerId) -> Result<Changing, BuildingError> {
+    /// Fails if the image is missing or its layers cannot be mounted.
+    pub async fn mount_writable(
+        &self,
+        image: &Digest,
+        container: &ContainerId,
+    ) -> Result<WritableRoot, BuildingError> {
         let files = self.snapshots().prepare(image, container.as_str()).await?;
         let mounted = blocking(move || {
             let above = Some((files.upper.as_path(), files.work.as_path()));
-            let root = view::merged(&files.lowers, above, false)?;
-            Ok(Changing { root, _files: files })
+            let root = view::mount_overlay(&files.lowers, above, false)?;
+            Ok(WritableRoot { root, _files: files })
         });
         mounted.await.unwrap_or(Err(BuildingError::Stopped))
     }
 
-    /// Makes an image of another one's layers, what a container changed, and new settings.
+    /// Creates an image from a base image, a container's changes and a new configuration.
     ///
     /// # Errors
-    /// When something cannot be read or written; nothing new is left then.
-    pub async fn keep(&self, layered: Layered) -> Result<Kept, BuildingError> {
+    /// Fails on an I/O error, leaving nothing behind.
+    pub async fn commit_image(&self, layered: ImageRecipe) -> Result<CommittedImage, BuildingError> {
         let store = self.store();
-        blocking(move || keep::keep(&store, layered))
+        blocking(move || commit::commit_image(&store, layered))
             .await
             .unwrap_or(Err(BuildingError::Stopped))
     }
 
-    /// The image that a step with this key made, if it is still here.
+    /// Returns the cached image for a build step's key, if it still exists.
     ///
     /// # Errors
-    /// When the metadata cannot be read.
-    pub async fn step(&self, key: &str) -> Result<Option<Digest>, BuildingError> {
+    /// Fails if the metadata cannot be read.
+    pub async fn cached_step(&self, key: &str) -> Result<Option<Digest>, BuildingError> {
         let (store, key) = (self.store(), key.to_owned());
-        let found = blocking(move || {
+        let result = blocking(move || {
             let Some(image) = store.records.step(&key)? else {
                 return Ok(None);
             };
-            let is_here = store.records.image(&image)?.is_some();
-            if is_here {
-                store.note_use(&image);
+            let exists = store.records.image(&image)?.is_some();
+            if exists {
+                store.mark_used(&image);
             }
-            Ok(is_here.then_some(image))
+            Ok(exists.then_some(image))
         });
-        found.await.unwrap_or(Err(BuildingError::Stopped))
+        result.await.unwrap_or(Err(BuildingError::Stopped))
     }
 
-    /// The layers of an image by the digests of their archives, bottom first.
+    /// Returns the diff IDs of an image's layers, bottom first.
     ///
     /// # Errors
-    /// When the image is not here.
+    /// Fails if the image is missing.
     pub async fn diff_ids(&self, image: &Digest) -> Result<Vec<Digest>, BuildingError> {
         let (store, image) = (self.store(), image.clone());
-        let found = blocking(move || {
+        let result = blocking(move || {
             let record = store.image_by_digest(&image)?;
             let record = record.ok_or(SnapshotError::NoImage { image })?;
             Ok(record.layers.into_iter().map(|layer| layer.diff_id).collect())
         });
-        found.await.unwrap_or(Err(BuildingError::Stopped))
+        result.await.unwrap_or(Err(BuildingError::Stopped))
     }
 
-    /// A new empty directory on the disk of the images.
+    /// Creates an empty temporary directory on the image store's file system.
     ///
     /// # Errors
-    /// When it cannot be made.
+    /// Fails if the directory cannot be created.
     pub fn work_directory(&self) -> Result<WorkDirectory, BuildingError> {
         Ok(WorkDirectory(self.store().content.stage()?))
     }
 
-    /// Unpacks a tar archive, compressed or not, into an empty directory, and says whether it had its end mark: without
-    /// it, the archive may have been cut off between two files. Blocks.
+    /// Unpacks a tar archive, optionally compressed, into an empty directory. Blocks.
+    ///
+    /// Returns whether the archive had an end-of-archive marker. Without one, it may have been truncated
+    /// between entries.
     ///
     /// # Errors
-    /// When the archive is broken or asks for what is refused.
+    /// Fails if the archive is corrupt or contains a forbidden entry.
     pub fn unpack_into(&self, archive: impl Read + Send, directory: &Path) -> Result<bool, BuildingError> {
         let layer = unpack_layer(archive, directory, self.store().limits)?;
-        Ok(layer.unpacked.marked_end)
+        Ok(layer.unpacked.has_end_marker)
     }
 }
 
-/// Whether a file is a tar archive, compressed or not, that [`Images::unpack_into`] takes. Blocks.
+/// Returns whether `file` is a tar archive, optionally compressed, that [`Images::unpack_into`] accepts.
+/// Blocks.
 #[must_use]
 pub fn is_archive(file: &File) -> bool {
-    /// Where `ustar` stands in the first header of every archive written since 1988.
+    /// Position of the `ustar` magic in a POSIX or GNU tar header.
     const MAGIC: std::ops::Range<usize> = 257..262;
     let mut header = [0; 512];
     let Ok(mut reader) = decompressed(file) else {

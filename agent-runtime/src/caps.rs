@@ -1,14 +1,14 @@
-//! Linux capabilities as a bit set, and Docker's rule for turning `cap_add` and `cap_drop` into one.
+//! Linux capabilities as a bit set, and Docker's rules for resolving `cap_add` and `cap_drop`.
 //!
-//! Used by the OCI spec (what the process gets) and by the seccomp profile (what that allows it to
-//! call). Pure: which capabilities the kernel knows is an argument.
+//! Used to build the OCI spec and the seccomp profile, whose rules depend on capabilities. Does no I/O: the
+//! caller passes in the available capabilities.
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
-/// Every capability by its number in `include/uapi/linux/capability.h`.
+/// Capability names, indexed by their number in `include/uapi/linux/capability.h`.
 const NAMES: [&str; 41] = [
     "CAP_CHOWN",
     "CAP_DAC_OVERRIDE",
@@ -53,7 +53,7 @@ const NAMES: [&str; 41] = [
     "CAP_CHECKPOINT_RESTORE",
 ];
 
-/// One capability.
+/// A Linux capability.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Capability(u8);
 
@@ -61,7 +61,7 @@ impl Capability {
     /// `CAP_SYS_ADMIN`, which much of the seccomp profile depends on.
     pub const SYS_ADMIN: Self = Self(21);
 
-    /// Reads a name as Docker does: any case, with or without `CAP_`.
+    /// Parses a name as Docker does: case-insensitive, with or without `CAP_`.
     pub fn parse(name: &str) -> Result<Self, CapabilityError> {
         let upper = name.trim().to_ascii_uppercase();
         let bare = upper.strip_prefix("CAP_").unwrap_or(&upper);
@@ -75,12 +75,12 @@ impl Capability {
             })
     }
 
-    /// The kernel's number of it.
+    /// Returns the kernel's number for this capability.
     pub fn number(self) -> u8 {
         self.0
     }
 
-    /// The name with its `CAP_` prefix.
+    /// Returns the name, including the `CAP_` prefix.
     pub fn name(self) -> &'static str {
         NAMES[usize::from(self.0)]
     }
@@ -98,51 +98,51 @@ impl fmt::Debug for Capability {
 pub struct CapabilitySet(u64);
 
 impl CapabilitySet {
-    /// No capability.
+    /// The empty set.
     pub const EMPTY: Self = Self(0);
-    /// What Docker gives a container that asks for nothing.
+    /// Docker's default capabilities.
     pub const DOCKER_DEFAULT: Self = Self(0xa804_25fb);
 
-    /// A set from the kernel's bit mask.
+    /// Creates a set from the kernel's bit mask.
     pub const fn from_bits(bits: u64) -> Self {
         Self(bits)
     }
 
-    /// The bounding set of the process whose `/proc/<pid>/status` this is: what it can hand on.
-    pub fn bounding_of(status: &str) -> Option<Self> {
+    /// Parses the bounding set from the contents of `/proc/<pid>/status`.
+    pub fn parse_bounding(status: &str) -> Option<Self> {
         let line = status.lines().find_map(|line| line.strip_prefix("CapBnd:"))?;
         u64::from_str_radix(line.trim(), 16).ok().map(Self)
     }
 
-    /// The set as the kernel's bit mask.
+    /// Returns the kernel's bit mask for this set.
     pub fn bits(self) -> u64 {
         self.0
     }
 
-    /// Whether the set has this one.
+    /// Returns whether the set contains `capability`.
     pub fn contains(self, capability: Capability) -> bool {
         self.0 & (1 << capability.0) != 0
     }
 
-    /// This set and one more.
+    /// Returns this set with `capability` added.
     #[must_use]
     pub fn with(self, capability: Capability) -> Self {
         Self(self.0 | 1 << capability.0)
     }
 
-    /// What is in this set and not in the other.
+    /// Returns this set minus `other`.
     #[must_use]
     pub fn without(self, other: Self) -> Self {
         Self(self.0 & !other.0)
     }
 
-    /// What is in either.
+    /// Returns the union of both sets.
     #[must_use]
     pub fn union(self, other: Self) -> Self {
         Self(self.0 | other.0)
     }
 
-    /// The members in the order of their numbers.
+    /// Iterates over the capabilities in numeric order.
     pub fn iter(self) -> impl Iterator<Item = Capability> {
         (0u8..64)
             .filter(move |number| self.0 & (1 << number) != 0)
@@ -150,24 +150,25 @@ impl CapabilitySet {
             .map(Capability)
     }
 
-    /// Docker's rule: `ALL` added means everything but what is dropped; `ALL` dropped means exactly
-    /// what is added; otherwise the default set, less what is dropped, and what is added.
-    pub fn resolve(add: &[String], drop: &[String], known: Self) -> Result<Self, CapabilityError> {
-        let (added, add_all) = parse_list(add, known)?;
-        let (dropped, drop_all) = parse_list(drop, known)?;
+    /// Resolves `cap_add` and `cap_drop` as Docker does. Adding `ALL` gives every available capability except
+    /// the dropped ones. Dropping `ALL` gives only the added ones. Otherwise the result is the default set,
+    /// minus the dropped, plus the added.
+    pub fn resolve(add: &[String], drop: &[String], available: Self) -> Result<Self, CapabilityError> {
+        let (added, add_all) = parse_list(add, available)?;
+        let (dropped, drop_all) = parse_list(drop, available)?;
         Ok(if add_all {
-            known.without(dropped)
+            available.without(dropped)
         } else if drop_all {
             added
         } else {
-            Self(Self::DOCKER_DEFAULT.0 & known.0)
+            Self(Self::DOCKER_DEFAULT.0 & available.0)
                 .without(dropped)
                 .union(added)
         })
     }
 }
 
-fn parse_list(names: &[String], known: CapabilitySet) -> Result<(CapabilitySet, bool), CapabilityError> {
+fn parse_list(names: &[String], available: CapabilitySet) -> Result<(CapabilitySet, bool), CapabilityError> {
     let mut set = CapabilitySet::EMPTY;
     let mut all = false;
     for name in names {
@@ -176,7 +177,7 @@ fn parse_list(names: &[String], known: CapabilitySet) -> Result<(CapabilitySet, 
             continue;
         }
         let capability = Capability::parse(name)?;
-        if !known.contains(capability) {
+        if !available.contains(capability) {
             return Err(CapabilityError::NotAvailable {
                 name: capability.name(),
             });
@@ -192,7 +193,7 @@ impl fmt::Debug for CapabilitySet {
     }
 }
 
-/// Why a list of capabilities was refused.
+/// Error from parsing a list of capabilities.
 #[derive(Debug, Error, PartialEq, Eq)]
 pub enum CapabilityError {
     /// No capability has this name.
@@ -201,7 +202,7 @@ pub enum CapabilityError {
         /// The name as given.
         name: String,
     },
-    /// The kernel is older than the capability, or the daemon runs without it.
+    /// The kernel predates the capability, or the daemon runs without it.
     #[error("capability {name} is not available: this kernel or the daemon's own confinement lacks it")]
     NotAvailable {
         /// The full name.
@@ -219,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn the_default_set_is_the_one_that_docker_shows() {
+    fn default_set_matches_docker() {
         let shown: Vec<_> = CapabilitySet::DOCKER_DEFAULT
             .iter()
             .map(Capability::name)
@@ -263,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn refusals_name_the_capability() {
+    fn errors_name_the_capability() {
         let error = CapabilitySet::resolve(
             &names(&["NET_ADMINN"]),
             &[],
@@ -275,9 +276,9 @@ mod tests {
     }
 
     #[test]
-    fn the_bounding_set_is_read_from_a_status_file() {
+    fn parses_bounding_set_from_status() {
         let status = "Name:\tx\nCapEff:\t0\nCapBnd:\t000001fffeffffff\nCapAmb:\t0\n";
-        let bounding = CapabilitySet::bounding_of(status).unwrap();
+        let bounding = CapabilitySet::parse_bounding(status).unwrap();
         assert!(!bounding.contains(Capability::parse("SYS_RESOURCE").unwrap()));
         assert_eq!(bounding.iter().count(), 40);
     }
@@ -285,7 +286,7 @@ mod tests {
     proptest! {
         #[test]
         fn any_status_file_is_read_or_not(status in "(Cap[A-Z][a-z]{2}:\t[0-9a-fx]{0,20}\n){0,4}") {
-            if let Some(set) = CapabilitySet::bounding_of(&status) {
+            if let Some(set) = CapabilitySet::parse_bounding(&status) {
                 prop_assert!(set.iter().count() <= 41);
             }
         }

@@ -1,7 +1,8 @@
-//! Devices by the Container Device Interface (CDI): files on the host say what a container needs to use a device.
+//! Container Device Interface (CDI) support: spec files on the host describe what a container needs to use a
+//! device.
 //!
-//! They are read when somebody asks, so that a driver may write them at any time. A file in a later directory wins over
-//! those before it, as the specification has it; two files of one directory that describe the same device are a fault.
+//! The files are read on demand, so a driver may write them at any time. As the specification requires, later
+//! directories override earlier ones, and two files in one directory must not describe the same device.
 
 mod apply;
 mod file;
@@ -15,79 +16,80 @@ use std::path::{Path, PathBuf};
 use crate::apparmor::HostProblem;
 use crate::oci_spec::SpecError;
 
-pub(crate) use apply::Applied;
+pub(crate) use apply::AppliedCdi;
 use file::{CdiFile, ContainerEdits};
 
-/// A driver writes one file, or one for each card.
+/// Drivers write one file in total, or one per card.
 const MAX_FILES: usize = 256;
 
-/// That of a machine with eight graphics cards, each divided into seven, has 100 KiB.
+/// The file for a machine with eight GPUs, each split into seven instances, is 100 KiB.
 const MAX_FILE_BYTES: u64 = 4 << 20;
 
-/// The devices of this host.
+/// The CDI devices of this host.
 #[derive(Debug, Default)]
 pub(crate) struct CdiDevices {
-    /// By their full names. A device that is described twice cannot be used.
-    devices: BTreeMap<String, Result<Described, String>>,
+    /// Devices by fully qualified name. A device defined twice is an `Err` and cannot be used.
+    devices: BTreeMap<String, Result<DeviceDefinition, String>>,
     problems: Vec<HostProblem>,
 }
 
 #[derive(Debug, Clone)]
-struct Described {
+struct DeviceDefinition {
     file: PathBuf,
     edits: ContainerEdits,
-    /// Those of the file, which go with each of its devices.
+    /// File-level edits, which apply to every device in the file.
     common: ContainerEdits,
 }
 
 impl CdiDevices {
-    /// Reads all files. One that cannot be understood is a problem of the host, and the others count.
+    /// Reads all spec files. An invalid file is skipped and recorded as a host problem.
     pub(crate) fn read(directories: &[PathBuf]) -> Self {
         let mut all = Self::default();
         for directory in directories {
-            let mut found = BTreeMap::new();
-            for path in files(directory) {
+            let mut devices = BTreeMap::new();
+            for path in spec_files(directory) {
                 match read_file(&path) {
-                    Ok(file) => add(&mut found, &path, file),
-                    Err(why) => all.problems.push(HostProblem {
-                        what: format!("the CDI file {} is not used: {why}", path.display()),
-                        remedy: "mend it, or write it anew with the tool of the device's driver".to_owned(),
+                    Ok(file) => add_devices(&mut devices, &path, file),
+                    Err(reason) => all.problems.push(HostProblem {
+                        description: format!("ignoring CDI file {}: {reason}", path.display()),
+                        remedy: "fix the file, or regenerate it with the device driver's tool".to_owned(),
                     }),
                 }
             }
-            all.devices.extend(found);
+            all.devices.extend(devices);
         }
         all
     }
 
-    /// Full names, sorted.
+    /// Returns the sorted, fully qualified names of the usable devices.
     pub(crate) fn names(&self) -> Vec<String> {
         let usable = self.devices.iter().filter(|(_, device)| device.is_ok());
         usable.map(|(name, _)| name.clone()).collect()
     }
 
     pub(crate) fn problems(&self) -> Vec<HostProblem> {
-        let twice = self.devices.values().filter_map(|device| device.as_ref().err());
-        let twice = twice.map(|what| HostProblem {
-            what: what.clone(),
+        let duplicates = self.devices.values().filter_map(|device| device.as_ref().err());
+        let duplicates = duplicates.map(|description| HostProblem {
+            description: description.clone(),
             remedy: "remove one of the two files".to_owned(),
         });
-        self.problems.iter().cloned().chain(twice).collect()
+        self.problems.iter().cloned().chain(duplicates).collect()
     }
 
-    /// What the named devices change of a container, in their order; what a file says of all its devices once.
+    /// Returns the edits for the named devices, in order. File-level edits are included once per file.
     fn edits(&self, names: &[String]) -> Result<Vec<&ContainerEdits>, SpecError> {
         let mut edits = Vec::new();
         let mut files: Vec<&Path> = Vec::new();
         for (index, name) in names.iter().enumerate() {
-            let refuse = |message| SpecError::new(format!("cdi_devices[{index}]"), message);
+            let spec_error = |message| SpecError::new(format!("cdi_devices[{index}]"), message);
             let device = match self.devices.get(name) {
                 Some(Ok(device)) => device,
-                Some(Err(twice)) => return Err(refuse(twice.clone())),
+                Some(Err(duplicate)) => return Err(spec_error(duplicate.clone())),
                 None => {
-                    return Err(refuse(format!(
-                        "no CDI file of this node describes {name}; write one with the tool of its driver (for NVIDIA's: \
-                         nvidia-ctk cdi generate --output=/etc/cdi/nvidia.yaml)"
+                    return Err(spec_error(format!(
+                        "no CDI file of this node describes {name}; generate one with the device \
+                         driver's tool (for NVIDIA: nvidia-ctk cdi generate \
+                         --output=/etc/cdi/nvidia.yaml)"
                     )));
                 }
             };
@@ -101,8 +103,8 @@ impl CdiDevices {
     }
 }
 
-/// The files of a directory in the order of their names; none if it is not there.
-fn files(directory: &Path) -> Vec<PathBuf> {
+/// Returns the JSON and YAML files in `directory`, sorted by name. A missing directory has none.
+fn spec_files(directory: &Path) -> Vec<PathBuf> {
     let entries = fs::read_dir(directory).into_iter().flatten();
     let mut paths: Vec<PathBuf> = entries
         .filter_map(|entry| Some(entry.ok()?.path()))
@@ -125,16 +127,16 @@ fn read_file(path: &Path) -> Result<CdiFile, String> {
     };
     let text = read().map_err(|error| error.to_string())?;
     if u64::try_from(text.len()).unwrap_or(u64::MAX) > MAX_FILE_BYTES {
-        return Err("it is larger than 4 MiB".to_owned());
+        return Err("file is larger than 4 MiB".to_owned());
     }
     CdiFile::parse(&text)
 }
 
-fn add(found: &mut BTreeMap<String, Result<Described, String>>, path: &Path, file: CdiFile) {
+fn add_devices(devices: &mut BTreeMap<String, Result<DeviceDefinition, String>>, path: &Path, file: CdiFile) {
     for device in file.devices {
         let name = format!("{}={}", file.kind, device.name);
-        let described = match found.get(&name) {
-            None => Ok(Described {
+        let definition = match devices.get(&name) {
+            None => Ok(DeviceDefinition {
                 file: path.to_owned(),
                 edits: device.container_edits,
                 common: file.container_edits.clone(),
@@ -144,9 +146,9 @@ fn add(found: &mut BTreeMap<String, Result<Described, String>>, path: &Path, fil
                 other.file.display(),
                 path.display()
             )),
-            Some(Err(twice)) => Err(twice.clone()),
+            Some(Err(duplicate)) => Err(duplicate.clone()),
         };
-        found.insert(name, described);
+        devices.insert(name, definition);
     }
 }
 

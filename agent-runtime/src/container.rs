@@ -1,6 +1,4 @@
-//! The nouns of a container: what the caller wants run and what the runtime saw of it.
-//!
-//! Plain data, one file a noun. Nothing here touches the system.
+//! Model types for a container: its spec and its observed status. Plain data, with no I/O.
 
 pub(crate) mod device;
 pub(crate) mod id;

@@ -1,11 +1,10 @@
-//! Blobs by digest, and the directories in which operations stage what is not finished.
+//! The content-addressed blob store, and staging directories for unfinished operations.
 //!
-//! A blob becomes visible by a rename after its bytes were hashed and synced (the commit of an operation syncs all
-//! of its files at once), so a name under `blobs/` always means the right content. Everything unfinished lives under
-//! `tmp/`, which is emptied when the store is opened.
+//! A blob is renamed into `blobs/` only after it has been hashed and synced, so every file there matches its
+//! name. Unfinished data lives in `tmp/`, which is cleared when the store is opened.
 
+pub(crate) mod crash_point;
 pub(crate) mod disk;
-pub(crate) mod step;
 pub(crate) mod tree;
 
 use std::fs::File;
@@ -20,18 +19,18 @@ use crate::image::Digest;
 use crate::sys::start_writeback;
 use disk::{DiskError, DiskResult};
 
-/// A blob goes to the disk in steps of this size while more of it arrives, so that the commit has less to wait for.
+/// Writeback is started after every this many bytes of a blob, so that the commit's sync is shorter.
 const WRITEBACK_BYTES: u64 = 8 << 20;
 
-/// The blob store of one node. Its directory is locked by the metadata store beside it.
+/// The blob store of a node. The metadata store's lock also protects this directory.
 #[derive(Debug)]
-pub(crate) struct Content {
+pub(crate) struct BlobStore {
     blobs: PathBuf,
     tmp: PathBuf,
     next: AtomicU64,
 }
 
-/// A staged blob: hashed, not yet synced and visible.
+/// A blob that has been hashed but not yet synced or committed.
 #[derive(Debug, Clone)]
 pub(crate) struct StagedBlob {
     pub(crate) digest: Digest,
@@ -39,24 +38,24 @@ pub(crate) struct StagedBlob {
     pub(crate) path: PathBuf,
 }
 
-/// Why a blob could not be read.
+/// An error from reading a blob.
 #[derive(Debug, thiserror::Error)]
 pub enum BlobError {
     /// The file operation failed.
     #[error(transparent)]
     Disk(#[from] DiskError),
-    /// The bytes are not those of the digest: the disk or somebody changed them.
+    /// The content does not match the digest.
     #[error("blob {digest} in the image store has changed on disk; remove the image and fetch it again")]
     Changed { digest: Digest },
-    /// More bytes than such an object may have.
+    /// The blob exceeds the size limit for a document.
     #[error(
         "blob {digest} has {size} bytes, more than the {limit} that a manifest or configuration may have"
     )]
     TooLarge { digest: Digest, size: u64, limit: u64 },
 }
 
-impl Content {
-    /// Opens the store and removes what a crash left unfinished.
+impl BlobStore {
+    /// Opens the store and removes leftovers of a crash.
     pub(crate) fn open(dir: &Path) -> Result<Self, DiskError> {
         let (blobs, tmp) = (dir.join("blobs/sha256"), dir.join("tmp"));
         std::fs::create_dir_all(&blobs).on("create", &blobs)?;
@@ -69,7 +68,7 @@ impl Content {
         })
     }
 
-    /// A new directory for one operation, removed with the value.
+    /// Creates a staging directory for one operation.
     pub(crate) fn stage(&self) -> Result<StageDir, DiskError> {
         let number = self.next.fetch_add(1, Ordering::Relaxed);
         let path = self.tmp.join(number.to_string());
@@ -88,7 +87,7 @@ impl Content {
         self.path(digest).is_file()
     }
 
-    /// Reads a small blob whole, and checks it.
+    /// Reads a blob of at most `limit` bytes and verifies its digest.
     pub(crate) fn read(&self, digest: &Digest, limit: u64) -> Result<Vec<u8>, BlobError> {
         let path = self.path(digest);
         let file = File::open(&path).on("open", &path)?;
@@ -110,7 +109,8 @@ impl Content {
         Ok(bytes)
     }
 
-    /// Makes a staged blob visible. The caller has synced its bytes, and syncs the directory once for all.
+    /// Renames a staged blob into the store. The caller must sync its content before, and call
+    /// `sync_directory` afterwards.
     pub(crate) fn commit(&self, staged: &StagedBlob) -> Result<(), DiskError> {
         let target = self.path(&staged.digest);
         std::fs::rename(&staged.path, &target).on("create", &target)
@@ -121,31 +121,31 @@ impl Content {
         sync_directory(&self.blobs)
     }
 
-    /// The digests of all blobs; files with other names are reported as paths.
+    /// Lists the digests of all blobs. Files with other names are returned as `Err(path)`.
     pub(crate) fn list(&self) -> Result<Vec<Result<Digest, PathBuf>>, DiskError> {
         list_digests(&self.blobs)
     }
 }
 
-/// The entries of a directory whose names are digests, and the paths of those that are not.
+/// Lists a directory whose entries are named by digest. Other entries are returned as `Err(path)`.
 pub(crate) fn list_digests(dir: &Path) -> Result<Vec<Result<Digest, PathBuf>>, DiskError> {
-    let mut found = Vec::new();
+    let mut entries = Vec::new();
     for entry in std::fs::read_dir(dir).on("list", dir)? {
         let entry = entry.on("list", dir)?;
         let digest = entry
             .file_name()
             .to_str()
             .and_then(|name| Digest::from_hex(name).ok());
-        found.push(digest.ok_or_else(|| entry.path()));
+        entries.push(digest.ok_or_else(|| entry.path()));
     }
-    Ok(found)
+    Ok(entries)
 }
 
 pub(crate) fn sync_directory(path: &Path) -> Result<(), DiskError> {
     File::open(path).and_then(|dir| dir.sync_all()).on("sync", path)
 }
 
-/// The directory of one operation: whatever it holds when dropped is removed.
+/// The staging directory of one operation. Removed with its contents on drop.
 #[derive(Debug)]
 pub(crate) struct StageDir {
     path: PathBuf,
@@ -153,8 +153,8 @@ pub(crate) struct StageDir {
 }
 
 impl StageDir {
-    /// A path in it that was not used before.
-    pub(crate) fn fresh(&self) -> PathBuf {
+    /// Returns an unused path in the directory.
+    pub(crate) fn unique_path(&self) -> PathBuf {
         self.path
             .join(self.next.fetch_add(1, Ordering::Relaxed).to_string())
     }
@@ -163,9 +163,9 @@ impl StageDir {
         &self.path
     }
 
-    /// A writer that hashes what it writes to a new file.
+    /// Creates a file and returns a writer that hashes its content.
     pub(crate) fn blob_writer(&self) -> Result<BlobWriter, DiskError> {
-        let path = self.fresh();
+        let path = self.unique_path();
         let file = File::create_new(&path).on("create", &path)?;
         Ok(BlobWriter {
             file,
@@ -175,7 +175,7 @@ impl StageDir {
         })
     }
 
-    /// Stages bytes that are in memory.
+    /// Stages `bytes` as a blob.
     pub(crate) fn put(&self, bytes: &[u8]) -> Result<StagedBlob, DiskError> {
         let mut writer = self.blob_writer()?;
         writer.write_all(bytes).on("write", &writer.path.clone())?;
@@ -189,7 +189,7 @@ impl Drop for StageDir {
             tracing::warn!(
                 path = %self.path.display(),
                 error = &error as &dyn std::error::Error,
-                "files of an image operation stay until the next start"
+                "cannot remove a staging directory; it will be removed at the next start"
             );
         }
     }
@@ -209,7 +209,7 @@ impl BlobWriter {
         &self.path
     }
 
-    /// What was written. It is not synced yet: a commit syncs the whole file system once for all its files.
+    /// Returns the staged blob. It is not synced yet: a commit syncs the file system once for all its files.
     pub(crate) fn finish(self) -> StagedBlob {
         StagedBlob {
             digest: Digest::from_hasher(self.hasher),
@@ -241,9 +241,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn blobs_appear_whole_or_not_at_all() {
+    fn blob_is_visible_only_after_commit() {
         let scratch = tempfile::tempdir().expect("temporary directory");
-        let content = Content::open(scratch.path()).expect("open");
+        let content = BlobStore::open(scratch.path()).expect("open");
         let stage = content.stage().expect("stage");
         let blob = stage.put(b"hello").expect("put");
         assert!(!content.has(&blob.digest));
@@ -268,14 +268,14 @@ mod tests {
     }
 
     #[test]
-    fn leftovers_of_a_crash_are_swept_at_open() {
+    fn open_removes_crash_leftovers() {
         let scratch = tempfile::tempdir().expect("temporary directory");
-        let content = Content::open(scratch.path()).expect("open");
+        let content = BlobStore::open(scratch.path()).expect("open");
         let stage = content.stage().expect("stage");
-        std::fs::write(stage.fresh(), b"half").expect("write");
+        std::fs::write(stage.unique_path(), b"half").expect("write");
         let _never_dropped = std::mem::ManuallyDrop::new(stage);
         drop(content);
-        Content::open(scratch.path()).expect("open again");
+        BlobStore::open(scratch.path()).expect("open again");
         assert_eq!(
             std::fs::read_dir(scratch.path().join("tmp"))
                 .expect("tmp")

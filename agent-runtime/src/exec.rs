@@ -1,7 +1,7 @@
-//! A further process in a running container, confined exactly as its first one.
+//! Exec: an additional process in a running container, with the same confinement as the main process.
 //!
-//! The streams are pipes (or a terminal) that this process holds itself; the shim only starts, signals and reaps.
-//! Dropping a session ends its process: nobody is left who could see it.
+//! The daemon holds the pipes or terminal itself; the shim only starts, signals and reaps the process.
+//! Dropping the session kills the process, since no client could reach it afterwards.
 
 mod streams;
 
@@ -20,111 +20,111 @@ use crate::container::signal::Signal;
 
 pub use streams::{ExecStdin, ExecStream};
 
-/// The terminal of an exec, shared by its streams and whoever sets its size.
+/// Terminal master of an exec, shared by its streams and its resize handle.
 pub(crate) type Terminal = Arc<AsyncFd<OwnedFd>>;
 
-/// A further process in a running container.
+/// Options for an exec.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ExecSpec {
-    /// The whole command line; the first is looked up in the container's `PATH`.
+    /// The command and its arguments. The command is looked up in the container's `PATH`.
     pub args: Vec<String>,
-    /// Added to the container's environment; the last of a name wins.
+    /// Added to the container's environment. The last value for a name wins.
     pub env: Vec<(String, String)>,
-    /// Default: the container's.
+    /// Defaults to the container's working directory.
     pub workdir: Option<String>,
-    /// Default: the container's.
+    /// Defaults to the container's user.
     pub user: Option<String>,
-    /// With every capability that the kernel knows. The filter of system calls, the AppArmor profile and the devices
-    /// stay the container's, as in Docker.
+    /// Grants all available capabilities. As in Docker, the container's seccomp filter, AppArmor profile and
+    /// devices still apply.
     pub privileged: bool,
-    /// With a terminal of this size; stdout and stderr are then one stream.
+    /// Allocates a terminal of this size, which merges stdout and stderr.
     pub tty: Option<TerminalSize>,
-    /// Whether the caller will write to its standard input; else it reads from `/dev/null`.
+    /// Whether the caller will write to stdin. Otherwise stdin is `/dev/null`.
     pub stdin: bool,
 }
 
 /// The size of a terminal in characters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TerminalSize {
-    /// Characters in a row.
+    /// Width.
     pub columns: u16,
-    /// Rows.
+    /// Height.
     pub rows: u16,
 }
 
-/// What an exec'd process wrote.
+/// A chunk of process output.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ExecOutput {
-    /// To standard output, or to its terminal.
+    /// Written to stdout or to the terminal.
     Stdout(Bytes),
-    /// To standard error.
+    /// Written to stderr.
     Stderr(Bytes),
 }
 
-/// An exec could not be started, or ended without an exit code.
+/// An exec failed to start, or ended without an exit code.
 #[derive(Debug, thiserror::Error)]
 pub enum ExecError {
-    /// There is no such container.
+    /// The container does not exist.
     #[error("no container {0}")]
     NotFound(ContainerId),
     /// The container is not running.
     #[error("container {0} is not running")]
     NotRunning(ContainerId),
-    /// Its processes are stopped, and a new one would not begin.
+    /// The container is paused, so a new process could not run.
     #[error("container {0} is paused: resume it first")]
     Paused(ContainerId),
     /// The command cannot be run: not found (127) or not executable (126), as Docker reports them.
     #[error("{message}")]
     Command {
-        /// What is wrong with it.
+        /// The error message.
         message: String,
         /// 126 or 127.
         exit_code: i32,
     },
-    /// The runtime could not start it.
+    /// The runtime failed to start the process.
     #[error("starting a process in container {id}: {message}")]
     Spawn {
-        /// The container.
+        /// The container ID.
         id: ContainerId,
-        /// What went wrong.
+        /// The error message.
         message: String,
     },
-    /// The spec asks for what cannot be had.
+    /// The spec is invalid or cannot be satisfied.
     #[error("{field}: {message}")]
     Spec {
-        /// The field of the spec.
+        /// The invalid field.
         field: String,
-        /// What is wrong and what to do.
+        /// The problem and how to fix it.
         message: String,
     },
-    /// The container's shim could not be reached or broke off.
+    /// The shim was unreachable or closed the connection.
     #[error("talking to the shim of container {id}")]
     Shim {
-        /// The container.
+        /// The container ID.
         id: ContainerId,
-        /// Why.
+        /// The underlying error.
         #[source]
         source: io::Error,
     },
 }
 
-/// A running exec. Its parts can be used side by side; dropping `exit` ends the process.
+/// A running exec. The fields can be used concurrently. Dropping `exit` kills the process.
 #[derive(Debug)]
 pub struct ExecSession {
-    /// Its standard input, where the caller asked for one; dropping it closes it (a terminal it leaves open).
+    /// The process's stdin, if requested. Dropping it closes a pipe but leaves a terminal open.
     pub stdin: Option<ExecStdin>,
-    /// What it writes, until it and all its children have closed it.
+    /// Output until the process and all its children have closed their streams.
     pub output: ExecStream,
-    /// Signals and terminal size.
+    /// Handle for signals and resizing.
     pub control: ExecControl,
-    /// Its end.
+    /// Handle for awaiting the exit code.
     pub exit: ExecExit,
 }
 
-/// A signal to send, and where to say what came of it.
+/// A signal to send, and the channel for the result.
 pub(crate) type SignalRequest = (Signal, oneshot::Sender<io::Result<()>>);
 
-/// Signals and terminal size of an exec'd process.
+/// Handle for signalling an exec process and resizing its terminal.
 #[derive(Debug, Clone)]
 pub struct ExecControl {
     pub(crate) id: ContainerId,
@@ -132,7 +132,7 @@ pub struct ExecControl {
     pub(crate) signals: mpsc::Sender<SignalRequest>,
 }
 
-/// The end of an exec'd process.
+/// Handle for awaiting the exit of an exec process.
 #[derive(Debug)]
 pub struct ExecExit {
     pub(crate) id: ContainerId,
@@ -140,7 +140,7 @@ pub struct ExecExit {
 }
 
 impl ExecControl {
-    /// Sets the size of its terminal; the program is told by SIGWINCH. Without a terminal there is nothing to do.
+    /// Resizes the terminal, which sends SIGWINCH to the process. Does nothing without a terminal.
     pub fn resize(&self, size: TerminalSize) -> Result<(), ExecError> {
         let Some(terminal) = &self.terminal else {
             return Ok(());
@@ -151,24 +151,24 @@ impl ExecControl {
             ws_xpixel: 0,
             ws_ypixel: 0,
         };
-        tcsetwinsize(terminal.get_ref(), size).map_err(|errno| self.failed(errno.into()))
+        tcsetwinsize(terminal.get_ref(), size).map_err(|errno| self.shim_error(errno.into()))
     }
 
-    /// Sends it a signal. One that has ended is not there to be signalled, which is an error of the shim.
+    /// Sends a signal to the process. Returns [`ExecError::Shim`] if the process has exited.
     pub async fn signal(&self, signal: Signal) -> Result<(), ExecError> {
-        let (answer, answered) = oneshot::channel();
-        let gone = || self.failed(io::Error::new(io::ErrorKind::NotFound, "the process has ended"));
+        let (reply_tx, reply_rx) = oneshot::channel();
+        let exited = || self.shim_error(io::Error::new(io::ErrorKind::NotFound, "the process has ended"));
         self.signals
-            .send((signal, answer))
+            .send((signal, reply_tx))
             .await
-            .map_err(|_ended| gone())?;
-        answered
+            .map_err(|_closed| exited())?;
+        reply_rx
             .await
-            .map_err(|_ended| gone())?
-            .map_err(|source| self.failed(source))
+            .map_err(|_closed| exited())?
+            .map_err(|source| self.shim_error(source))
     }
 
-    fn failed(&self, source: io::Error) -> ExecError {
+    fn shim_error(&self, source: io::Error) -> ExecError {
         ExecError::Shim {
             id: self.id.clone(),
             source,
@@ -177,12 +177,12 @@ impl ExecControl {
 }
 
 impl ExecExit {
-    /// Waits for its end: the exit code, 128 plus the signal's number where a signal ended it. Cancel-safe; to be
-    /// asked once.
+    /// Waits for the process to exit. Returns its exit code, or 128 plus the signal number if a signal killed
+    /// it. Cancel-safe, but must not be called again after it has returned.
     pub async fn wait(&mut self) -> Result<i32, ExecError> {
         let outcome = (&mut self.outcome).await;
         outcome
-            .unwrap_or_else(|_gone| Err(io::ErrorKind::BrokenPipe.into()))
+            .unwrap_or_else(|_closed| Err(io::ErrorKind::BrokenPipe.into()))
             .map_err(|source| ExecError::Shim {
                 id: self.id.clone(),
                 source,

@@ -1,12 +1,12 @@
-//! The files of a container, read and written from outside.
+//! Reads and writes a container's files from the host.
 //!
-//! Every path is resolved by the kernel with the container's root as its root, and nothing is opened through a link after
-//! that: however the container's processes change their files meanwhile, nothing of the host is touched. Called by the
-//! runtime, which knows where a container's root is.
+//! The kernel resolves every path inside the container's root, and no symlink is followed after that. A
+//! container that changes its files concurrently therefore cannot redirect an access to the host. The runtime
+//! supplies the container's root.
 
 pub(crate) mod changes;
-pub(crate) mod inside;
 pub(crate) mod pack;
+pub(crate) mod path;
 
 use std::path::PathBuf;
 use std::time::SystemTime;
@@ -18,16 +18,16 @@ use crate::unpack::UnpackError;
 
 pub use changes::{Change, ChangeKind};
 
-/// Why the files of a container could not be read or written.
+/// Error from reading or writing a container's files.
 #[derive(Debug, thiserror::Error)]
 pub enum FilesError {
-    /// There is no such container, or nothing is left of its files.
+    /// The container or its files do not exist.
     #[error("no container {0}")]
     NotFound(ContainerId),
-    /// It was removed while its files were read.
-    #[error("container {0} was removed meanwhile: not all of its files were read")]
+    /// The container was removed during the read.
+    #[error("container {0} was removed before all of its files were read")]
     Removed(ContainerId),
-    /// Nothing has the path.
+    /// The path does not exist.
     #[error("there is no {} in the container", path.display())]
     Missing {
         /// The path in the container.
@@ -39,25 +39,25 @@ pub enum FilesError {
         /// The path in the container.
         path: PathBuf,
     },
-    /// Such files have no contents until they are read.
-    #[error("{} is made by the kernel and cannot be copied: `exec` a program that reads it", path.display())]
-    Kernel {
+    /// The path is on a virtual file system such as /proc, whose contents are generated on read.
+    #[error("{} is on a virtual file system and cannot be copied: `exec` a program that reads it", path.display())]
+    VirtualFs {
         /// The path in the container.
         path: PathBuf,
     },
-    /// A path has a NUL byte.
-    #[error("a path cannot have a NUL byte in it")]
-    Path,
-    /// The archive broke off.
-    #[error("the archive broke off before its end")]
+    /// The path contains a NUL byte.
+    #[error("a path cannot contain a NUL byte")]
+    NulInPath,
+    /// The archive ended prematurely.
+    #[error("the archive is truncated")]
     Truncated,
-    /// The archive is broken, or asks for what is refused.
+    /// The archive is corrupt or contains a forbidden entry.
     #[error(transparent)]
     Unpack(#[from] UnpackError),
     /// A file operation failed.
     #[error(transparent)]
     Disk(#[from] DiskError),
-    /// The container's layer is not to be had.
+    /// The container's layer is unavailable.
     #[error(transparent)]
     Snapshot(#[from] SnapshotError),
     /// The daemon is stopping.
@@ -65,17 +65,17 @@ pub enum FilesError {
     Stopped,
 }
 
-/// What is at a path of a container.
+/// Metadata of a path in a container.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PathStat {
-    /// The last part of the path; `/` for the root, and `.` where the contents of a directory were asked for.
+    /// The last path component. `/` for the root, and `.` if the path names a directory's contents.
     pub name: String,
-    /// Bytes.
+    /// Size in bytes.
     pub size: u64,
-    /// Type and permissions, as stat(2) has them.
+    /// File type and permissions, as in stat(2).
     pub mode: u32,
-    /// When it was last modified.
+    /// Modification time.
     pub modified: SystemTime,
-    /// Where a link leads in the end, as a path of the container.
+    /// For a symlink, its fully resolved target as a path in the container.
     pub link_target: Option<String>,
 }

@@ -1,6 +1,4 @@
-//! Archives for tests, built in memory: layers with any kind of entry, `docker save` and OCI layout archives.
-//!
-//! Used by unit tests only; never compiled into the product.
+//! In-memory archives for unit tests: layers with arbitrary entries, `docker save` archives and OCI layouts.
 
 use std::io::Write;
 
@@ -9,7 +7,7 @@ use tar::{EntryType, Header};
 
 use crate::image::Digest;
 
-/// Builds one tar archive, entry by entry, without any of the checks of an honest tool.
+/// A tar builder that does not validate entries.
 #[derive(Default)]
 pub(crate) struct TarBuilder(Vec<u8>);
 
@@ -18,7 +16,7 @@ impl TarBuilder {
         Self::default()
     }
 
-    /// A header for any name, type and size, honest or not.
+    /// Returns a header with any name, type and size, valid or not.
     pub(crate) fn header(name: &[u8], kind: EntryType, size: u64) -> Header {
         let mut header = Header::new_ustar();
         header.as_old_mut().name[..name.len().min(100)].copy_from_slice(&name[..name.len().min(100)]);
@@ -71,7 +69,7 @@ impl TarBuilder {
         self.raw(header, b"")
     }
 
-    /// PAX records for the next entry.
+    /// Appends PAX records for the next entry.
     pub(crate) fn pax(self, records: &[(&str, &[u8])]) -> Self {
         let mut data = Vec::new();
         for (key, value) in records {
@@ -88,8 +86,8 @@ impl TarBuilder {
         self.raw(header, &data)
     }
 
-    /// The bytes so far, without an end mark.
-    pub(crate) fn cut(self) -> Vec<u8> {
+    /// Returns the archive without an end-of-archive marker.
+    pub(crate) fn truncated(self) -> Vec<u8> {
         self.0
     }
 
@@ -109,7 +107,7 @@ pub(crate) fn zstd(bytes: &[u8]) -> Vec<u8> {
     ::zstd::encode_all(bytes, 1).expect("memory")
 }
 
-/// A configuration for these unpacked layers.
+/// Returns an image config for these uncompressed layers.
 pub(crate) fn config(layers: &[Vec<u8>]) -> Vec<u8> {
     let diff_ids: Vec<String> = layers.iter().map(|layer| Digest::of(layer).to_string()).collect();
     let architecture = crate::image::platform::host().architecture;
@@ -121,7 +119,7 @@ pub(crate) fn config(layers: &[Vec<u8>]) -> Vec<u8> {
     .expect("json")
 }
 
-/// What `docker save` wrote before version 25: layers first, the list last.
+/// Returns an archive in the format of Docker before version 25: layers first, `manifest.json` last.
 pub(crate) fn docker_save(layers: &[Vec<u8>], tags: &[&str]) -> Vec<u8> {
     let config = config(layers);
     let config_name = format!("{}.json", Digest::of(&config).hex());
@@ -139,14 +137,14 @@ pub(crate) fn docker_save(layers: &[Vec<u8>], tags: &[&str]) -> Vec<u8> {
         .end()
 }
 
-/// The parts of an OCI image: manifest first, then configuration and layers as given.
+/// The manifest, config and layer blobs of an OCI image.
 pub(crate) struct OciImage {
     pub(crate) manifest: Vec<u8>,
     pub(crate) config: Vec<u8>,
     pub(crate) blobs: Vec<Vec<u8>>,
 }
 
-/// An OCI image of unpacked layers, stored through `pack`.
+/// Builds an OCI image from uncompressed layers, encoding each with `pack`.
 pub(crate) fn oci_image(layers: &[Vec<u8>], pack: fn(&[u8]) -> Vec<u8>) -> OciImage {
     let config = config(layers);
     let blobs: Vec<Vec<u8>> = layers.iter().map(|layer| pack(layer)).collect();
@@ -170,7 +168,7 @@ pub(crate) fn descriptor(media_type: &str, bytes: &[u8]) -> serde_json::Value {
     json!({"mediaType": media_type, "digest": Digest::of(bytes).to_string(), "size": bytes.len()})
 }
 
-/// An OCI layout archive with this `index.json` and blobs.
+/// Returns an OCI layout archive with this `index.json` and these blobs.
 pub(crate) fn oci_layout(index: &serde_json::Value, blobs: &[&[u8]]) -> Vec<u8> {
     let mut tar = TarBuilder::new()
         .file("oci-layout", br#"{"imageLayoutVersion":"1.0.0"}"#)
@@ -181,7 +179,7 @@ pub(crate) fn oci_layout(index: &serde_json::Value, blobs: &[&[u8]]) -> Vec<u8> 
     tar.end()
 }
 
-/// An OCI layout archive of one image under `name`.
+/// Returns an OCI layout archive of one image called `name`.
 pub(crate) fn oci_archive(image: &OciImage, name: &str) -> Vec<u8> {
     let mut entry = descriptor("application/vnd.oci.image.manifest.v1+json", &image.manifest);
     entry["annotations"] = json!({"org.opencontainers.image.ref.name": name});

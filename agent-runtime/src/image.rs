@@ -1,8 +1,8 @@
-//! Images of this node: everything that reads, fetches, names, lists and removes them.
+//! The node's image store: loading, pulling, tagging, listing and removing images.
 //!
-//! `Images` is the only door. Blocking work runs on the blocking pool; every operation stages its files in a
-//! directory of its own and makes them visible in one commit, so that an error or a crash leaves nothing behind.
-//! What containers mount is made by `Snapshots`, which shares this store.
+//! [`Images`] is the entry point. Blocking work runs on the blocking pool. Each operation stages its files in
+//! a private directory and publishes them in one commit, so an error or a crash leaves nothing behind.
+//! Container root file systems are managed by `Snapshots`, which shares the store.
 
 pub(crate) mod changes;
 pub(crate) mod config;
@@ -14,13 +14,13 @@ pub(crate) mod go_json;
 pub(crate) mod manifest;
 pub(crate) mod platform;
 mod progress;
+mod prune;
 pub(crate) mod records;
 mod reference;
 mod remote;
 mod remove;
 pub(crate) mod staging;
 pub(crate) mod store;
-mod tidy;
 mod types;
 mod usage;
 
@@ -33,19 +33,19 @@ pub use changes::ChangeError;
 pub(crate) use changes::apply as apply_change;
 pub use config::{ContainerConfig, ImageConfig, ImageHealthcheck};
 pub use digest::{Digest, DigestError};
-pub use find::{KnownImage, LookupError};
+pub use find::{LocalImage, LookupError};
 pub use manifest::DocumentError;
 pub use progress::{ImageEvent, Progress};
+pub use prune::{PruneReport, TagError};
 pub use records::RecordError;
 pub use reference::{Reference, ReferenceError};
 pub use remote::ResolveError;
 pub use remove::ImageRemoveError;
 pub use staging::CommitError;
 pub use store::StoreError;
-pub use tidy::{Pruned, TagError};
 pub use types::{
-    ImageDetails, ImageGraphDriver, ImageRootfs, ImageSummary, ImagesConfig, ImportSpec, Removed, Resolved,
-    StoredImages,
+    ImageDetails, ImageGraphDriver, ImageRootfs, ImageSummary, ImagesConfig, ImportSpec, RemovalEvent,
+    ResolvedImage, StoredImages,
 };
 pub use usage::{ImageUsage, ImagesUsage};
 
@@ -69,11 +69,11 @@ use crate::unpack::UnpackLimits;
 use remote::Remote;
 use store::ImageStore;
 
-/// Read at once from a caller's stream.
+/// Buffer size for reading a caller's stream.
 const READ_BYTES: usize = 128 << 10;
 
-/// A registry that is silent for so long is not waited for where the image is here: a machine without a network goes on.
-const REGISTRY_PATIENCE: Duration = Duration::from_secs(5);
+/// Timeout for re-resolving a tag whose image is already on this node, so that an offline node keeps working.
+const TAG_REFRESH_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The images of this node. Cheap to clone.
 #[derive(Debug, Clone)]
@@ -84,10 +84,10 @@ pub struct Images {
 }
 
 impl Images {
-    /// Opens or makes the store, and removes what a crash left.
+    /// Opens or creates the store and removes leftovers of a crash.
     ///
     /// # Errors
-    /// When another process has it open, its records cannot be read, or the disk fails.
+    /// Fails if another process has the store open, its metadata cannot be read, or on an I/O error.
     pub async fn open(config: ImagesConfig) -> Result<Self, StoreError> {
         let dir = config.dir.clone();
         let opened = blocking(move || ImageStore::open(&dir, UnpackLimits::default())).await;
@@ -99,7 +99,7 @@ impl Images {
         })
     }
 
-    /// The directories of containers.
+    /// Returns the container snapshots that share this store.
     #[must_use]
     pub fn snapshots(&self) -> Snapshots {
         self.snapshots.clone()
@@ -109,21 +109,21 @@ impl Images {
         Arc::clone(&self.store)
     }
 
-    /// Returns the settings with which registries are reached.
+    /// Returns the registry settings.
     #[must_use]
     pub fn registry_settings(&self) -> &RegistrySettings {
         self.client().settings()
     }
 
     /// Returns the anonymous HTTP client.
-    pub(crate) fn client(&self) -> &crate::registry::Registry {
+    pub(crate) fn client(&self) -> &crate::registry::RegistryClient {
         &self.remote.client
     }
 
-    /// Loads every image of an archive (`docker save` or OCI layout, plain or compressed), all or none.
+    /// Atomically loads all images of an archive (`docker save` or OCI layout, optionally compressed).
     ///
     /// # Errors
-    /// Says which part of the archive is missing, broken, lying or refused; nothing is left of it then.
+    /// Fails if the archive is incomplete, corrupt or unsafe. Nothing is left behind.
     pub async fn load(
         &self,
         archive: impl AsyncRead + Send + Unpin + 'static,
@@ -141,10 +141,10 @@ impl Images {
         Ok(images.collect())
     }
 
-    /// Makes an image of one layer from the archive of a root file system (plain, gzip or zstd).
+    /// Creates a single-layer image from a root file system archive (plain, gzip or zstd).
     ///
     /// # Errors
-    /// Says what in the archive or the changes is wrong; nothing is left of it then.
+    /// Fails if the archive or a change is invalid. Nothing is left behind.
     pub async fn import(
         &self,
         archive: impl AsyncRead + Send + Unpin + 'static,
@@ -163,20 +163,22 @@ impl Images {
         })
     }
 
-    /// Removes a name; with an image's last tag, or by its id, the image and what only it used.
+    /// Removes an image name. Given the last tag or an ID, also removes the image and its unshared layers.
     ///
     /// # Errors
-    /// When a container uses the image, or an id stands for names in several repositories and `force` is not set.
-    pub async fn remove(&self, name: &str, force: bool) -> Result<Vec<Removed>, ImageRemoveError> {
+    /// Fails if a container uses the image, or if an ID has names in several repositories and `force` is not
+    /// set.
+    pub async fn remove(&self, name: &str, force: bool) -> Result<Vec<RemovalEvent>, ImageRemoveError> {
         let (store, name) = (Arc::clone(&self.store), name.to_owned());
         let removed = blocking(move || remove::remove(&store, &name, force)).await;
         removed.unwrap_or(Err(ImageRemoveError::Stopped))
     }
 
-    /// The configuration of the image with this manifest or index digest. Who asks is about to use it, which is noted.
+    /// Returns the configuration of the image with this manifest or index digest, and marks the image as
+    /// used.
     ///
     /// # Errors
-    /// When the image is not on this node or its configuration cannot be read.
+    /// Fails if the image is missing or its configuration cannot be read.
     pub async fn config(&self, image: &Digest) -> Result<ImageConfig, LookupError> {
         let (store, image) = (Arc::clone(&self.store), image.clone());
         blocking(move || find::config(&store, &image))
@@ -184,10 +186,10 @@ impl Images {
             .unwrap_or(Err(LookupError::Stopped))
     }
 
-    /// The stored configuration and manifest of the image with this manifest or index digest, JSON as they came.
+    /// Returns the raw configuration and manifest of the image with this manifest or index digest.
     ///
     /// # Errors
-    /// When the image is not on this node or its documents cannot be read.
+    /// Fails if the image is missing or its documents cannot be read.
     pub async fn documents(&self, image: &Digest) -> Result<(Vec<u8>, Vec<u8>), LookupError> {
         let (store, image) = (Arc::clone(&self.store), image.clone());
         blocking(move || find::documents(&store, &image))
@@ -195,10 +197,10 @@ impl Images {
             .unwrap_or(Err(LookupError::Stopped))
     }
 
-    /// Every image, by name.
+    /// Lists all images, sorted by name.
     ///
     /// # Errors
-    /// When the metadata cannot be read.
+    /// Fails if the metadata cannot be read.
     pub async fn list(&self) -> Result<Vec<ImageSummary>, LookupError> {
         let store = Arc::clone(&self.store);
         blocking(move || find::list(&store))
@@ -206,10 +208,10 @@ impl Images {
             .unwrap_or(Err(LookupError::Stopped))
     }
 
-    /// How many images there are, and the bytes of their files.
+    /// Returns the number of images and their total size.
     ///
     /// # Errors
-    /// When the metadata cannot be read.
+    /// Fails if the metadata cannot be read.
     pub async fn stored(&self) -> Result<StoredImages, LookupError> {
         let store = Arc::clone(&self.store);
         blocking(move || find::stored(&store))
@@ -217,10 +219,10 @@ impl Images {
             .unwrap_or(Err(LookupError::Stopped))
     }
 
-    /// One image, by name, name and digest, or the beginning of its id.
+    /// Returns the details of an image, given its reference or an ID prefix.
     ///
     /// # Errors
-    /// When there is none or more than one.
+    /// Fails if no image or more than one matches.
     pub async fn inspect(&self, name: &str) -> Result<ImageDetails, LookupError> {
         let (store, name) = (Arc::clone(&self.store), name.to_owned());
         blocking(move || find::inspect(&store, &name))
@@ -228,19 +230,21 @@ impl Images {
             .unwrap_or(Err(LookupError::Stopped))
     }
 
-    /// Pulls an image for this node's platform, anonymously. With a digest that is here nothing is asked; the same
-    /// reference pulled twice at once is fetched once. Dropping the future stops the pull.
+    /// Pulls an image anonymously for this node's platform.
+    ///
+    /// A digest that is already present causes no request. Concurrent pulls of one reference are serialised,
+    /// so it is downloaded once. Dropping the future cancels the pull.
     ///
     /// # Errors
-    /// Says what the registry answered or what in the image is wrong; nothing is left of it then.
+    /// Fails on a registry error or an invalid image. Nothing is left behind.
     pub async fn pull(&self, reference: &Reference, progress: &Progress) -> Result<PulledImage, PullError> {
         self.pull_as(reference, None, progress).await
     }
 
-    /// Like `pull`, as a user who is logged in to the registry.
+    /// Like `pull`, with an optional registry credential.
     ///
     /// # Errors
-    /// As `pull`; a login that the registry does not take is named by its user.
+    /// As for `pull`. If the credential is rejected, the error names its user.
     pub async fn pull_as(
         &self,
         reference: &Reference,
@@ -251,10 +255,10 @@ impl Images {
         self.pull_from(reference, origin, progress).await
     }
 
-    /// Like `pull`, from other nodes that have the image instead of the registry. `reference` must have a digest.
+    /// Like `pull`, but fetches from other nodes. `reference` must have a digest.
     ///
     /// # Errors
-    /// Says why no node gave it or what in the image is wrong; nothing is left of it then.
+    /// Fails if no node provides the image or it is invalid. Nothing is left behind.
     pub async fn copy(
         &self,
         reference: &Reference,
@@ -264,11 +268,10 @@ impl Images {
         self.pull_from(reference, Origin::Nodes(nodes), progress).await
     }
 
-    /// Sends an image of this node to the registry that the name stands for, as a user who is logged in there if
-    /// `credential` says so; its digest.
+    /// Pushes a local image to the registry in `reference` and returns its manifest digest.
     ///
     /// # Errors
-    /// Says what the registry answered. The image keeps its names.
+    /// Fails on a registry error. The image keeps its names.
     pub async fn push(
         &self,
         reference: &Reference,
@@ -283,11 +286,11 @@ impl Images {
         let stored = found.ok_or_else(|| LookupError::NotFound {
             name: reference.familiar(),
         })?;
-        let (store, made) = (Arc::clone(&self.store), stored.clone());
-        let image = blocking(move || crate::building::compressed(&store, &made)).await;
+        let (store, uncompressed) = (Arc::clone(&self.store), stored.clone());
+        let image = blocking(move || crate::building::compress_image(&store, &uncompressed)).await;
         let image = image.ok_or(PushError::Interrupted)??;
         if image != stored {
-            // Nobody needs the other one, unless a container has it.
+            // Remove the uncompressed image unless a container uses it.
             drop(self.remove_unused(vec![(stored, SystemTime::now())]).await);
         }
         let push = crate::registry::Push {
@@ -297,27 +300,28 @@ impl Images {
             progress,
         };
         Box::pin(push.run(&image)).await?;
-        // From here on the registry has it: the name with the digest says so, as after a pull.
+        // Record the repo digest, as a pull does.
         let (store, name) = (Arc::clone(&self.store), reference.with_digest(image.clone()));
-        let noted = blocking(move || tidy::note_pushed(&store, &name)).await;
-        noted.ok_or(PushError::Interrupted)?.map_err(LookupError::from)?;
+        let recorded = blocking(move || prune::record_pushed(&store, &name)).await;
+        recorded
+            .ok_or(PushError::Interrupted)?
+            .map_err(LookupError::from)?;
         Ok(image)
     }
 
-    /// Whether a registry takes a login; nothing is kept of it.
+    /// Checks that a registry accepts a credential, without storing it.
     ///
     /// # Errors
-    /// When it does not, or cannot be asked.
+    /// Fails if the credential is rejected or the registry is unreachable.
     pub async fn check_login(&self, registry: &str, credential: &Credential) -> Result<(), RegistryError> {
         let client = self.remote.registry_for(Some(credential));
         client.check_login(registry).await
     }
 
-    /// The tags that the repository of a reference has at its registry, as a user who is logged in there if `credential`
-    /// says so.
+    /// Lists the tags of the repository of `reference` at its registry.
     ///
     /// # Errors
-    /// Says what the registry answered.
+    /// Fails on a registry error.
     pub async fn tags(
         &self,
         reference: &Reference,
@@ -332,20 +336,20 @@ impl Images {
         origin: Origin,
         progress: &Progress,
     ) -> Result<PulledImage, PullError> {
-        let turn = self.remote.turn(reference);
-        let _turn = turn.lock().await;
+        let pull_lock = self.remote.pull_lock(reference);
+        let _guard = pull_lock.lock().await;
         if let Some(digest) = reference.digest() {
-            let (store, wanted) = (Arc::clone(&self.store), digest.clone());
-            let here = blocking(move || store.image_by_digest(&wanted))
+            let (store, requested) = (Arc::clone(&self.store), digest.clone());
+            let local = blocking(move || store.image_by_digest(&requested))
                 .await
                 .ok_or(PullError::Interrupted)??;
-            if let Some(record) = here.filter(|record| {
+            if let Some(record) = local.filter(|record| {
                 record
                     .layers
                     .iter()
                     .all(|layer| self.store.has_layer(&layer.chain_id))
             }) {
-                self.store.note_use(&record.manifest);
+                self.store.mark_used(&record.manifest);
                 return Ok(PulledImage {
                     id: record.config,
                     digest: record.manifest,
@@ -368,10 +372,10 @@ impl Images {
         })
     }
 
-    /// Opens a blob of an image that is on this node, for another node. `image` is its manifest's or index's digest.
+    /// Opens a blob of a local image to serve it to another node. `image` is a manifest or index digest.
     ///
     /// # Errors
-    /// When the image is not here, or has no such blob.
+    /// Fails if the image is missing or has no such blob.
     pub async fn open_blob(&self, image: &Digest, blob: &Digest) -> Result<std::fs::File, LookupError> {
         let (store, image, blob) = (Arc::clone(&self.store), image.clone(), blob.clone());
         blocking(move || find::open_blob(&store, &image, &blob))
@@ -379,74 +383,76 @@ impl Images {
             .unwrap_or(Err(LookupError::Stopped))
     }
 
-    /// What a reference stands for: on this node, else at its registry. A tag that was pulled is asked for at the
-    /// registry again, and stands for what is here only if that does not answer. Nothing is pulled.
+    /// Resolves a reference to a digest without pulling: locally if possible, otherwise at its registry.
+    ///
+    /// A tag that was pulled is resolved at the registry again. The local digest is used only if that fails.
     ///
     /// # Errors
-    /// When neither knows it, or the registry cannot be asked.
-    pub async fn resolve(&self, reference: &Reference) -> Result<Resolved, ResolveError> {
+    /// Fails if the image is not local and the registry does not have it or is unreachable.
+    pub async fn resolve(&self, reference: &Reference) -> Result<ResolvedImage, ResolveError> {
         self.resolve_as(reference, None).await
     }
 
-    /// Like `resolve`, as a user who is logged in to the registry.
+    /// Like `resolve`, with an optional registry credential.
     ///
     /// # Errors
-    /// As `resolve`.
+    /// As for `resolve`.
     pub async fn resolve_as(
         &self,
         reference: &Reference,
         credential: Option<&Credential>,
-    ) -> Result<Resolved, ResolveError> {
-        let Some(known) = self.known(reference).await? else {
+    ) -> Result<ResolvedImage, ResolveError> {
+        let Some(known) = self.resolve_shared(reference).await? else {
             let failed = |source| ResolveError::Registry {
                 reference: reference.familiar(),
                 source,
             };
             let registry = self.remote.registry_for(credential);
             let digest = registry.resolve(reference).await.map_err(failed)?;
-            return Ok(Resolved { digest, local: false });
+            return Ok(ResolvedImage { digest, local: false });
         };
-        let now = match known.may_have_moved {
+        let current = match known.may_have_moved {
             true => self
-                .moved_to(reference, credential)
+                .refresh_tag(reference, credential)
                 .await
                 .unwrap_or_else(|| known.digest.clone()),
             false => known.digest.clone(),
         };
-        Ok(Resolved {
-            local: now == known.digest,
-            digest: now,
+        Ok(ResolvedImage {
+            local: current == known.digest,
+            digest: current,
         })
     }
 
-    /// What a reference stands for on this node as other nodes can use it, without asking a registry.
+    /// Resolves a reference locally to a digest that other nodes can use, without contacting a registry.
     ///
     /// # Errors
-    /// When the metadata cannot be read.
-    pub async fn known(&self, reference: &Reference) -> Result<Option<KnownImage>, LookupError> {
+    /// Fails if the metadata cannot be read.
+    pub async fn resolve_shared(&self, reference: &Reference) -> Result<Option<LocalImage>, LookupError> {
         let (store, reference) = (Arc::clone(&self.store), reference.clone());
         blocking(move || find::resolve_shared(&store, &reference))
             .await
             .unwrap_or(Err(LookupError::Stopped))
     }
 
-    /// What the registry has for a tag now, if it says so soon.
-    async fn moved_to(&self, reference: &Reference, credential: Option<&Credential>) -> Option<Digest> {
+    /// Returns the tag's current digest at the registry, or `None` on an error or after
+    /// [`TAG_REFRESH_TIMEOUT`].
+    async fn refresh_tag(&self, reference: &Reference, credential: Option<&Credential>) -> Option<Digest> {
         let registry = self.remote.registry_for(credential);
-        let asked = tokio::time::timeout(REGISTRY_PATIENCE, registry.resolve_once(reference)).await;
-        let failure = match asked {
+        let response = tokio::time::timeout(TAG_REFRESH_TIMEOUT, registry.resolve_once(reference)).await;
+        let failure = match response {
             Ok(Ok(digest)) => return Some(digest),
             Ok(Err(error)) => error.to_string(),
-            Err(_) => format!("no answer within {REGISTRY_PATIENCE:?}"),
+            Err(_) => format!("no response within {TAG_REFRESH_TIMEOUT:?}"),
         };
-        tracing::info!(%reference, failure, "a tag is taken for the image on this node: its registry does not say");
+        tracing::info!(%reference, failure, "cannot resolve the tag at its registry; using the local image");
         None
     }
 
-    /// What a reference stands for on this node, without asking a registry.
+    /// Resolves a reference to a local manifest digest, without contacting a registry.
     ///
     /// # Errors
-    /// When the metadata cannot be read.
+    /// Fails if the metadata cannot be read.
     pub async fn resolve_local(&self, reference: &Reference) -> Result<Option<Digest>, LookupError> {
         let (store, reference) = (Arc::clone(&self.store), reference.clone());
         blocking(move || find::resolve(&store, &reference))
@@ -455,7 +461,7 @@ impl Images {
     }
 }
 
-/// An image that a load or import brought in.
+/// An image that was loaded or imported.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LoadedImage {
     /// Docker's image id.
@@ -465,18 +471,19 @@ pub struct LoadedImage {
     pub names: Vec<Reference>,
 }
 
-/// An image that a pull brought in or found here.
+/// An image that was pulled or was already present.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PulledImage {
     /// Docker's image id.
     pub id: Digest,
     /// The digest of the manifest for this node's platform.
     pub digest: Digest,
-    /// What the reference stands for: that manifest, or the index that lists it.
+    /// The digest that the reference resolved to: that manifest, or the index that lists it.
     pub resolved: Digest,
 }
 
-/// Runs blocking work on the pool for it; `None` when the daemon is stopping. A panic goes on in the caller.
+/// Runs `work` on the blocking pool. Returns `None` if the runtime is shutting down. Panics propagate to the
+/// caller.
 pub(crate) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Option<T> {
     match tokio::task::spawn_blocking(work).await {
         Ok(value) => Some(value),

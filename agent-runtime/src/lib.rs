@@ -1,8 +1,9 @@
 //! Images, snapshots and containers of one node.
 //!
-//! [`Runtime`] is the only door: the worker hands it a [`ContainerSpec`] and gets a container that outlives the
-//! daemon. This crate knows nothing of services, tasks or clusters, and speaks to its containers only through
-//! their run directories and shims (`shoal-run-dir`), so a daemon that comes back needs nothing but the disk.
+//! [`Runtime`] is the entry point: the worker passes it a [`ContainerSpec`] and gets a container that
+//! outlives the daemon. This crate knows nothing about services, tasks or clusters. It reaches containers
+//! only through their run directories and shims (`shoal-run-dir`), so a restarted daemon recovers all state
+//! from disk.
 
 mod apparmor;
 pub(crate) mod archive;
@@ -52,22 +53,22 @@ pub use runtime::commit::{CommitError, CommitSpec};
 pub use runtime::config::{CDI_DIRS, RuntimeConfig};
 pub use runtime::create::CreateError;
 pub use runtime::facts::{CgroupHierarchy, CgroupLayout, CgroupVersion, HostFacts};
-pub use runtime::files::{FileStream, FilesAt, PutFiles};
+pub use runtime::files::{FileStream, FilesRoot, PutFiles};
+pub use runtime::internal::InternalContainer;
 pub use runtime::kill::KillError;
 pub use runtime::limits::LimitsError;
 pub use runtime::list::ListError;
 pub use runtime::namespace::NamespaceError;
 pub use runtime::open::OpenError;
-pub use runtime::own::OwnContainer;
 pub use runtime::pause::PauseError;
 pub use runtime::remove::RemoveError;
-pub use runtime::start::{StartError, Started};
+pub use runtime::start::{StartError, StartInfo};
 pub use runtime::top::{ProcessTable, TopError};
-pub use runtime::usage::{DiskSpace, LeftLog};
+pub use runtime::usage::{DiskSpace, OrphanedLog};
 pub use runtime::wait::WaitError;
 pub use shoal_run_dir::pid::{has_ended, is_host_root};
 pub use stats::detailed::{BlockCount, DetailedStats, Interface, Throttling};
 pub use stats::{Stats, StatsError};
 
-/// The points at which a test build ends itself: the daemon around this runtime has more of its own.
+/// Crash injection points for test builds. The daemon defines additional ones.
 pub use shoal_run_dir::crash;

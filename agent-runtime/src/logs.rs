@@ -1,8 +1,8 @@
-//! Reading containers' logs: the last lines, since a time, and on and on while the container writes.
+//! Reads container logs, with support for tail, since, filters and follow.
 //!
-//! The shim writes them (`shoal_run_dir::log` names the format), rotates them and never waits for a reader. What is
-//! read is bounded: one piece of a file at a time, pulled by whoever consumes the stream. Logs stay when their
-//! container is removed, until they are forgotten.
+//! The shim writes and rotates the logs (see `shoal_run_dir::log` for the format) and never waits for a
+//! reader. Memory use is bounded: files are read one chunk at a time, as the consumer polls the stream. A log
+//! outlives its container until [`Logs::forget`] deletes it.
 
 mod files;
 mod filter;
@@ -22,29 +22,29 @@ use futures::future::BoxFuture;
 use thiserror::Error;
 
 use crate::container::id::ContainerId;
+use filter::LineFilter;
 pub use filter::LogFilter;
-use filter::Sieve;
 use reader::{Progress, Reader};
-use watch::Watch;
+use watch::DirWatch;
 
 pub(crate) use replay::replay;
 
-/// What somebody wants to read.
+/// A request to read a log.
 #[derive(Debug, Clone)]
 pub struct LogQuery {
-    /// Whose log.
+    /// The container whose log to read.
     pub container: ContainerId,
-    /// Only this many lines before the end, of those that pass the filter; all of them without.
+    /// Return only this many of the last lines that pass the filter. `None` returns all.
     pub tail: Option<u64>,
-    /// Only what was written at or after this time.
+    /// Return only records written at or after this time.
     pub since: Option<SystemTime>,
-    /// Whether to wait for more, until the container has ended.
+    /// Whether to keep streaming until the container exits.
     pub follow: bool,
-    /// Which lines.
+    /// Selects the lines to return.
     pub filter: LogFilter,
 }
 
-/// Where a piece of a log came from.
+/// The stream that a log record came from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LogStream {
     /// Standard output, or the terminal.
@@ -53,63 +53,64 @@ pub enum LogStream {
     Stderr,
 }
 
-/// One record: a line, or a part of one that was long or not ended yet.
+/// A log record: one line, or part of a long or unterminated line.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LogRecord {
-    /// Where it came from.
+    /// The source stream.
     pub stream: LogStream,
-    /// When the shim read it.
+    /// Time at which the shim read the text.
     pub time: SystemTime,
-    /// The text, with its newline; without one the line goes on in the stream's next record.
+    /// The text, including its newline. Without a newline, the line continues in the stream's next record.
     pub text: Bytes,
 }
 
 impl LogRecord {
-    /// Whether the line goes on in the stream's next record.
+    /// Returns whether the line continues in the stream's next record.
     pub fn is_partial(&self) -> bool {
         self.text.last() != Some(&b'\n')
     }
 }
 
-/// Why a log could not be read.
+/// Error from reading a log.
 #[derive(Debug, Error)]
 pub enum LogError {
-    /// There is no log of such a container on this node.
+    /// This node has no log for the container.
     #[error("no log of container {0} on this node")]
     NotFound(ContainerId),
     /// A file could not be read.
     #[error("reading log {}", path.display())]
     Read {
-        /// Which.
+        /// The file or directory.
         path: PathBuf,
-        /// Why.
+        /// The underlying error.
         #[source]
         source: std::io::Error,
     },
-    /// The log was rotated away faster than it was read; what follows is the oldest that is left.
+    /// The log was rotated faster than it was read. The stream continues with the oldest remaining record.
     #[error("part of the log was rotated away before it could be read")]
     Lost,
 }
 
-/// All containers' logs of one node.
+/// The logs of all containers on a node.
 #[derive(Debug, Clone)]
 pub struct Logs {
     directory: PathBuf,
 }
 
 impl Logs {
-    /// The logs in this directory, one directory each.
+    /// Creates a handle to `directory`, which holds one subdirectory per container.
     pub fn new(directory: PathBuf) -> Self {
         Self { directory }
     }
 
-    /// The directory of one container's log.
+    /// Returns the directory of a container's log.
     pub fn directory(&self, id: &ContainerId) -> PathBuf {
         self.directory.join(id.as_str())
     }
 
-    /// Reads a log. With `follow` the stream goes on until `ended`, and then to the end of what was written before;
-    /// after [`LogError::Lost`] it goes on, after any other error it ends. Dropping it stops everything.
+    /// Streams a log. With `follow`, the stream continues until `ended` resolves and everything written
+    /// before that has been read. [`LogError::Lost`] does not end the stream, but any other error does.
+    /// Dropping the stream cancels the read.
     pub async fn read(
         &self,
         query: LogQuery,
@@ -121,44 +122,44 @@ impl Logs {
             return Err(LogError::NotFound(id));
         }
         let watch = match query.follow {
-            true => Some(Watch::new(&directory).map_err(|source| LogError::Read {
+            true => Some(DirWatch::new(&directory).map_err(|source| LogError::Read {
                 path: directory.clone(),
                 source,
             })?),
             false => None,
         };
-        // Without a filter the last lines are found from the end, however long the log is.
-        let (from_end, sieve) = match query.filter.is_empty() {
-            true => (query.tail, Sieve::default()),
-            false => (None, Sieve::new(query.filter, query.tail)),
+        // Without a filter, find the tail by scanning backwards, so that the log's length does not matter.
+        let (from_end, line_filter) = match query.filter.is_empty() {
+            true => (query.tail, LineFilter::default()),
+            false => (None, LineFilter::new(query.filter, query.tail)),
         };
         let opened = blocking(&directory, move |directory| {
             Reader::open(directory, id.as_str(), from_end, query.since)
         });
-        let state = Following {
+        let state = StreamState {
             reader: Some(opened.await?),
-            sieve,
+            line_filter,
             directory,
             watch,
             ended,
             last_pass: false,
             pending: VecDeque::new(),
         };
-        Ok(futures::stream::unfold(state, Following::next))
+        Ok(futures::stream::unfold(state, StreamState::next))
     }
 
-    /// The containers whose logs are here, in no order.
+    /// Returns the containers that have a log, in arbitrary order.
     pub async fn list(&self) -> std::io::Result<Vec<ContainerId>> {
         let mut directories = tokio::fs::read_dir(&self.directory).await?;
-        let mut found = Vec::new();
+        let mut ids = Vec::new();
         while let Some(entry) = directories.next_entry().await? {
-            // What bears no container's name is nobody's log.
-            found.extend(entry.file_name().to_str().and_then(|name| name.parse().ok()));
+            // Ignore entries that are not named after a container ID.
+            ids.extend(entry.file_name().to_str().and_then(|name| name.parse().ok()));
         }
-        Ok(found)
+        Ok(ids)
     }
 
-    /// Takes the log of a container away. Nothing to take away is fine.
+    /// Deletes a container's log. Succeeds if there is none.
     pub async fn forget(&self, id: &ContainerId) -> std::io::Result<()> {
         match tokio::fs::remove_dir_all(self.directory(id)).await {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),
@@ -167,26 +168,26 @@ impl Logs {
     }
 }
 
-/// The state of one stream.
-struct Following {
-    /// Absent after an error that ended the stream.
+/// State of one log stream.
+struct StreamState {
+    /// `None` after a fatal error.
     reader: Option<Reader>,
-    sieve: Sieve,
+    line_filter: LineFilter,
     directory: PathBuf,
-    watch: Option<Watch>,
+    watch: Option<DirWatch>,
     ended: BoxFuture<'static, ()>,
-    /// Nothing more will be written: what is there now is all.
+    /// Nothing more will be written, so the next EOF ends the stream.
     last_pass: bool,
     pending: VecDeque<Result<LogRecord, LogError>>,
 }
 
-impl Following {
+impl StreamState {
     async fn next(mut self) -> Option<(Result<LogRecord, LogError>, Self)> {
         loop {
             if let Some(record) = self.pending.pop_front() {
                 return Some((record, self));
             }
-            if self.sieve.is_over() {
+            if self.line_filter.is_done() {
                 return None;
             }
             let mut reader = self.reader.take()?;
@@ -198,7 +199,7 @@ impl Following {
                 Err(error) => return Some((Err(error), self)),
                 Ok((reader, progress)) => {
                     self.reader = Some(reader);
-                    if !self.take(progress).await {
+                    if !self.handle_progress(progress).await {
                         return None;
                     }
                 }
@@ -206,23 +207,23 @@ impl Following {
         }
     }
 
-    /// Whether the stream goes on.
-    async fn take(&mut self, progress: Progress) -> bool {
+    /// Handles one read result and returns whether the stream continues.
+    async fn handle_progress(&mut self, progress: Progress) -> bool {
         match progress {
             Progress::Records(records) => {
                 let mut passed = Vec::new();
                 for record in records {
-                    self.sieve.push(record, &mut passed);
+                    self.line_filter.push(record, &mut passed);
                 }
                 self.pending.extend(passed.into_iter().map(Ok));
-                if self.sieve.is_over() {
+                if self.line_filter.is_done() {
                     self.finish();
                 }
             }
             Progress::Lost => self.pending.push_back(Err(LogError::Lost)),
             Progress::AtEnd => {
                 let mut last = Vec::new();
-                self.sieve.reached_end(&mut last);
+                self.line_filter.reached_end(&mut last);
                 self.pending.extend(last.into_iter().map(Ok));
                 if self.pending.is_empty() {
                     return self.wait().await || self.finish();
@@ -232,15 +233,16 @@ impl Following {
         true
     }
 
-    /// Gives out what was held back. False if there is nothing: then the stream is over.
+    /// Flushes the lines buffered by the filter. Returns whether any records are pending.
     fn finish(&mut self) -> bool {
         let mut last = Vec::new();
-        self.sieve.finish(&mut last);
+        self.line_filter.finish(&mut last);
         self.pending.extend(last.into_iter().map(Ok));
         !self.pending.is_empty()
     }
 
-    /// Waits for more. What is written between reading and waiting has already raised the watch.
+    /// Waits for more output and returns whether to read again. No wakeup is lost: the watch queues writes
+    /// made since the last read.
     async fn wait(&mut self) -> bool {
         let Some(watch) = self.watch.as_mut().filter(|_| !self.last_pass) else {
             return false;
@@ -257,7 +259,7 @@ impl Following {
     }
 }
 
-/// Runs file work where blocking is allowed.
+/// Runs file I/O on the blocking thread pool.
 async fn blocking<T: Send + 'static>(
     directory: &Path,
     work: impl FnOnce(&Path) -> Result<T, LogError> + Send + 'static,

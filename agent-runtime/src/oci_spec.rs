@@ -1,9 +1,10 @@
-//! From what the caller wants to what `libcontainer` builds and `shoal-spawn` finally becomes.
+//! Translates a [`ContainerSpec`] into the OCI config for `libcontainer` and the final process for
+//! `shoal-spawn`.
 //!
-//! Pure: everything about the host, the image and the user is an argument, and the same arguments give the
-//! same spec. `libcontainer` builds the container as root with all of the daemon's capabilities and without a
-//! filter; [`FinalProcess`] says what is left when the program starts. Defaults are Docker 26.1.5's, read from
-//! the configuration of its running containers.
+//! [`build`] is pure: the host, the image and the user are all arguments. `libcontainer` sets up the
+//! container as root, with all of the daemon's capabilities and no seccomp filter; [`FinalProcess`] describes
+//! the confinement applied before the program starts. Defaults match Docker 26.1.5 and were taken from the
+//! config of its running containers.
 
 mod block_io;
 mod command;
@@ -35,19 +36,19 @@ pub use exec::{ExecInputs, build_exec};
 pub use files::{HostFiles, NetworkFiles, network_files};
 pub use kernel::KernelFacts;
 pub use mounts::check_bind_sources;
-pub(crate) use resources::{Bounds, check_limits};
+pub(crate) use resources::{LimitInputs, check_limits};
 
-/// The version of the runtime specification that the result says it follows.
+/// OCI runtime specification version declared in the config.
 const OCI_VERSION: &str = "1.0.2";
-/// Docker's, whatever the daemon's own is.
+/// Docker's umask, independent of the daemon's own.
 const UMASK: u32 = 0o022;
 
-/// Where the container's parts are.
+/// Host paths that the OCI spec refers to.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Places {
+pub struct SpecPaths {
     /// The directory that becomes `/`; the overlay is mounted there in the container's mount namespace.
     pub root: PathBuf,
-    /// The control group: absolute, never the root, one container's own.
+    /// The container's cgroup path: absolute, never the root, and not shared.
     pub cgroup: PathBuf,
     /// The file bound to `/etc/hostname`.
     pub hostname: PathBuf,
@@ -55,56 +56,57 @@ pub struct Places {
     pub hosts: PathBuf,
     /// The file bound to `/etc/resolv.conf`.
     pub resolv_conf: PathBuf,
-    /// On control groups v1: where `shoal-spawn` stages the container's part of each hierarchy, read-only.
+    /// With cgroup v1, the directory in which `shoal-spawn` stages the container's part of each hierarchy,
+    /// read-only.
     pub cgroup_stage: PathBuf,
-    /// The network namespace of the container whose network it shares.
+    /// Another container's network namespace to join.
     pub network_namespace: Option<PathBuf>,
-    /// The PID namespace of the container whose processes it sees.
+    /// Another container's PID namespace to join.
     pub pid_namespace: Option<PathBuf>,
-    /// The IPC namespace of the container whose IPC it shares.
+    /// Another container's IPC namespace to join.
     pub ipc_namespace: Option<PathBuf>,
-    /// The mount namespace of that container, which has its shared memory.
+    /// Mount namespace of the container that owns the joined IPC namespace, which holds its `/dev/shm`.
     pub shm_namespace: Option<PathBuf>,
-    /// The directories of the volumes that the spec names.
+    /// Directories of the spec's volumes, by name.
     pub volumes: BTreeMap<String, PathBuf>,
-    /// The layers of the images that it mounts, topmost first, by their digests in the spec.
+    /// Layers of the mounted images, topmost first, by the digest in the spec.
     pub images: BTreeMap<String, Vec<PathBuf>>,
-    /// The major and minor numbers of the disks that it has limits for.
+    /// Major and minor numbers of the disks that have I/O limits.
     pub block_devices: BTreeMap<PathBuf, (u32, u32)>,
 }
 
-/// Everything that a container's spec depends on.
+/// All inputs of [`build`].
 #[derive(Debug, Clone, Copy)]
 pub struct Inputs<'a> {
     pub spec: &'a ContainerSpec,
     pub image: &'a ImageConfig,
-    /// `spec.user`, else the image's, resolved in the image with `spec.groups`.
+    /// `spec.user`, or else the image's user, resolved in the image together with `spec.groups`.
     pub user: &'a ResolvedUser,
     pub host: &'a HostFacts,
     pub kernel: KernelFacts,
-    pub places: &'a Places,
-    /// The devices that `spec` names, as they are on this host.
+    pub paths: &'a SpecPaths,
+    /// The spec's devices, resolved on this host.
     pub devices: &'a [HostDevice],
 }
 
-/// What comes of it.
+/// The output of [`build`].
 #[derive(Debug, Clone, PartialEq)]
-pub struct Built {
+pub struct BuiltSpec {
     /// For `libcontainer`: `config.json`.
     pub config: oci::Spec,
     /// For `shoal-spawn`: `process.json`.
     pub process: FinalProcess,
-    /// For `shoal-spawn`: what `libcontainer` does not carry out of the bind mounts.
+    /// For `shoal-spawn`: bind mount features that `libcontainer` does not implement.
     pub binds: Vec<Bind>,
 }
 
-/// The spec asks for what is not sound, or not to be had here.
+/// The spec is invalid or cannot be satisfied on this host.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[error("{field}: {message}")]
 pub struct SpecError {
-    /// The field of the container's spec, with its index in a list.
+    /// The invalid field of the container spec, with its index if it is a list.
     pub field: String,
-    /// What was expected, what was found, what to do.
+    /// What was expected, what was found, and how to fix it.
     pub message: String,
 }
 
@@ -117,45 +119,45 @@ impl SpecError {
     }
 }
 
-/// Builds both, or says which field cannot be had.
-pub fn build(inputs: &Inputs<'_>) -> Result<Built, SpecError> {
-    let process = first_process(inputs)?;
-    let (mounts, binds) = mounts::all(inputs)?;
+/// Builds the OCI config and the final process. An error names the offending field.
+pub fn build(inputs: &Inputs<'_>) -> Result<BuiltSpec, SpecError> {
+    let process = main_process(inputs)?;
+    let (mounts, binds) = mounts::build_mounts(inputs)?;
     let mut config = oci::SpecBuilder::default()
         .version(OCI_VERSION)
         .root(
             oci::RootBuilder::default()
-                .path(inputs.places.root.clone())
+                .path(inputs.paths.root.clone())
                 .readonly(inputs.spec.read_only_root)
                 .build()
                 .map_err(|error| SpecError::new("rootfs", error.to_string()))?,
         )
         .hostname(command::hostname(inputs.spec, inputs.host)?)
         .mounts(mounts)
-        .process(builders_process(inputs, &process))
-        .linux(linux::all(inputs)?)
+        .process(setup_process(inputs, &process))
+        .linux(linux::build(inputs)?)
         .build()
         .map_err(|error| SpecError::new("spec", error.to_string()))?;
     config
         .set_annotations(None)
         .set_domainname(inputs.spec.domainname.clone());
-    Ok(Built {
+    Ok(BuiltSpec {
         config,
         process,
         binds,
     })
 }
 
-/// What the program itself is when it starts.
-fn first_process(inputs: &Inputs<'_>) -> Result<FinalProcess, SpecError> {
+/// Builds the container's main process.
+fn main_process(inputs: &Inputs<'_>) -> Result<FinalProcess, SpecError> {
     let Inputs {
         spec, image, user, ..
     } = *inputs;
-    let known = inputs.kernel.capabilities;
-    let granted = CapabilitySet::resolve(&spec.cap_add, &spec.cap_drop, known)
+    let available = inputs.kernel.capabilities;
+    let granted = CapabilitySet::resolve(&spec.cap_add, &spec.cap_drop, available)
         .map_err(|error| SpecError::new("cap_add, cap_drop", error.to_string()))?;
-    // As Docker has it, nothing can be dropped of a privileged container's.
-    let granted = if spec.privileged { known } else { granted };
+    // As in Docker, `cap_drop` has no effect on a privileged container.
+    let granted = if spec.privileged { available } else { granted };
     let hostname = command::hostname(spec, inputs.host)?;
     Ok(FinalProcess {
         version: VERSION,
@@ -167,9 +169,9 @@ fn first_process(inputs: &Inputs<'_>) -> Result<FinalProcess, SpecError> {
         groups: user.groups.clone(),
         umask: UMASK,
         rlimits: resources::rlimits(&spec.limits)?,
-        capabilities: capabilities_of(user.uid, granted),
+        capabilities: capability_sets(user.uid, granted),
         no_new_privileges: spec.no_new_privileges,
-        // Its maker knows what is loaded.
+        // Set by the caller, which knows the loaded profiles.
         apparmor: None,
         selinux: None,
         oom_score_adj: oom_score_adj(spec)?,
@@ -180,9 +182,10 @@ fn first_process(inputs: &Inputs<'_>) -> Result<FinalProcess, SpecError> {
     })
 }
 
-/// Docker's sets: the granted ones for root; for anyone else they stay in the bounding set only, where a
-/// set-user-id program or file capabilities can gain them. Never inheritable (CVE-2022-24769).
-fn capabilities_of(uid: u32, granted: CapabilitySet) -> Capabilities {
+/// Returns the capability sets as Docker assigns them. Root holds the granted capabilities. Other users have
+/// them only in the bounding set, where setuid programs or file capabilities can gain them. None are
+/// inheritable (CVE-2022-24769).
+fn capability_sets(uid: u32, granted: CapabilitySet) -> Capabilities {
     let held = if uid == 0 { granted.bits() } else { 0 };
     Capabilities {
         bounding: granted.bits(),
@@ -193,9 +196,9 @@ fn capabilities_of(uid: u32, granted: CapabilitySet) -> Capabilities {
     }
 }
 
-/// The process that `libcontainer` starts: root with what the daemon has, because `shoal-spawn` still has to
-/// load the filter, make the working directory and change users when it takes over.
-fn builders_process(inputs: &Inputs<'_>, last: &FinalProcess) -> oci::Process {
+/// Builds the process that `libcontainer` starts. It runs as root with the daemon's capabilities, because
+/// `shoal-spawn` still has to load the seccomp filter, create the working directory and switch users.
+fn setup_process(inputs: &Inputs<'_>, final_process: &FinalProcess) -> oci::Process {
     let all: oci::Capabilities = linux::oci_capabilities(inputs.kernel.capabilities);
     let mut capabilities = oci::LinuxCapabilities::default();
     capabilities
@@ -205,14 +208,14 @@ fn builders_process(inputs: &Inputs<'_>, last: &FinalProcess) -> oci::Process {
         .set_inheritable(None)
         .set_ambient(None);
     let mut process = oci::Process::default();
-    // The library's defaults include a limit of 1,024 files and no_new_privs: every field is set here.
+    // Set every field, because the library's defaults include a limit of 1,024 files and `no_new_privs`.
     process
-        .set_terminal(Some(last.terminal))
+        .set_terminal(Some(final_process.terminal))
         .set_console_size(None)
         .set_user(oci::User::default())
-        .set_args(Some(last.args.clone()))
+        .set_args(Some(final_process.args.clone()))
         .set_command_line(None)
-        .set_env(Some(last.env.clone()))
+        .set_env(Some(final_process.env.clone()))
         .set_cwd(PathBuf::from("/"))
         .set_capabilities(Some(capabilities))
         .set_rlimits(None)
@@ -226,13 +229,13 @@ fn builders_process(inputs: &Inputs<'_>, last: &FinalProcess) -> oci::Process {
 }
 
 fn oom_score_adj(spec: &ContainerSpec) -> Result<i32, SpecError> {
-    let wanted = spec.oom_score_adj.unwrap_or(0);
-    if (-1000..=1000).contains(&wanted) {
-        Ok(wanted)
+    let score = spec.oom_score_adj.unwrap_or(0);
+    if (-1000..=1000).contains(&score) {
+        Ok(score)
     } else {
         Err(SpecError::new(
             "oom_score_adj",
-            format!("expected -1000 to 1000, found {wanted}"),
+            format!("expected -1000 to 1000, found {score}"),
         ))
     }
 }

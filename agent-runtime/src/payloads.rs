@@ -1,7 +1,7 @@
-//! Secrets and configs of a container: files that are never on a disk.
+//! Secrets and configs of a container, as files that never touch a disk.
 //!
-//! Each container has a tmpfs of its own for them. Until `shoal-spawn` mounts it in the container's mount namespace it is
-//! attached nowhere, so that nothing of it is left if the daemon dies. Its files are bound to their places one by one.
+//! Each container gets its own tmpfs. It stays detached until `shoal-spawn` mounts it in the container's
+//! mount namespace, so nothing leaks if the daemon dies. Each file is then bind-mounted to its target.
 
 use std::fs::File;
 use std::io::{self, Read, Write};
@@ -20,23 +20,23 @@ use zeroize::Zeroizing;
 use crate::container::mount::{Mount, MountKind};
 use crate::container::spec::ContainerSpec;
 
-/// A file of a container whose content is not in its specification.
+/// Metadata of a secret or config file. The content is not part of the spec.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PayloadFile {
-    /// Where in the container; absolute.
+    /// Absolute path in the container.
     pub target: PathBuf,
-    /// Its owner.
+    /// Owning user.
     pub uid: u32,
-    /// Its group.
+    /// Owning group.
     pub gid: u32,
-    /// Its permissions.
+    /// Permission bits.
     pub mode: u32,
 }
 
-/// The contents of a container's [`PayloadFile`]s, in their order. Cleared when dropped.
+/// The contents of a container's [`PayloadFile`]s, in the same order. Zeroed on drop.
 pub type Contents = Vec<Zeroizing<Vec<u8>>>;
 
-/// The files of one container, in the kernel's memory. They are there for as long as this is, or the container.
+/// One container's payload files on a detached tmpfs, which lives as long as this value or the container.
 #[derive(Debug)]
 pub struct PayloadFiles {
     mount: OwnedFd,
@@ -44,34 +44,34 @@ pub struct PayloadFiles {
 }
 
 impl PayloadFiles {
-    /// Makes them. Blocks, for as long as copying takes.
+    /// Creates a read-only tmpfs with the files. Blocks while copying.
     pub fn make(files: Vec<PayloadFile>, contents: &Contents) -> io::Result<Self> {
-        let system = fsopen("tmpfs", FsOpenFlags::FSOPEN_CLOEXEC)?;
-        // Linux 6.4. Before, what is not used for long may be swapped, if the host has swap.
-        let _older_kernel = fsconfig_set_flag(&system, "noswap");
-        fsconfig_set_string(&system, "mode", "0700")?;
-        fsconfig_create(&system)?;
+        let fs_context = fsopen("tmpfs", FsOpenFlags::FSOPEN_CLOEXEC)?;
+        // `noswap` needs Linux 6.4. On older kernels, the files may be swapped out.
+        let _older_kernel = fsconfig_set_flag(&fs_context, "noswap");
+        fsconfig_set_string(&fs_context, "mode", "0700")?;
+        fsconfig_create(&fs_context)?;
         let flags = MountAttrFlags::MOUNT_ATTR_NOSUID | MountAttrFlags::MOUNT_ATTR_NODEV;
-        let mount = fsmount(&system, FsMountFlags::FSMOUNT_CLOEXEC, flags)?;
+        let mount = fsmount(&fs_context, FsMountFlags::FSMOUNT_CLOEXEC, flags)?;
         for (number, (file, content)) in files.iter().zip(contents).enumerate() {
             write(&mount, number, file, content)?;
         }
-        let system = fspick(
+        let fs_context = fspick(
             &mount,
             "",
             FsPickFlags::FSPICK_EMPTY_PATH | FsPickFlags::FSPICK_CLOEXEC,
         )?;
-        fsconfig_set_flag(&system, "ro")?;
-        fsconfig_reconfigure(&system)?;
+        fsconfig_set_flag(&fs_context, "ro")?;
+        fsconfig_reconfigure(&fs_context)?;
         Ok(Self { mount, files })
     }
 
-    /// The same files for another container. Blocks.
+    /// Copies the files to a new tmpfs for another container. Blocking.
     pub fn copy(&self) -> io::Result<Self> {
         let read = |number: usize| {
             let flags = OFlags::RDONLY | OFlags::CLOEXEC;
             let mut file = File::from(openat(&self.mount, number.to_string(), flags, Mode::empty())?);
-            // With room for all of it, so that no part stays behind in memory that is given back.
+            // Reserve the full size, so that no reallocation leaves secret data in freed memory.
             let size = usize::try_from(file.metadata()?.len()).unwrap_or_default();
             let mut content = Zeroizing::new(Vec::with_capacity(size + 1));
             file.read_to_end(&mut content)?;
@@ -81,38 +81,38 @@ impl PayloadFiles {
         Self::make(self.files.clone(), &contents?)
     }
 
-    /// Whether they are what a container's specification asks for.
-    pub(crate) fn are_of(&self, spec: &ContainerSpec) -> bool {
+    /// Returns whether these are the files that `spec` lists.
+    pub(crate) fn matches_spec(&self, spec: &ContainerSpec) -> bool {
         self.files == spec.payloads
     }
 
-    /// For `shoal-spawn`, which mounts it.
+    /// Returns the detached mount, for `shoal-spawn` to attach.
     pub(crate) fn mount(&self) -> BorrowedFd<'_> {
         self.mount.as_fd()
     }
 }
 
-fn write(directory: &OwnedFd, number: usize, wanted: &PayloadFile, content: &[u8]) -> io::Result<()> {
+fn write(directory: &OwnedFd, number: usize, payload: &PayloadFile, content: &[u8]) -> io::Result<()> {
     let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
     let mut file = File::from(openat(directory, number.to_string(), flags, Mode::RUSR)?);
     file.write_all(content)?;
     fchown(
         &file,
-        Some(Uid::from_raw(wanted.uid)),
-        Some(Gid::from_raw(wanted.gid)),
+        Some(Uid::from_raw(payload.uid)),
+        Some(Gid::from_raw(payload.gid)),
     )?;
-    // Last: a change of the owner takes bits away.
-    fchmod(&file, Mode::from_raw_mode(wanted.mode))?;
+    // Set the mode last, because chown clears the setuid and setgid bits.
+    fchmod(&file, Mode::from_raw_mode(payload.mode))?;
     Ok(())
 }
 
-/// The specification with a mount for each of its files.
+/// Returns `spec` with a bind mount added for each payload file.
 pub(crate) fn with_mounts(spec: &ContainerSpec, directory: &RunDir) -> ContainerSpec {
     let mut spec = spec.clone();
-    let place = directory.join(layout::PAYLOADS);
+    let dir = directory.join(layout::PAYLOADS);
     let mounts = spec.payloads.iter().enumerate().map(|(number, file)| Mount {
         kind: MountKind::Bind,
-        source: place.join(number.to_string()).display().to_string(),
+        source: dir.join(number.to_string()).display().to_string(),
         target: file.target.clone(),
         read_only: true,
         options: vec!["nosuid".to_owned(), "nodev".to_owned()],
@@ -128,7 +128,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn files_are_read_only_and_copied_whole() {
+    fn files_are_read_only_and_can_be_copied() {
         if !rustix::process::geteuid().is_root() {
             return;
         }
@@ -140,21 +140,21 @@ mod tests {
         };
         let files = vec![file("/run/secrets/a", 0o400), file("/etc/run.sh", 0o4755)];
         let contents: Contents = vec![b"hunter2".to_vec().into(), vec![7; 100_000].into()];
-        let made = PayloadFiles::make(files, &contents).unwrap();
-        let copied = made.copy().unwrap();
-        // The copy has its own memory.
-        drop(made);
+        let original = PayloadFiles::make(files, &contents).unwrap();
+        let copied = original.copy().unwrap();
+        // The copy must not depend on the original.
+        drop(original);
         for (number, mode) in [(0, 0o400), (1, 0o4755)] {
             let open = |flags| openat(&copied.mount, number.to_string(), flags, Mode::empty());
             assert_eq!(open(OFlags::WRONLY).err(), Some(rustix::io::Errno::ROFS));
-            let mut found = File::from(open(OFlags::RDONLY).unwrap());
-            let metadata = found.metadata().unwrap();
+            let mut opened = File::from(open(OFlags::RDONLY).unwrap());
+            let metadata = opened.metadata().unwrap();
             assert_eq!(
                 (metadata.uid(), metadata.gid(), metadata.mode() & 0o7777),
                 (5, 6, mode)
             );
             let mut content = Vec::new();
-            found.read_to_end(&mut content).unwrap();
+            opened.read_to_end(&mut content).unwrap();
             assert_eq!(content, *contents[number]);
         }
     }

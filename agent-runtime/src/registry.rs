@@ -1,7 +1,7 @@
-//! Pulling images from registries and from other nodes, pushing them, and asking registries what a reference stands for.
+//! The registry client: pulls images from registries and other nodes, pushes them and resolves references.
 //!
-//! `pull` decides what is missing, fetches layers side by side (each verified, decompressed and unpacked while it
-//! arrives), and commits everything at once. A pull that fails or is dropped leaves nothing behind.
+//! A pull fetches the missing layers in parallel, verifying and unpacking each as it arrives, and then
+//! commits atomically. A failed or cancelled pull leaves nothing behind.
 
 mod attempt;
 mod auth;
@@ -45,9 +45,9 @@ use crate::image::store::ImageStore;
 use crate::image::{Digest, ImageEvent, Progress, Reference, blocking, platform};
 use crate::unpack::UnpackError;
 pub use attempt::RegistryError;
-pub(crate) use client::Registry;
+pub(crate) use client::RegistryClient;
 pub use credential::Credential;
-use fetch::{Fetch, fetch_layer};
+use fetch::{BlobDownload, fetch_layer};
 pub(crate) use origin::Origin;
 pub use origin::{BlobBytes, BlobSource, SourceError};
 pub use proxy::Proxies;
@@ -56,38 +56,38 @@ pub use push::PushError;
 pub use settings::{CERTS_DIRS, InsecureRegistry, Mirror, RegistrySettingError, RegistrySettings};
 pub(crate) use transport::next_chunk;
 
-/// Layers that are fetched at once, as in Docker: more only share the same line.
+/// Number of layers fetched in parallel, as in Docker. More would only share the same bandwidth.
 const PARALLEL_LAYERS: usize = 3;
 
-/// Left free on the disk while layers arrive.
+/// Disk space to leave free while downloading layers.
 const RESERVE_BYTES: u64 = 64 << 20;
 
-/// Why an image was not pulled.
+/// An error from pulling an image.
 #[derive(Debug, thiserror::Error)]
 pub enum PullError {
-    /// The registry, or the node that was asked, did not give it.
+    /// The request to the registry or to another node failed.
     #[error("cannot pull {reference}")]
     Registry {
         reference: String,
         #[source]
         source: RegistryError,
     },
-    /// What it gave is not an image for this node.
+    /// A manifest or configuration is invalid, or has no variant for this node.
     #[error("cannot pull {reference}")]
     Document {
         reference: String,
         #[source]
         source: DocumentError,
     },
-    /// What it gave is not what was asked for.
-    #[error("what was sent for {reference} is damaged: {digest} has {found}, expected {expected}")]
-    Lie {
+    /// A blob does not match its descriptor.
+    #[error("the data received for {reference} is damaged: {digest} has {found}, expected {expected}")]
+    Mismatch {
         reference: String,
         digest: Digest,
         expected: String,
         found: String,
     },
-    /// A layer is broken, hostile or too large.
+    /// A layer is corrupt, malicious or too large.
     #[error("layer {digest} of {reference} cannot be unpacked")]
     Unpack {
         reference: String,
@@ -112,12 +112,12 @@ pub enum PullError {
     /// The metadata could not be read.
     #[error("cannot store the image")]
     Records(#[from] RecordError),
-    /// The daemon is stopping, or a layer of the same pull failed.
+    /// The daemon is stopping, or another layer of the pull failed.
     #[error("the pull was interrupted")]
     Interrupted,
 }
 
-/// One pull on its way.
+/// A pull in progress.
 pub(crate) struct Pull {
     pub(crate) store: Arc<ImageStore>,
     pub(crate) origin: Origin,
@@ -125,10 +125,10 @@ pub(crate) struct Pull {
     pub(crate) progress: Progress,
 }
 
-/// The documents of the image to be pulled.
-struct Wanted {
-    /// What the reference stands for: the manifest or the index.
-    top: Digest,
+/// The index, manifest and configuration of the image being pulled.
+struct ImageDocuments {
+    /// The digest that the reference resolved to: of the index if there is one, else of the manifest.
+    root_digest: Digest,
     index: Option<Vec<u8>>,
     manifest_bytes: Vec<u8>,
     manifest: Manifest,
@@ -137,30 +137,30 @@ struct Wanted {
 }
 
 impl Pull {
-    /// Pulls the image; gives its record and what the reference stands for.
+    /// Pulls the image. Returns its record and the digest that the reference resolved to.
     pub(crate) async fn run(self) -> Result<(ImageRecord, Digest), PullError> {
-        let wanted = self.documents().await?;
+        let documents = self.fetch_documents().await?;
         self.progress.send(ImageEvent::Resolved {
             reference: self.reference.clone(),
-            digest: wanted.top.clone(),
+            digest: documents.root_digest.clone(),
         });
-        let staging = Arc::new(Staging::begin(&self.store).map_err(|source| self.disk(source))?);
-        let layers: Vec<(Digest, Digest)> = wanted
+        let staging = Arc::new(Staging::begin(&self.store).map_err(|source| self.disk_error(source))?);
+        let layers: Vec<(Digest, Digest)> = documents
             .manifest
             .layers
             .iter()
-            .zip(&wanted.config.rootfs.diff_ids)
+            .zip(&documents.config.rootfs.diff_ids)
             .map(|(blob, diff_id)| (blob.digest.clone(), diff_id.clone()))
             .collect();
         let plans = plan_layers(&layers);
-        self.fetch_all(&staging, &wanted.manifest, &plans).await?;
+        self.fetch_all(&staging, &documents.manifest, &plans).await?;
         self.unpack_rest(&staging, plans).await?;
-        let top = wanted.top.clone();
-        let record = self.commit(staging, wanted, layers).await?;
+        let top = documents.root_digest.clone();
+        let record = self.commit(staging, documents, layers).await?;
         Ok((record, top))
     }
 
-    async fn documents(&self) -> Result<Wanted, PullError> {
+    async fn fetch_documents(&self) -> Result<ImageDocuments, PullError> {
         let reference = &self.reference;
         let failed = |source| PullError::Registry {
             reference: reference.familiar(),
@@ -189,18 +189,21 @@ impl Pull {
                 match parse_document(&found.bytes, &chosen.digest.to_string()).map_err(bad)? {
                     Document::Manifest(manifest) => (Some(top.bytes), found.bytes, manifest),
                     Document::Index(_) => {
-                        let problem = "it is an index inside an index".to_owned();
+                        let problem = "nested indexes are not supported".to_owned();
                         let what = chosen.digest.to_string();
-                        return Err(bad(DocumentError::Unusable { what, problem }));
+                        return Err(bad(DocumentError::Invalid {
+                            document: what,
+                            problem,
+                        }));
                     }
                 }
             }
         };
-        let config_bytes = self.config(&manifest.config).await?;
+        let config_bytes = self.fetch_config(&manifest.config).await?;
         let what = format!("configuration {}", manifest.config.digest);
         let config = parse_config(&config_bytes, &what, manifest.layers.len()).map_err(bad)?;
-        Ok(Wanted {
-            top: top.digest,
+        Ok(ImageDocuments {
+            root_digest: top.digest,
             index,
             manifest_bytes: bytes,
             manifest,
@@ -209,7 +212,7 @@ impl Pull {
         })
     }
 
-    async fn config(&self, descriptor: &Descriptor) -> Result<Vec<u8>, PullError> {
+    async fn fetch_config(&self, descriptor: &Descriptor) -> Result<Vec<u8>, PullError> {
         if self.store.content.has(&descriptor.digest)
             && let Ok(bytes) = self.store.content.read(&descriptor.digest, MAX_DOCUMENT_BYTES)
         {
@@ -221,10 +224,13 @@ impl Pull {
             let what = format!("configuration {}", descriptor.digest);
             return Err(PullError::Document {
                 reference,
-                source: DocumentError::Unusable { what, problem },
+                source: DocumentError::Invalid {
+                    document: what,
+                    problem,
+                },
             });
         }
-        let fetch = Fetch {
+        let fetch = BlobDownload {
             pull: self,
             descriptor,
             stop: &CancellationToken::new(),
@@ -234,7 +240,7 @@ impl Pull {
         let found = Digest::of(&bytes);
         if found != descriptor.digest {
             let (expected, found) = (descriptor.digest.to_string(), found.to_string());
-            return Err(PullError::Lie {
+            return Err(PullError::Mismatch {
                 reference,
                 digest: descriptor.digest.clone(),
                 expected,
@@ -244,7 +250,7 @@ impl Pull {
         Ok(bytes)
     }
 
-    /// Fetches every blob that is not here, each once, and unpacks it where its layer is not here either.
+    /// Fetches each missing blob once, and unpacks it if its layer is missing too.
     async fn fetch_all(
         &self,
         staging: &Arc<Staging>,
@@ -271,31 +277,33 @@ impl Pull {
             .values()
             .map(|(descriptor, _)| descriptor.size)
             .fold(0, u64::saturating_add);
-        let free = free_bytes(self.store.dir()).map_err(|source| self.disk(source))?;
+        let free = free_bytes(self.store.dir()).map_err(|source| self.disk_error(source))?;
         if bytes > 0 && free < bytes.saturating_add(RESERVE_BYTES) {
-            return Err(self.disk(DiskError::new(
+            return Err(self.disk_error(DiskError::new(
                 "write",
                 self.store.dir(),
                 rustix::io::Errno::NOSPC,
             )));
         }
-        let mut told = BTreeSet::new();
+        let mut announced = BTreeSet::new();
         let in_order = manifest.layers.iter();
-        for descriptor in in_order.filter(|one| missing.contains_key(&one.digest) && told.insert(&one.digest))
+        for descriptor in
+            in_order.filter(|one| missing.contains_key(&one.digest) && announced.insert(&one.digest))
         {
             self.progress.send(ImageEvent::LayerWaiting {
                 digest: descriptor.digest.clone(),
                 total: descriptor.size,
             });
         }
-        // One that fails stops the others; all are waited for, so that nothing works on after the error is told.
+        // A failure cancels the other fetches. Wait for all of them, so that none is still running when the
+        // error is returned.
         let stop = CancellationToken::new();
-        // Boxed: a stream of a closure's own futures cannot be proven `Send` where its caller is generic.
+        // Boxed because the compiler cannot prove a stream of closure futures `Send` in a generic caller.
         let mut fetches: Vec<BoxFuture<'_, Result<(), PullError>>> = Vec::with_capacity(missing.len());
         for (descriptor, plan) in missing.into_values() {
             let (staging, stop) = (Arc::clone(staging), &stop);
             fetches.push(Box::pin(async move {
-                let fetch = Fetch {
+                let fetch = BlobDownload {
                     pull: self,
                     descriptor,
                     stop,
@@ -319,7 +327,7 @@ impl Pull {
         real.into_iter().chain(interrupted).next().map_or(Ok(()), Err)
     }
 
-    /// Unpacks layers whose blob was here, or whose blob another layer of the image has too.
+    /// Unpacks the layers whose blob was already present or is shared with another layer of the image.
     async fn unpack_rest(&self, staging: &Arc<Staging>, plans: Vec<LayerPlan>) -> Result<(), PullError> {
         let (staging, progress) = (Arc::clone(staging), self.progress.clone());
         let work = move || {
@@ -341,17 +349,17 @@ impl Pull {
     async fn commit(
         &self,
         staging: Arc<Staging>,
-        wanted: Wanted,
+        documents: ImageDocuments,
         layers: Vec<(Digest, Digest)>,
     ) -> Result<ImageRecord, PullError> {
         self.progress.send(ImageEvent::Committing);
-        // A tag beside a digest is not moved: it may stand for something newer by now.
+        // When pulling `tag@digest`, do not move the tag: it may refer to a newer image by now.
         let tag = self.reference.digest().is_none().then(|| self.reference.clone());
         let names: Vec<Reference> = tag
             .into_iter()
-            .chain([self.reference.with_digest(wanted.top.clone())])
+            .chain([self.reference.with_digest(documents.root_digest.clone())])
             .collect();
-        let told = names.clone();
+        let final_names = names.clone();
         let work = move || -> Result<Vec<ImageRecord>, CommitError> {
             let stage = |bytes: &[u8]| -> Result<Digest, DiskError> {
                 let blob = staging.dir().put(bytes)?;
@@ -360,13 +368,13 @@ impl Pull {
                 Ok(digest)
             };
             let image = NewImage {
-                manifest: stage(&wanted.manifest_bytes)?,
-                config: stage(&wanted.config_bytes)?,
-                index: wanted.index.as_deref().map(stage).transpose()?,
+                manifest: stage(&documents.manifest_bytes)?,
+                config: stage(&documents.config_bytes)?,
+                index: documents.index.as_deref().map(stage).transpose()?,
                 layers,
                 names,
             };
-            // Every other holder has ended by now.
+            // All other references have been dropped by now.
             match Arc::try_unwrap(staging) {
                 Ok(staging) => staging.commit(&[image]),
                 Err(_) => Err(CommitError::Missing {
@@ -379,12 +387,12 @@ impl Pull {
         let record = records.pop().ok_or(PullError::Interrupted)?;
         self.progress.send(ImageEvent::Done {
             image: record.manifest.clone(),
-            names: told,
+            names: final_names,
         });
         Ok(record)
     }
 
-    fn disk(&self, source: DiskError) -> PullError {
+    fn disk_error(&self, source: DiskError) -> PullError {
         PullError::Disk {
             reference: self.reference.familiar(),
             source,

@@ -1,7 +1,7 @@
-//! What it takes to keep a sled database usable on a disk that fills up: it refuses everything after its first failed write,
-//! and has to be opened anew.
+//! Helpers for using sled on a disk that may fill up. After a failed write, sled rejects all operations until
+//! it is reopened.
 //!
-//! For the records of images and for the worker's state.
+//! Used for the image metadata and for the worker's state.
 
 use std::fs::File;
 use std::path::Path;
@@ -10,38 +10,38 @@ use std::time::Duration;
 
 use rustix::fs::FlockOperation;
 
-/// What one change may need: two of sled's segments of 512 KiB.
-pub(crate) const ROOM_BYTES: u64 = 1 << 20;
+/// Free space that one write may need: two of sled's 512 KiB segments.
+pub(crate) const MIN_FREE_BYTES: u64 = 1 << 20;
 
-/// Much longer than sled's threads take to end what they were doing.
-const RELEASE_LIMIT: Duration = Duration::from_secs(5);
+/// Timeout for sled to release its lock. Far longer than its threads need to finish.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Has the disk of this database room for a change of so many bytes? To be asked first: a large page goes into a file of its
-/// own, and after failing to write that sled waits for ever in its next flush.
+/// Returns whether the disk has space for a write of `bytes` bytes. Check this first: sled stores a large
+/// page in a separate file, and if writing that fails, its next flush hangs forever.
 pub fn has_room(path: &Path, bytes: usize) -> bool {
     // A page is written again when it is split.
-    let needed = ROOM_BYTES.saturating_add((bytes as u64).saturating_mul(2));
+    let needed = MIN_FREE_BYTES.saturating_add((bytes as u64).saturating_mul(2));
     !crate::content::disk::free_bytes(path).is_ok_and(|free| free < needed)
 }
 
 /// Opens a database without a background flusher. [`crate::sled_sync::SledSync`] makes its changes durable.
 ///
 /// # Errors
-/// Those of sled.
+/// Fails if sled cannot open the database.
 pub fn open(path: &Path, cache_bytes: u64) -> sled::Result<sled::Db> {
     remove_unfinished_snapshots(path)?;
     let config = sled::Config::new().path(path).cache_capacity(cache_bytes);
     config.flush_every_ms(None).open()
 }
 
-/// sled writes a snapshot when it opens. If that is cut short, every later open reads the partial file and reports a corrupt
-/// database.
+/// Removes partial snapshots. sled writes a snapshot on open; if that is interrupted, every later open
+/// reports a corrupt database.
 fn remove_unfinished_snapshots(path: &Path) -> std::io::Result<()> {
     let Ok(file) = File::open(path.join("db")) else {
         return Ok(());
     };
     if rustix::fs::flock(&file, FlockOperation::NonBlockingLockExclusive).is_err() {
-        // It is in use, as opening it will say.
+        // The database is in use. Opening it will report that.
         return Ok(());
     }
     let removed = std::fs::read_dir(path).and_then(|entries| {
@@ -53,21 +53,21 @@ fn remove_unfinished_snapshots(path: &Path) -> std::io::Result<()> {
     removed
 }
 
-/// sled's own threads may hold a database that failed, and its lock, for a moment after it was dropped; its kind of
-/// lock can be waited for. Who holds it longer is found out when it is opened.
+/// Waits up to [`RELEASE_TIMEOUT`] for the database's file lock to be free. sled's threads may hold it
+/// briefly after the database is dropped. A longer holder is reported by the next open.
 pub fn wait_until_released(path: &Path) {
-    let (told, heard) = mpsc::channel();
+    let (sender, receiver) = mpsc::channel();
     let Ok(file) = File::open(path.join("db")) else {
         return;
     };
     let waiting = std::thread::Builder::new().spawn(move || {
         let locked = rustix::fs::flock(&file, FlockOperation::LockExclusive);
-        // Closing is not enough: until its exec, a process that is just being started has the file open too.
+        // Unlock explicitly: a forked child shares the open file until its `exec`, so closing is not enough.
         let released = rustix::fs::flock(&file, FlockOperation::Unlock);
-        let _nobody_waits = told.send(locked.and(released));
+        let _ignored = sender.send(locked.and(released));
     });
     if waiting.is_ok() {
-        let _in_time = heard.recv_timeout(RELEASE_LIMIT);
+        let _in_time = receiver.recv_timeout(RELEASE_TIMEOUT);
     }
 }
 
@@ -76,7 +76,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_snapshot_that_a_full_disk_cut_short_is_not_read() {
+    fn open_ignores_partial_snapshot() {
         let scratch = tempfile::tempdir().expect("temporary directory");
         let db = open(scratch.path(), 1 << 20).expect("a new database");
         db.insert("key", "value").expect("written");

@@ -1,7 +1,7 @@
-//! The runtime: one file per operation, all on a handle that is cheap to clone.
+//! The [`Runtime`] handle and its shared state. Each operation has its own submodule.
 //!
-//! Ground state is the run directories and the kernel; what is kept in memory is what saves asking them again. Steps
-//! on one container take turns; containers do not wait for each other.
+//! The run directories and the kernel are the source of truth; in-memory state is only a cache. Operations on
+//! one container are serialized, and different containers are independent.
 
 mod attach;
 mod bundle;
@@ -11,9 +11,11 @@ pub(crate) mod commit;
 pub(crate) mod config;
 pub(crate) mod create;
 pub(crate) mod exec;
+mod exit_monitor;
 pub(crate) mod facts;
 pub(crate) mod files;
 mod freezer;
+pub(crate) mod internal;
 pub(crate) mod kill;
 mod layers;
 pub(crate) mod limits;
@@ -21,12 +23,10 @@ pub(crate) mod list;
 pub(crate) mod logs;
 pub(crate) mod namespace;
 pub(crate) mod open;
-pub(crate) mod own;
 pub(crate) mod pause;
 mod process;
 pub(crate) mod remove;
 mod sealed;
-mod settle;
 mod sharing;
 pub(crate) mod start;
 pub(crate) mod stats;
@@ -66,48 +66,48 @@ struct Inner {
     config: RuntimeConfig,
     facts: HostFacts,
     kernel: KernelFacts,
-    /// `shoal-spawn`, sealed in memory.
+    /// `shoal-spawn` in a sealed memfd.
     spawn: sealed::SealedProgram,
     images: Images,
     snapshots: Snapshots,
     volumes: Volumes,
     seccomp: SeccompFilters,
     apparmor: AppArmor,
-    entries: Mutex<HashMap<ContainerId, Arc<Entry>>>,
-    /// In no list: whoever made them removes them.
-    own: Mutex<BTreeSet<ContainerId>>,
+    entries: Mutex<HashMap<ContainerId, Arc<ContainerEntry>>>,
+    /// Internal containers, which `list` omits because their creator removes them.
+    internal: Mutex<BTreeSet<ContainerId>>,
 }
 
-/// What is kept of one container.
+/// In-memory state of one container.
 #[derive(Debug)]
-struct Entry {
-    turn: tokio::sync::Mutex<()>,
-    watched: AtomicBool,
-    end: watch::Sender<End>,
+struct ContainerEntry {
+    operation_lock: tokio::sync::Mutex<()>,
+    is_monitored: AtomicBool,
+    exit_state: watch::Sender<ExitState>,
 }
 
 #[derive(Debug, Clone, Default)]
-enum End {
+enum ExitState {
     #[default]
-    NotYet,
+    Pending,
     Exited(Exit),
     Removed,
 }
 
 impl Runtime {
-    /// What this host is and has.
+    /// Returns the host's properties.
     pub fn facts(&self) -> &HostFacts {
         &self.inner.facts
     }
 
-    /// What about this host takes away from what containers should have; changes while the runtime is open.
+    /// Returns the host's current AppArmor and CDI problems.
     pub async fn problems(&self) -> Vec<HostProblem> {
         let mut problems: Vec<_> = self.inner.apparmor.problem().await.into_iter().collect();
         problems.extend(self.read_cdi_files().await.problems());
         problems
     }
 
-    /// The full names of the host's CDI devices as its files describe them now, sorted.
+    /// Reads the CDI files and returns the sorted, fully qualified device names.
     pub async fn cdi_devices(&self) -> Vec<String> {
         self.read_cdi_files().await.names()
     }
@@ -115,21 +115,21 @@ impl Runtime {
     async fn read_cdi_files(&self) -> CdiDevices {
         let directories = self.inner.config.cdi_dirs.clone();
         let read = tokio::task::spawn_blocking(move || CdiDevices::read(&directories)).await;
-        // Without an answer only where the daemon is ending.
+        // The task only fails when the daemon is shutting down.
         read.unwrap_or_default()
     }
 
-    /// What the runtime was told.
+    /// Returns the runtime's configuration.
     pub fn config(&self) -> &RuntimeConfig {
         &self.inner.config
     }
 
-    /// The volumes of this node.
+    /// Returns the node's volume store.
     pub fn volumes(&self) -> &Volumes {
         &self.inner.volumes
     }
 
-    /// The images of this node.
+    /// Returns the node's image store.
     pub fn images(&self) -> &Images {
         &self.inner.images
     }
@@ -154,7 +154,7 @@ impl Inner {
             volumes,
             seccomp,
             entries: Mutex::default(),
-            own: Mutex::default(),
+            internal: Mutex::default(),
         }
     }
 
@@ -162,31 +162,35 @@ impl Inner {
         RunDir::new(&self.config.run_dir, id.as_str())
     }
 
-    fn entry(&self, id: &ContainerId) -> Arc<Entry> {
+    fn entry(&self, id: &ContainerId) -> Arc<ContainerEntry> {
         let mut entries = self.entries.lock().unwrap_or_else(PoisonError::into_inner);
         Arc::clone(
             entries
                 .entry(id.clone())
-                .or_insert_with(|| Arc::new(Entry::new())),
+                .or_insert_with(|| Arc::new(ContainerEntry::new())),
         )
     }
 
-    /// Forgets a removed container, unless somebody is about to make it again.
+    /// Drops a removed container's entry, unless the container has been recreated since.
     fn forget(&self, id: &ContainerId) {
         let mut entries = self.entries.lock().unwrap_or_else(PoisonError::into_inner);
         if entries
             .get(id)
-            .is_some_and(|entry| matches!(*entry.end.borrow(), End::Removed))
+            .is_some_and(|entry| matches!(*entry.exit_state.borrow(), ExitState::Removed))
         {
             entries.remove(id);
         }
     }
 
-    /// Sees to it that the end of a container is noticed.
-    fn monitor(self: &Arc<Self>, entry: &Arc<Entry>, id: &ContainerId) {
-        if !entry.watched.swap(true, Ordering::AcqRel) {
-            entry.end.send_replace(End::NotYet);
-            tokio::spawn(settle::watch(Arc::clone(self), Arc::clone(entry), id.clone()));
+    /// Starts a task that watches for the container's exit, unless one is running.
+    fn monitor(self: &Arc<Self>, entry: &Arc<ContainerEntry>, id: &ContainerId) {
+        if !entry.is_monitored.swap(true, Ordering::AcqRel) {
+            entry.exit_state.send_replace(ExitState::Pending);
+            tokio::spawn(exit_monitor::watch(
+                Arc::clone(self),
+                Arc::clone(entry),
+                id.clone(),
+            ));
         }
     }
 
@@ -195,45 +199,48 @@ impl Inner {
     }
 }
 
-impl Entry {
+impl ContainerEntry {
     fn new() -> Self {
         Self {
-            turn: tokio::sync::Mutex::new(()),
-            watched: AtomicBool::new(false),
-            end: watch::Sender::default(),
+            operation_lock: tokio::sync::Mutex::new(()),
+            is_monitored: AtomicBool::new(false),
+            exit_state: watch::Sender::default(),
         }
     }
 
-    /// Steps on one container take turns.
-    async fn turn(&self) -> tokio::sync::MutexGuard<'_, ()> {
-        self.turn.lock().await
+    /// Acquires the lock that serializes operations on this container.
+    async fn lock(&self) -> tokio::sync::MutexGuard<'_, ()> {
+        self.operation_lock.lock().await
     }
 
-    fn publish(&self, exit: Exit) {
-        self.end.send_if_modified(|end| {
-            let news = matches!(end, End::NotYet);
-            if news {
-                *end = End::Exited(exit);
+    fn publish_exit(&self, exit: Exit) {
+        self.exit_state.send_if_modified(|state| {
+            let is_first = matches!(state, ExitState::Pending);
+            if is_first {
+                *state = ExitState::Exited(exit);
             }
-            news
+            is_first
         });
     }
 
-    fn removed(&self) {
-        self.end.send_replace(End::Removed);
+    fn mark_removed(&self) {
+        self.exit_state.send_replace(ExitState::Removed);
     }
 
     fn is_removed(&self) -> bool {
-        matches!(*self.end.borrow(), End::Removed)
+        matches!(*self.exit_state.borrow(), ExitState::Removed)
     }
 
-    /// `None` if it was removed before anybody saw how it ended.
-    async fn ended(&self) -> Option<Exit> {
-        let mut end = self.end.subscribe();
-        let end = end.wait_for(|end| !matches!(end, End::NotYet)).await.ok()?;
-        match &*end {
-            End::Exited(exit) => Some(exit.clone()),
-            End::NotYet | End::Removed => None,
+    /// Waits for the container to exit. Returns `None` if it was removed before its exit was observed.
+    async fn wait_for_exit(&self) -> Option<Exit> {
+        let mut state = self.exit_state.subscribe();
+        let state = state
+            .wait_for(|state| !matches!(state, ExitState::Pending))
+            .await
+            .ok()?;
+        match &*state {
+            ExitState::Exited(exit) => Some(exit.clone()),
+            ExitState::Pending | ExitState::Removed => None,
         }
     }
 }

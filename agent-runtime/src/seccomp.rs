@@ -1,8 +1,8 @@
-//! Which system calls a container may make: profiles, and the BPF programs made from them.
+//! Seccomp profiles and the BPF programs compiled from them.
 //!
-//! A profile is data. For one (profile, capabilities, architecture) it is compiled once with libseccomp,
-//! kept in memory and on disk, and handed as bytes to `shoal-spawn`, which loads it. `libcontainer` never
-//! sees it: it gets the masked comparison of `clone` wrong and lets new user namespaces through.
+//! Each (profile, capabilities, architecture) is compiled once with libseccomp, cached in memory and on disk,
+//! and passed as bytes to `shoal-spawn`, which loads it. `libcontainer` is bypassed because it mishandles the
+//! masked comparison for `clone` and would allow new user namespaces.
 
 mod cache;
 mod compile;
@@ -19,31 +19,31 @@ use thiserror::Error;
 pub use cache::SeccompFilters;
 pub use profile::{Action, Arch, ArgTest, Compare, Conditions, KernelVersion, Profile, Rule};
 
-/// `SECCOMP_FILTER_FLAG_LOG`: the kernel logs what the filter refuses.
+/// `SECCOMP_FILTER_FLAG_LOG`: the kernel logs denied calls.
 pub const FLAG_LOG: u32 = 1 << 1;
-/// `SECCOMP_FILTER_FLAG_SPEC_ALLOW`: no speculation mitigation by force; what runc sets unless told otherwise.
+/// `SECCOMP_FILTER_FLAG_SPEC_ALLOW`: does not force speculation mitigations. runc sets it by default.
 pub const FLAG_SPEC_ALLOW: u32 = 1 << 2;
 
-/// Docker's default profile, which a container gets unless it asks for another.
+/// Returns Docker's default profile.
 pub fn docker_default() -> &'static Profile {
     static PROFILE: LazyLock<Profile> = LazyLock::new(docker_default::profile);
     &PROFILE
 }
 
-/// What a container asks for.
+/// A container's choice of profile.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub enum SeccompProfile {
     /// Docker's default profile.
     #[default]
     Default,
-    /// No filter at all.
+    /// No filter.
     Unconfined,
-    /// A profile of the user's own.
+    /// A user-supplied profile.
     Custom(Arc<Profile>),
 }
 
 impl SeccompProfile {
-    /// Reads a profile in Docker's JSON format.
+    /// Parses a profile in Docker's JSON format.
     pub fn from_docker_json(json: &[u8]) -> Result<Self, SeccompError> {
         Ok(Self::Custom(Arc::new(docker_json::parse(json)?)))
     }
@@ -58,7 +58,7 @@ pub struct Filter {
 
 impl Filter {
     /// The size of `struct sock_filter`.
-    pub const INSTRUCTION: usize = 8;
+    pub const INSTRUCTION_BYTES: usize = 8;
 
     fn new(program: Vec<u8>, load_flags: u32) -> Self {
         Self {
@@ -67,17 +67,17 @@ impl Filter {
         }
     }
 
-    /// The program, to be loaded with `seccomp(SECCOMP_SET_MODE_FILTER)`.
+    /// Returns the program, for `seccomp(SECCOMP_SET_MODE_FILTER)`.
     pub fn program(&self) -> &[u8] {
         &self.program
     }
 
-    /// How many instructions it has; the kernel takes at most 4,096.
+    /// Returns the number of instructions. The kernel accepts at most 4,096.
     pub fn instructions(&self) -> usize {
-        self.program.len() / Self::INSTRUCTION
+        self.program.len() / Self::INSTRUCTION_BYTES
     }
 
-    /// The flags to load it with.
+    /// Returns the flags to load the filter with.
     pub fn load_flags(&self) -> u32 {
         self.load_flags
     }
@@ -92,49 +92,49 @@ impl fmt::Debug for Filter {
     }
 }
 
-/// Why there is no filter.
+/// Error from parsing or compiling a profile.
 #[derive(Debug, Error)]
 pub enum SeccompError {
-    /// The JSON is not a profile.
+    /// The JSON is not a valid profile.
     #[error("the seccomp profile is not valid: {reason}")]
     Json {
-        /// What was expected, what was found.
+        /// The validation error.
         reason: String,
     },
-    /// The profile cannot be turned into a filter.
+    /// A rule cannot be compiled.
     #[error("the seccomp rule for {syscall} cannot be compiled: {reason}")]
     Rule {
         /// The system call as named in the profile.
         syscall: String,
-        /// What was expected, what was found.
+        /// The cause.
         reason: String,
     },
-    /// libseccomp refused.
+    /// A libseccomp call failed.
     #[error("libseccomp failed to {step}")]
     Library {
-        /// What was being done.
+        /// The step that failed.
         step: &'static str,
         #[source]
-        /// What it said.
+        /// The library's error.
         source: libseccomp::error::SeccompError,
     },
-    /// The program could not be read back.
+    /// The compiled program could not be read back.
     #[error("the compiled seccomp program cannot be read back")]
     ReadBack {
         #[source]
-        /// What the kernel said.
+        /// The underlying error.
         source: std::io::Error,
     },
-    /// The program is larger than the kernel takes.
+    /// The program exceeds the kernel's size limit.
     #[error("the seccomp profile compiles to {found} instructions; the kernel takes at most {limit}")]
     TooLarge {
-        /// Instructions of the program.
+        /// Number of instructions in the program.
         found: usize,
-        /// The kernel's bound.
+        /// The kernel's limit.
         limit: usize,
     },
-    /// This machine is of an architecture without a table here.
-    #[error("seccomp filters are not built for this machine's architecture")]
+    /// The host's architecture is unsupported.
+    #[error("seccomp filters are not supported on this machine's architecture")]
     Architecture,
 }
 

@@ -83,12 +83,12 @@ mod tests {
 
     /// A copy of a mounted image has only the blocks that were written to the device, as after a power failure.
     #[test]
-    fn small_and_large_values_survive_a_power_failure() {
+    fn small_and_large_values_survive_power_failure() {
         let scratch = tempfile::tempdir().unwrap();
         let (image, copy) = (scratch.path().join("image"), scratch.path().join("copy"));
         File::create(&image).unwrap().set_len(16 << 20).unwrap();
-        let made = Command::new("mkfs.ext4").arg("-q").arg(&image).status();
-        assert!(made.unwrap().success());
+        let status = Command::new("mkfs.ext4").arg("-q").arg(&image).status();
+        assert!(status.unwrap().success());
         let values = [("small", vec![1; 10]), ("large", vec![2; 200 << 10])];
 
         let (mut before, path) = mount(&image);

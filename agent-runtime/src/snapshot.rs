@@ -1,8 +1,8 @@
-//! What a container mounts: the layers of its image below, a directory of its own above.
+//! Container snapshots: the image's layers plus a writable upper directory.
 //!
-//! Called by the runtime when it creates and removes a container. Nothing is mounted here: the overlay is mounted
-//! in the container's own mount namespace by whoever creates it. A lease that appears together with the directories
-//! keeps the image from being removed.
+//! The runtime prepares a snapshot when it creates a container and releases it on removal. Nothing is mounted
+//! here; the overlay is mounted in the container's own mount namespace. A lease file, created atomically with
+//! the directories, keeps the image from being removed.
 
 pub(crate) mod layers;
 pub(crate) mod lease;
@@ -24,48 +24,49 @@ use tokio::sync::Semaphore;
 use tokio_util::task::TaskTracker;
 
 use crate::container::spec::ContainerSpec;
+use crate::content::crash_point::step;
 use crate::content::disk::{DiskError, DiskResult};
-use crate::content::step::step;
 use crate::content::tree::{clear_directory, open_directory};
 use crate::content::{StageDir, sync_directory};
 use crate::image::records::{ImageRecord, RecordError};
 use crate::image::store::ImageStore;
 use crate::image::{Digest, blocking};
 use crate::unpack::copy_attributes;
-pub(crate) use layers::Layers;
+pub(crate) use layers::ContainerLayers;
 use lease::{Lease, MountedImage};
 
-/// A process that is just being started by another thread has a copy of each lock until its exec: one that was free a moment ago
-/// is waited for.
-const LOCK_PATIENCE: Duration = Duration::from_millis(500);
-const LOCK_PAUSE: Duration = Duration::from_millis(5);
+/// Timeout for taking a snapshot's lock. A child forked by another thread holds a copy of every lock until
+/// its `exec`, so a released lock may stay busy briefly.
+const LOCK_TIMEOUT: Duration = Duration::from_millis(500);
+const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// The next container of a kept layer may be made while the one before it is still being removed, which waits for its shim.
-const KEPT_PATIENCE: Duration = Duration::from_secs(15);
+/// Lock timeout for a persistent snapshot. Its next container may be created while the removal of the
+/// previous one still waits for the shim.
+const PERSISTENT_LOCK_TIMEOUT: Duration = Duration::from_secs(15);
 
 pub use probe::ProbeError;
 
-/// Removals that go on at once after releases: more would take the disk from what is being started.
-const PARALLEL_SWEEPS: usize = 2;
+/// Number of released snapshots deleted in parallel. More would slow down starting containers.
+const PARALLEL_DELETIONS: usize = 2;
 
-/// The parts of a container's overlay mount.
+/// The directories of a container's overlay mount.
 #[derive(Debug)]
 pub struct Rootfs {
     /// Layer directories, topmost first; never empty (an image without layers gets an empty directory).
     pub lowers: Vec<PathBuf>,
-    /// The container's own files.
+    /// The container's writable layer.
     pub upper: PathBuf,
     /// The overlay's work directory, empty, on the same file system as `upper`.
     pub work: PathBuf,
-    /// The layers of each image that is mounted in it, topmost first, by the digests that were asked for. An empty directory is
-    /// the last one, since the kernel merges two at least.
+    /// The layers of each image mounted in the container, topmost first, keyed by the requested digest. The
+    /// last one is an empty directory, because overlayfs needs at least two.
     pub mounted: BTreeMap<Digest, Vec<PathBuf>>,
-    /// Exclusively locked (`flock`). The lock follows the open file: hand a duplicate to the process that lives as
-    /// long as the mount, so that no second mount of `upper` can be prepared meanwhile.
+    /// An exclusive `flock`, which follows the open file. Pass a duplicate to the process that lives as long
+    /// as the mount, so that `upper` cannot be mounted twice.
     pub lock: File,
 }
 
-/// Why a container's directories were not prepared, released or listed.
+/// An error from preparing, releasing or listing snapshots.
 #[derive(Debug, thiserror::Error)]
 pub enum SnapshotError {
     /// The id is not 64 hexadecimal digits.
@@ -74,17 +75,17 @@ pub enum SnapshotError {
     /// The image is not on this node.
     #[error("image {image} is not on this node; pull or load it first")]
     NoImage { image: Digest },
-    /// A layer's directory has gone.
-    #[error("layer {layer} of image {image} has gone from the disk; remove the image and fetch it again")]
+    /// A layer's directory is missing.
+    #[error("layer {layer} of image {image} is missing from the disk; remove the image and fetch it again")]
     NoLayer { image: Digest, layer: Digest },
-    /// The id is taken.
+    /// A snapshot with this ID exists for a different image.
     #[error("container {container} was made from image {has}, not from {wanted}")]
     OtherImage {
         container: String,
         has: Digest,
         wanted: Digest,
     },
-    /// The id is taken by a container that does not mount this image.
+    /// A snapshot with this ID exists without this mounted image.
     #[error("container {container} was made without image {wanted}, which it is to mount")]
     OtherMount { container: String, wanted: Digest },
     /// The upper directory is mounted by another process.
@@ -101,118 +102,119 @@ pub enum SnapshotError {
     Stopped,
 }
 
-/// Makes and removes containers' directories. Cheap to clone.
+/// Creates and removes container snapshots. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct Snapshots {
     store: Arc<ImageStore>,
-    /// Turns of the removals that go on after a release, and the removals themselves.
-    turns: Arc<Semaphore>,
-    sweeps: TaskTracker,
+    /// Limits the background deletions of released snapshots.
+    deletion_permits: Arc<Semaphore>,
+    deletions: TaskTracker,
 }
 
 impl Snapshots {
     pub(crate) fn new(store: Arc<ImageStore>) -> Self {
         Self {
             store,
-            turns: Arc::new(Semaphore::new(PARALLEL_SWEEPS)),
-            sweeps: TaskTracker::new(),
+            deletion_permits: Arc::new(Semaphore::new(PARALLEL_DELETIONS)),
+            deletions: TaskTracker::new(),
         }
     }
 
-    /// The directories for a container of the image with this manifest or index digest. Idempotent: what the
-    /// container wrote before is kept, unless another image is asked for, which is an error.
+    /// Prepares the snapshot of a container from the image with this manifest or index digest. Idempotent: an
+    /// existing snapshot of the same image is reused with its files.
     ///
     /// # Errors
-    /// When the image is not here, the directories are in use, or the disk fails; nothing new is left then.
+    /// Fails if the image is missing, the snapshot is in use or belongs to another image, or on an I/O error.
+    /// Nothing new is left behind.
     pub async fn prepare(&self, image: &Digest, container_id: &str) -> Result<Rootfs, SnapshotError> {
         self.prepare_with(image, Vec::new(), container_id).await
     }
 
-    /// The same for a container that mounts further images.
+    /// Like `prepare`, for a container that also mounts the images in `mounted`.
     ///
     /// # Errors
-    /// Those of `prepare`, for every image.
+    /// As for `prepare`, for every image.
     pub async fn prepare_with(
         &self,
         image: &Digest,
         mounted: Vec<Digest>,
         container_id: &str,
     ) -> Result<Rootfs, SnapshotError> {
-        self.prepare_at(image, mounted, Place::of_container(container_id))
+        self.prepare_at(image, mounted, SnapshotTarget::for_container(container_id))
             .await
     }
 
-    /// The same for a container with this spec, which may have a layer that is kept.
+    /// Like `prepare_with`, using the persistent layer in `spec` if it has one.
     pub(crate) async fn prepare_for(
         &self,
         image: &Digest,
         mounted: Vec<Digest>,
         spec: &ContainerSpec,
     ) -> Result<Rootfs, SnapshotError> {
-        let place = match &spec.layer {
-            Some(layer) => Place {
+        let target = match &spec.layer {
+            Some(layer) => SnapshotTarget {
                 id: layer.to_string(),
-                kept: true,
+                persistent: true,
                 durable: spec.is_durable(),
             },
-            None => Place::of_container(spec.id.as_str()),
+            None => SnapshotTarget::for_container(spec.id.as_str()),
         };
-        self.prepare_at(image, mounted, place).await
+        self.prepare_at(image, mounted, target).await
     }
 
     async fn prepare_at(
         &self,
         image: &Digest,
         mounted: Vec<Digest>,
-        place: Place,
+        target: SnapshotTarget,
     ) -> Result<Rootfs, SnapshotError> {
         let (store, image) = (Arc::clone(&self.store), image.clone());
-        blocking(move || prepare(&store, (&image, &mounted), &place))
+        blocking(move || prepare(&store, (&image, &mounted), &target))
             .await
             .unwrap_or(Err(SnapshotError::Stopped))
     }
 
-    /// The ids of directories that outlive their containers.
-    pub(crate) async fn kept(&self) -> Result<BTreeSet<String>, SnapshotError> {
+    /// Returns the IDs of the snapshots that outlive their containers.
+    pub(crate) async fn persistent_ids(&self) -> Result<BTreeSet<String>, SnapshotError> {
         let store = Arc::clone(&self.store);
         let listed = move || {
             let leases = lease::list(&store.containers_dir())?.into_iter();
-            let kept = leases.filter(|(_, lease)| lease.kept);
-            Ok(kept.map(|(id, _)| id).collect())
+            let persistent = leases.filter(|(_, lease)| lease.kept);
+            Ok(persistent.map(|(id, _)| id).collect())
         };
         blocking(listed).await.unwrap_or(Err(SnapshotError::Stopped))
     }
 
-    /// Removes a container's directories and its hold on the image. Idempotent. The directories are gone when this
-    /// returns; their contents are removed from the disk soon after, so that nobody waits for large ones.
+    /// Removes a snapshot and its lease on the image. Idempotent. The directory is gone on return, and its
+    /// contents are deleted in the background.
     ///
     /// # Errors
-    /// When the directories are still mounted, or the disk fails; nothing has changed then.
+    /// Fails without changes if the snapshot is still mounted or on an I/O error.
     pub async fn release(&self, container_id: &str) -> Result<(), SnapshotError> {
         let (store, id) = (Arc::clone(&self.store), container_id.to_owned());
         let released = blocking(move || release(&store, &id)).await;
         if let Some(stage) = released.unwrap_or(Err(SnapshotError::Stopped))? {
-            let turns = Arc::clone(&self.turns);
-            self.sweeps.spawn(async move {
-                // Never closed; removes what it was given either way.
-                let _turn = turns.acquire().await;
+            let deletion_permits = Arc::clone(&self.deletion_permits);
+            self.deletions.spawn(async move {
+                // The semaphore is never closed, and the files are deleted either way.
+                let _permit = deletion_permits.acquire().await;
                 blocking(move || drop(stage)).await
             });
         }
         Ok(())
     }
 
-    /// Waits until what released containers left is removed from the disk.
-    pub async fn swept(&self) {
-        self.sweeps.close();
-        self.sweeps.wait().await;
+    /// Waits until all released snapshots have been deleted from the disk.
+    pub async fn wait_for_deletions(&self) {
+        self.deletions.close();
+        self.deletions.wait().await;
     }
 
-    /// The containers that hold an image, with that image's manifest digest. After a crash the caller releases
-    /// those that it does not know.
+    /// Returns the ID and manifest digest of every snapshot. After a crash, the caller releases the ones that
+    /// it does not know.
     ///
     /// # Errors
-    /// When the metadata cannot be read.
+    /// Fails if the metadata cannot be read.
     pub async fn leases(&self) -> Result<Vec<(String, Digest)>, SnapshotError> {
         let store = Arc::clone(&self.store);
         let listed = move || {
@@ -233,20 +235,20 @@ fn check_id(id: &str) -> Result<(), SnapshotError> {
     }
 }
 
-/// Where a container's files are.
-struct Place {
+/// Identifies the snapshot to prepare.
+struct SnapshotTarget {
     id: String,
-    /// They outlive it.
-    kept: bool,
-    /// They have to survive a power failure.
+    /// Whether the snapshot outlives its container.
+    persistent: bool,
+    /// Whether its files must survive a power failure.
     durable: bool,
 }
 
-impl Place {
-    fn of_container(id: &str) -> Self {
+impl SnapshotTarget {
+    fn for_container(id: &str) -> Self {
         Self {
             id: id.to_owned(),
-            kept: false,
+            persistent: false,
             durable: false,
         }
     }
@@ -255,16 +257,20 @@ impl Place {
 fn prepare(
     store: &ImageStore,
     (image, mounted): (&Digest, &[Digest]),
-    Place { id, kept, durable }: &Place,
+    SnapshotTarget {
+        id,
+        persistent,
+        durable,
+    }: &SnapshotTarget,
 ) -> Result<Rootfs, SnapshotError> {
     check_id(id)?;
-    // Held until the lease is visible: a removal of the image takes the same lock before it looks for leases.
+    // Hold the lock until the lease is visible: image removal takes it before checking for leases.
     let guard = store.commit_lock();
-    let found = store.image_by_digest(image)?;
+    let record = store.image_by_digest(image)?;
     let dir = store.containers_dir().join(id);
     let lease = match Lease::read(&dir)? {
         Some(lease) => {
-            let same = lease.image == *image || found.is_some_and(|found| found.manifest == lease.image);
+            let same = lease.image == *image || record.is_some_and(|record| record.manifest == lease.image);
             if !same {
                 let (container, wanted) = (id.clone(), image.clone());
                 return Err(SnapshotError::OtherImage {
@@ -282,14 +288,18 @@ fn prepare(
             lease
         }
         None => {
-            let found = found.ok_or_else(|| SnapshotError::NoImage { image: image.clone() })?;
-            let mounted: Result<Vec<_>, _> = mounted.iter().map(|image| mount(store, image)).collect();
-            make(store, found, (mounted?, *kept), &dir)?
+            let record = record.ok_or_else(|| SnapshotError::NoImage { image: image.clone() })?;
+            let mounted: Result<Vec<_>, _> = mounted
+                .iter()
+                .map(|image| resolve_mounted_image(store, image))
+                .collect();
+            create_snapshot(store, record, (mounted?, *persistent), &dir)?
         }
     };
     drop(guard);
     if *durable {
-        // A directory without a readable lease is discarded, with all files that the container has synced.
+        // Sync the lease: a directory without a readable one is discarded, including files that the container
+        // has synced.
         Lease::sync(&dir)?;
         for directory in [&dir.join("upper"), &dir, &store.containers_dir()] {
             sync_directory(directory)?;
@@ -298,12 +308,16 @@ fn prepare(
     open(store, &lease, &dir, id)
 }
 
-/// The directories of a container that are there, for one mount.
+/// Locks an existing snapshot for one mount.
 fn open(store: &ImageStore, lease: &Lease, dir: &Path, id: &str) -> Result<Rootfs, SnapshotError> {
-    let patience = if lease.kept { KEPT_PATIENCE } else { LOCK_PATIENCE };
-    let lock = lock(dir, id, patience)?;
+    let timeout = if lease.kept {
+        PERSISTENT_LOCK_TIMEOUT
+    } else {
+        LOCK_TIMEOUT
+    };
+    let lock = lock(dir, id, timeout)?;
     let work = dir.join("work");
-    // An overlay that was mounted `volatile` and cut off leaves a mark here that refuses the next mount.
+    // An interrupted `volatile` mount leaves a marker here that makes the next mount fail.
     clear_directory(&work)?;
     Ok(Rootfs {
         lowers: lower_dirs(store, lease),
@@ -314,15 +328,17 @@ fn open(store: &ImageStore, lease: &Lease, dir: &Path, id: &str) -> Result<Rootf
     })
 }
 
-/// An image that a new container mounts.
-fn mount(store: &ImageStore, asked: &Digest) -> Result<MountedImage, SnapshotError> {
-    let found = store.image_by_digest(asked)?;
-    let found = found.ok_or_else(|| SnapshotError::NoImage { image: asked.clone() })?;
-    let layers = layers(store, &found)?;
-    store.note_use(&found.manifest);
+/// Resolves an image that a new container mounts.
+fn resolve_mounted_image(store: &ImageStore, requested: &Digest) -> Result<MountedImage, SnapshotError> {
+    let record = store.image_by_digest(requested)?;
+    let record = record.ok_or_else(|| SnapshotError::NoImage {
+        image: requested.clone(),
+    })?;
+    let layers = layers(store, &record)?;
+    store.mark_used(&record.manifest);
     Ok(MountedImage {
-        asked: asked.clone(),
-        image: found.manifest,
+        asked: requested.clone(),
+        image: record.manifest,
         layers,
     })
 }
@@ -338,7 +354,7 @@ fn mounted_dirs(store: &ImageStore, lease: &Lease) -> BTreeMap<Digest, Vec<PathB
         .collect()
 }
 
-/// Chain ids of an image's layers, topmost first, all of which are here.
+/// Returns the chain IDs of an image's layers, topmost first. Fails if one is missing.
 fn layers(store: &ImageStore, image: &ImageRecord) -> Result<Vec<Digest>, SnapshotError> {
     let layers = image.layers.iter().rev();
     let layers: Vec<Digest> = layers.map(|layer| layer.chain_id.clone()).collect();
@@ -363,48 +379,48 @@ fn lower_dirs(store: &ImageStore, lease: &Lease) -> Vec<PathBuf> {
     lowers
 }
 
-/// Makes a container's directories out of sight, and shows them in one step.
-fn make(
+/// Creates a snapshot in a staging directory and renames it into place.
+fn create_snapshot(
     store: &ImageStore,
     image: ImageRecord,
-    (mounted, kept): (Vec<MountedImage>, bool),
+    (mounted, persistent): (Vec<MountedImage>, bool),
     dir: &Path,
 ) -> Result<Lease, SnapshotError> {
     let lowers = layers(store, &image)?;
-    store.note_use(&image.manifest);
+    store.mark_used(&image.manifest);
     let mut lease = Lease::new(image.manifest, lowers, mounted);
-    lease.kept = kept;
+    lease.kept = persistent;
     let stage = store.content.stage()?;
-    let making = stage.path();
-    let (upper, work) = (making.join("upper"), making.join("work"));
+    let staging_dir = stage.path();
+    let (upper, work) = (staging_dir.join("upper"), staging_dir.join("work"));
     let private = |path: &Path| {
         std::fs::DirBuilder::new()
             .mode(0o700)
             .create(path)
             .on("create", path)
     };
-    std::fs::set_permissions(making, Permissions::from_mode(0o700)).on("create", making)?;
+    std::fs::set_permissions(staging_dir, Permissions::from_mode(0o700)).on("create", staging_dir)?;
     private(&work)?;
     std::fs::DirBuilder::new()
         .mode(0o755)
         .create(&upper)
         .on("create", &upper)?;
-    // The root of the merged tree has the attributes of the topmost directory, which this one is to be.
+    // The merged root takes its attributes from the upper directory, so copy those of the top layer.
     let open = |path: &Path| open_directory(rustix::fs::CWD, path).on("open", path);
     let (from, to) = (open(&lower_dirs(store, &lease)[0])?, open(&upper)?);
     copy_attributes(&from, &to).on("set the owner, mode and time of", &upper)?;
-    lease.write(making)?;
+    lease.write(staging_dir)?;
     step("prepare.1-made");
-    // A directory with a damaged lease is in the way; nothing runs in it.
+    // An existing directory has a damaged lease, so no container runs in it.
     if dir.exists() {
         std::fs::rename(dir, store.content.stage()?.path()).on("remove", dir)?;
     }
-    std::fs::rename(making, dir).on("create", dir)?;
+    std::fs::rename(staging_dir, dir).on("create", dir)?;
     step("prepare.2-visible");
     Ok(lease)
 }
 
-fn lock(dir: &Path, id: &str, patience: Duration) -> Result<File, SnapshotError> {
+fn lock(dir: &Path, id: &str, timeout: Duration) -> Result<File, SnapshotError> {
     let path = dir.join("lock");
     let file = File::options()
         .create(true)
@@ -413,12 +429,12 @@ fn lock(dir: &Path, id: &str, patience: Duration) -> Result<File, SnapshotError>
         .mode(0o600)
         .open(&path)
         .on("open", &path)?;
-    let give_up = Instant::now() + patience;
+    let deadline = Instant::now() + timeout;
     loop {
         match rustix::fs::flock(&file, FlockOperation::NonBlockingLockExclusive) {
             Ok(()) => return Ok(file),
-            Err(rustix::io::Errno::WOULDBLOCK) if Instant::now() < give_up => {
-                std::thread::park_timeout(LOCK_PAUSE);
+            Err(rustix::io::Errno::WOULDBLOCK) if Instant::now() < deadline => {
+                std::thread::park_timeout(LOCK_POLL_INTERVAL);
             }
             Err(rustix::io::Errno::WOULDBLOCK) => {
                 return Err(SnapshotError::InUse {
@@ -430,20 +446,20 @@ fn lock(dir: &Path, id: &str, patience: Duration) -> Result<File, SnapshotError>
     }
 }
 
-/// Takes the directories out of sight; what is left to remove comes back.
+/// Moves a snapshot to a staging directory, which is returned for deletion.
 fn release(store: &ImageStore, id: &str) -> Result<Option<StageDir>, SnapshotError> {
     check_id(id)?;
     let dir = store.containers_dir().join(id);
     if !dir.is_dir() {
         return Ok(None);
     }
-    let _held = lock(&dir, id, LOCK_PATIENCE)?;
+    let _held = lock(&dir, id, LOCK_TIMEOUT)?;
     if let Ok(Some(lease)) = Lease::read(&dir) {
-        store.note_use(&lease.image);
+        store.mark_used(&lease.image);
         let mounted = lease.mounted.iter();
-        mounted.for_each(|mounted| store.note_use(&mounted.image));
+        mounted.for_each(|mounted| store.mark_used(&mounted.image));
     }
-    // Lease and all, in one step; what a crash leaves of it is swept at the next start.
+    // One rename removes the files and the lease. After a crash, the leftovers are deleted at the next start.
     let stage = store.content.stage()?;
     std::fs::rename(&dir, stage.path()).on("remove", &dir)?;
     step("release.1-hidden");

@@ -1,7 +1,6 @@
-//! What a container uses: cpu time, memory, processes, and how often it ran out of memory.
+//! Reads a container's CPU time, memory, process count and OOM kills from cgroup v1 or v2.
 //!
-//! Read from its control groups, v1 or v2. The files are small and read whole; parsing is pure. A number that
-//! its controller does not give is left out rather than made up.
+//! A value that the host's controllers do not provide is `None`, never a guess.
 
 pub(crate) mod detailed;
 
@@ -15,111 +14,113 @@ use thiserror::Error;
 use crate::runtime::facts::{CgroupLayout, CgroupVersion};
 
 /// `memory.stat` is the longest of these files, about 2 kB.
-const MAX_FILE: u64 = 64 * 1024;
-/// Where v1 says "no limit": the largest multiple of a page that fits.
+const MAX_FILE_BYTES: u64 = 64 * 1024;
+/// Cgroup v1 reports "unlimited" as the largest page-aligned value, which is at least this.
 const V1_UNLIMITED: u64 = 0x7fff_ffff_ffff_0000;
 
-/// What a container uses right now.
+/// A container's current resource usage.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Stats {
-    /// Cpu time of all its processes, those that have ended included.
+    /// Total CPU time, including processes that have exited.
     pub cpu: Option<Duration>,
-    /// Bytes in use, without file pages that nobody has asked for lately: what `docker stats` shows.
+    /// Bytes in use, excluding inactive file pages, as `docker stats` shows it.
     pub memory: Option<u64>,
-    /// Bytes that it may use; none where unlimited.
+    /// Memory limit in bytes. `None` if unlimited.
     pub memory_limit: Option<u64>,
-    /// Processes and threads.
+    /// Number of processes and threads.
     pub pids: Option<u64>,
-    /// Processes of it that the kernel has killed for want of memory.
+    /// Number of processes killed by the OOM killer.
     pub oom_kills: Option<u64>,
 }
 
-/// Why nothing could be read.
+/// Error from reading a container's stats.
 #[derive(Debug, Error)]
 pub enum StatsError {
-    /// The container has no control group: it is not running.
+    /// The container has no cgroup, so it is not running.
     #[error("no control group {}: the container is not running", group.display())]
     NotRunning {
-        /// The group, within its hierarchies.
+        /// The cgroup's path within its hierarchies.
         group: PathBuf,
     },
     /// A file could not be read.
     #[error("reading {}", path.display())]
     Read {
-        /// Which.
+        /// The file.
         path: PathBuf,
-        /// Why.
+        /// The underlying error.
         #[source]
         source: std::io::Error,
     },
 }
 
-/// Reads the control groups at `group` (absolute within each hierarchy). Blocking, a fraction of a millisecond.
+/// Reads the stats of `group`, an absolute path within each hierarchy. Blocks for less than a millisecond.
 pub fn read(layout: &CgroupLayout, group: &Path) -> Result<Stats, StatsError> {
-    let places = Places { layout, group };
-    if !places.any_exists() {
+    let dirs = CgroupDirs { layout, group };
+    if !dirs.any_exists() {
         return Err(StatsError::NotRunning {
             group: group.to_owned(),
         });
     }
     match layout.version {
-        CgroupVersion::V2 => read_v2(&places),
-        CgroupVersion::V1 | CgroupVersion::Hybrid => read_v1(&places),
+        CgroupVersion::V2 => read_v2(&dirs),
+        CgroupVersion::V1 | CgroupVersion::Hybrid => read_v1(&dirs),
     }
 }
 
-/// How many processes of the group the kernel has killed for want of memory; none without a memory controller.
-/// To be asked after the first process has ended and before the group is removed.
+/// Returns the cgroup's OOM kill count, or `None` without a memory controller. Call it after the main process
+/// has exited and before the cgroup is removed.
 pub fn oom_kills(layout: &CgroupLayout, group: &Path) -> Result<Option<u64>, StatsError> {
     Ok(read(layout, group)?.oom_kills)
 }
 
-fn read_v1(places: &Places<'_>) -> Result<Stats, StatsError> {
-    let memory_stat = places.file("memory", "memory.stat")?;
-    let used = places.number("memory", "memory.usage_in_bytes")?;
+fn read_v1(dirs: &CgroupDirs<'_>) -> Result<Stats, StatsError> {
+    let memory_stat = dirs.read_file("memory", "memory.stat")?;
+    let used = dirs.read_number("memory", "memory.usage_in_bytes")?;
     let inactive = memory_stat
         .as_deref()
-        .and_then(|text| keyed(text, "total_inactive_file"));
-    let limit = places.number("memory", "memory.limit_in_bytes")?;
-    let out_of_memory = places.file("memory", "memory.oom_control")?;
+        .and_then(|text| keyed_value(text, "total_inactive_file"));
+    let limit = dirs.read_number("memory", "memory.limit_in_bytes")?;
+    let out_of_memory = dirs.read_file("memory", "memory.oom_control")?;
     Ok(Stats {
-        cpu: places
-            .number("cpuacct", "cpuacct.usage")?
+        cpu: dirs
+            .read_number("cpuacct", "cpuacct.usage")?
             .map(Duration::from_nanos),
-        memory: without(used, inactive),
+        memory: working_set(used, inactive),
         memory_limit: limit.filter(|limit| *limit < V1_UNLIMITED),
-        pids: places.number("pids", "pids.current")?,
-        oom_kills: out_of_memory.as_deref().and_then(|text| keyed(text, "oom_kill")),
+        pids: dirs.read_number("pids", "pids.current")?,
+        oom_kills: out_of_memory
+            .as_deref()
+            .and_then(|text| keyed_value(text, "oom_kill")),
     })
 }
 
-fn read_v2(places: &Places<'_>) -> Result<Stats, StatsError> {
-    let cpu_stat = places.file("cpu", "cpu.stat")?;
-    let memory_stat = places.file("memory", "memory.stat")?;
-    let used = places.number("memory", "memory.current")?;
+fn read_v2(dirs: &CgroupDirs<'_>) -> Result<Stats, StatsError> {
+    let cpu_stat = dirs.read_file("cpu", "cpu.stat")?;
+    let memory_stat = dirs.read_file("memory", "memory.stat")?;
+    let used = dirs.read_number("memory", "memory.current")?;
     let inactive = memory_stat
         .as_deref()
-        .and_then(|text| keyed(text, "inactive_file"));
-    let events = places.file("memory", "memory.events")?;
+        .and_then(|text| keyed_value(text, "inactive_file"));
+    let events = dirs.read_file("memory", "memory.events")?;
     Ok(Stats {
         cpu: cpu_stat
             .as_deref()
-            .and_then(|text| keyed(text, "usage_usec"))
+            .and_then(|text| keyed_value(text, "usage_usec"))
             .map(Duration::from_micros),
-        memory: without(used, inactive),
-        // The word is `max` where there is no limit.
-        memory_limit: places.number("memory", "memory.max")?,
-        pids: places.number("pids", "pids.current")?,
-        oom_kills: events.as_deref().and_then(|text| keyed(text, "oom_kill")),
+        memory: working_set(used, inactive),
+        // Contains `max`, which parses as `None`, if there is no limit.
+        memory_limit: dirs.read_number("memory", "memory.max")?,
+        pids: dirs.read_number("pids", "pids.current")?,
+        oom_kills: events.as_deref().and_then(|text| keyed_value(text, "oom_kill")),
     })
 }
 
-fn without(used: Option<u64>, inactive: Option<u64>) -> Option<u64> {
+fn working_set(used: Option<u64>, inactive: Option<u64>) -> Option<u64> {
     used.map(|used| used.saturating_sub(inactive.unwrap_or(0)))
 }
 
-/// The number after a word at the start of a line.
-fn keyed(text: &str, key: &str) -> Option<u64> {
+/// Returns the value of the `key VALUE` line in `text`.
+fn keyed_value(text: &str, key: &str) -> Option<u64> {
     text.lines().find_map(|line| {
         let (name, value) = line.split_once(' ')?;
         (name == key).then(|| value.trim().parse().ok()).flatten()
@@ -127,49 +128,49 @@ fn keyed(text: &str, key: &str) -> Option<u64> {
 }
 
 /// A container's directory in each hierarchy.
-struct Places<'a> {
+struct CgroupDirs<'a> {
     layout: &'a CgroupLayout,
     group: &'a Path,
 }
 
-impl Places<'_> {
+impl CgroupDirs<'_> {
     fn directories(&self) -> impl Iterator<Item = (&[String], PathBuf)> {
-        let own = self.group.strip_prefix("/").unwrap_or(self.group);
+        let relative = self.group.strip_prefix("/").unwrap_or(self.group);
         let hierarchies = self.layout.hierarchies.iter();
-        hierarchies.map(move |one| (one.controllers.as_slice(), one.mount_point.join(own)))
+        hierarchies.map(move |one| (one.controllers.as_slice(), one.mount_point.join(relative)))
     }
 
     fn any_exists(&self) -> bool {
         self.directories().any(|(_, directory)| directory.is_dir())
     }
 
-    /// The file of a controller; none if the host or the group has no such controller.
-    fn file(&self, controller: &str, name: &str) -> Result<Option<String>, StatsError> {
-        let with = self
+    /// Reads a controller's file. Returns `None` if the host or the cgroup lacks it.
+    fn read_file(&self, controller: &str, name: &str) -> Result<Option<String>, StatsError> {
+        let matching = self
             .directories()
             .find(|(controllers, _)| controllers.iter().any(|known| known == controller));
-        // `cpu.stat` of v2 is there without the controller.
+        // With v2, `cpu.stat` exists even if the controller is disabled.
         let first = || {
             self.directories()
                 .next()
                 .filter(|_| self.layout.version == CgroupVersion::V2)
         };
-        let Some((_, directory)) = with.or_else(first) else {
+        let Some((_, directory)) = matching.or_else(first) else {
             return Ok(None);
         };
         let path = directory.join(name);
         let mut text = String::new();
-        let read = File::open(&path).and_then(|file| file.take(MAX_FILE).read_to_string(&mut text));
+        let read = File::open(&path).and_then(|file| file.take(MAX_FILE_BYTES).read_to_string(&mut text));
         match read {
             Ok(_) => Ok(Some(text)),
-            // Gone with its container between two files, or never there.
+            // The file never existed, or the container was just removed.
             Err(error) if is_absent(&error) => Ok(None),
             Err(source) => Err(StatsError::Read { path, source }),
         }
     }
 
-    fn number(&self, controller: &str, name: &str) -> Result<Option<u64>, StatsError> {
-        let text = self.file(controller, name)?;
+    fn read_number(&self, controller: &str, name: &str) -> Result<Option<u64>, StatsError> {
+        let text = self.read_file(controller, name)?;
         Ok(text.and_then(|text| text.trim().parse().ok()))
     }
 }
@@ -189,7 +190,7 @@ mod tests {
         pub(super) layout: CgroupLayout,
     }
 
-    /// Hierarchies of these controllers, each a directory, with these files in the group `/g`.
+    /// Creates fake hierarchies with `files` in the cgroup `/g`.
     pub(super) fn host(version: CgroupVersion, hierarchies: &[&str], files: &[(&str, &str)]) -> Host {
         let root = tempfile::tempdir().unwrap();
         let layout = CgroupLayout {
@@ -213,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn v1_is_read() {
+    fn reads_v1() {
         let files = [
             ("cpu,cpuacct/cpuacct.usage", "1500000000\n"),
             ("memory/memory.usage_in_bytes", "1000\n"),
@@ -240,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn v2_is_read() {
+    fn reads_v2() {
         let files = [
             ("cpu,memory,pids/cpu.stat", "usage_usec 2500000\nuser_usec 1\n"),
             ("cpu,memory,pids/memory.current", "1000\n"),
@@ -266,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn a_container_that_is_gone_is_said_to_be() {
+    fn missing_cgroup_is_not_running() {
         let host = host(CgroupVersion::V2, &["cpu"], &[]);
         let error = read(&host.layout, Path::new("/other")).unwrap_err();
         assert!(matches!(error, StatsError::NotRunning { .. }));
@@ -284,7 +285,7 @@ mod tests {
             let host = host(CgroupVersion::V2, &["cpu,memory,pids"], &files);
             prop_assert!(read(&host.layout, Path::new("/g")).is_ok());
             let line = format!("other 1\n{key} {value}\n");
-            prop_assert_eq!(keyed(&line, &key), if key == "other" { Some(1) } else { Some(value) });
+            prop_assert_eq!(keyed_value(&line, &key), if key == "other" { Some(1) } else { Some(value) });
         }
     }
 }

@@ -1,9 +1,7 @@
-//! The only unsafe code of this crate: what `rustix` does not offer as a safe function.
-//!
-//! One operation a block, each with the reason why it is sound; nothing here decides anything.
+//! Safe wrappers for system calls that `rustix` does not cover. This is the crate's only unsafe code.
 #![expect(
     unsafe_code,
-    reason = "system calls without a safe wrapper; the only module that may"
+    reason = "the only module allowed to make system calls that lack a safe wrapper"
 )]
 
 use std::io;
@@ -13,16 +11,16 @@ use std::ptr;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
-/// Sends any signal, real-time ones included, to the process of a pidfd.
+/// Sends a signal, which may be a real-time one, to the process of a pidfd.
 pub(crate) fn signal_process(process: BorrowedFd<'_>, signal: i32) -> io::Result<()> {
-    let no_information: *const libc::siginfo_t = ptr::null();
-    // SAFETY: the descriptor is open, and without information the kernel fills in its own.
+    let no_info: *const libc::siginfo_t = ptr::null();
+    // SAFETY: the descriptor is open, and a null `siginfo` is allowed: the kernel fills in its own.
     let result = unsafe {
         libc::syscall(
             libc::SYS_pidfd_send_signal,
             process.as_raw_fd(),
             signal,
-            no_information,
+            no_info,
             0,
         )
     };
@@ -33,7 +31,7 @@ pub(crate) fn signal_process(process: BorrowedFd<'_>, signal: i32) -> io::Result
     }
 }
 
-/// Linux 6.15's `struct pidfd_info`, its first 64 bytes.
+/// The first 64 bytes of Linux 6.15's `struct pidfd_info`.
 #[repr(C)]
 struct PidfdInfo {
     mask: u64,
@@ -46,8 +44,8 @@ const PIDFD_INFO_EXIT: u64 = 1 << 3;
 /// `_IOWR(0xFF, 11, struct pidfd_info)`.
 const PIDFD_GET_INFO: libc::Ioctl = 0xC040_FF0B;
 
-/// How the process of a pidfd ended, as wait(2) says it, after anybody has reaped it. `None` before that, and on
-/// kernels older than 6.15, which forget it.
+/// Returns the wait(2) status of a pidfd's process once any process has reaped it. Returns `None` before
+/// that, and on kernels older than 6.15.
 pub(crate) fn exit_status(process: BorrowedFd<'_>) -> Option<i32> {
     let mut info = PidfdInfo {
         mask: PIDFD_INFO_EXIT,
@@ -55,21 +53,22 @@ pub(crate) fn exit_status(process: BorrowedFd<'_>) -> Option<i32> {
         ids: [0; 11],
         exit_code: 0,
     };
-    // SAFETY: the descriptor is open, and the request's number carries the size of the structure, which the kernel
-    // fills and never exceeds.
+    // SAFETY: the descriptor is open, and the request number encodes the struct's size, beyond which the
+    // kernel does not write.
     let result = unsafe { libc::ioctl(process.as_raw_fd(), PIDFD_GET_INFO, &raw mut info) };
     (result == 0 && info.mask & PIDFD_INFO_EXIT != 0).then_some(info.exit_code)
 }
 
-/// Starts to write what of a file has changed to the disk, and does not wait for it. A hint: what it does not do, the next
-/// sync does.
+/// Starts writeback of a file's dirty pages without waiting. This is only a hint: the next sync writes
+/// whatever remains.
 pub(crate) fn start_writeback(file: BorrowedFd<'_>) {
-    // SAFETY: the descriptor is open, and the call takes no memory; a length of 0 means to the file's end.
+    // SAFETY: the descriptor is open, and the call takes no pointers. A length of 0 means up to the end of
+    // the file.
     let _hint = unsafe { libc::sync_file_range(file.as_raw_fd(), 0, 0, libc::SYNC_FILE_RANGE_WRITE) };
 }
 
 /// Registers a descriptor with the event loop.
-pub(crate) fn watched(descriptor: OwnedFd, interest: Interest) -> io::Result<AsyncFd<OwnedFd>> {
-    // SAFETY: an OwnedFd names the same open descriptor for as long as the AsyncFd holds it.
+pub(crate) fn register_fd(descriptor: OwnedFd, interest: Interest) -> io::Result<AsyncFd<OwnedFd>> {
+    // SAFETY: an `OwnedFd` refers to the same open descriptor for as long as the `AsyncFd` holds it.
     unsafe { AsyncFd::register_with_interest(descriptor, interest) }.map_err(io::Error::from)
 }

@@ -1,16 +1,16 @@
-//! Unpacks one tar archive, a layer or a root file system, into a directory in the form that overlayfs reads.
+//! Unpacks a tar archive, a layer or a root file system, into a directory in overlayfs format.
 //!
-//! The archive is hostile until proven otherwise: nothing it says is believed about names, sizes or links, and
-//! every step has a bound. The caller gives a directory of its own and removes it on an error.
+//! Archives are untrusted: names, sizes and links are validated, and every step is bounded. The caller
+//! supplies a private directory and removes it on error.
 
-mod ahead;
 mod apply;
 mod entry;
+mod existing;
 mod implied;
 mod layer;
-mod over;
+mod location;
 mod pax;
-mod place;
+mod read_ahead;
 mod space;
 mod sparse;
 mod stream;
@@ -26,28 +26,28 @@ use crate::content::disk::{DiskError, DiskResult};
 use crate::content::tree::open_directory;
 
 pub use entry::EntryProblem;
-pub(crate) use implied::{adopt_implied, copy_attributes};
+pub(crate) use existing::{UnpackTarget, unpack_over};
+pub(crate) use implied::{copy_attributes, inherit_implied_attributes};
 pub(crate) use layer::{Layer, decompressed, unpack_layer};
-pub(crate) use over::{Over, unpack_over};
 pub use stream::TarError;
 pub(crate) use stream::TarStream;
 pub(crate) use tree::open_in_root;
 
-use apply::Writer;
+use apply::EntryWriter;
 use entry::Item;
 
-/// What one archive may ask for.
+/// Limits for one archive.
 #[derive(Debug, Clone, Copy)]
 pub struct UnpackLimits {
-    /// Entries; each costs an inode.
+    /// Maximum number of entries. Each uses an inode.
     pub entries: u64,
-    /// Bytes of the archive after decompression, and of any one file.
+    /// Maximum decompressed size of the archive, and of any one file.
     pub bytes: u64,
 }
 
 impl Default for UnpackLimits {
-    /// Four million entries is ten times the largest images in use; 128 GiB is beyond any layer that a registry
-    /// takes. What the disk holds is checked on top.
+    /// Four million entries is ten times the largest images in use, and 128 GiB exceeds any layer that
+    /// registries accept. Free disk space is checked separately.
     fn default() -> Self {
         Self {
             entries: 4_000_000,
@@ -56,57 +56,61 @@ impl Default for UnpackLimits {
     }
 }
 
-/// Why an archive was not unpacked.
+/// An error from unpacking an archive.
 #[derive(Debug, thiserror::Error)]
 pub enum UnpackError {
-    /// One entry asks for something that is refused.
+    /// An entry is invalid or unsafe.
     #[error("archive entry {entry:?} is refused: {problem}")]
     Entry { entry: String, problem: EntryProblem },
-    /// The archive as such is broken.
+    /// The archive is malformed.
     #[error(transparent)]
     Archive(#[from] TarError),
     /// A file could not be written.
     #[error(transparent)]
     Disk(#[from] DiskError),
-    /// More entries than any honest archive has.
+    /// The entry limit was exceeded.
     #[error("the archive has more than {limit} entries")]
     TooManyEntries { limit: u64 },
-    /// More bytes than any honest archive has: perhaps a decompression bomb.
+    /// The size limit was exceeded, possibly by a decompression bomb.
     #[error("the archive unpacks to more than {limit} bytes")]
     TooLarge { limit: u64 },
-    /// A compression that is not read here.
+    /// The compression format is not supported.
     #[error("the archive is compressed with {0}; gzip, zstd, xz and bzip2 are supported")]
     Compression(&'static str),
 }
 
-/// What was unpacked.
+/// Statistics of an unpacked archive.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Unpacked {
+pub(crate) struct UnpackSummary {
     /// Bytes of file data written.
     pub(crate) bytes: u64,
     pub(crate) entries: u64,
-    /// Directories that the archive does not list itself; the root is the empty path.
+    /// Directories that were created as parents but have no entry of their own. The root is the empty path.
     pub(crate) implied: Vec<PathBuf>,
-    /// Whether the archive had its end mark.
-    pub(crate) marked_end: bool,
-    /// The newest modification time in it, in seconds.
-    pub(crate) newest: i64,
+    /// Whether the archive had an end-of-archive marker.
+    pub(crate) has_end_marker: bool,
+    /// The newest modification time, in Unix seconds.
+    pub(crate) newest_mtime: i64,
 }
 
-/// A name in an archive of documents, cleaned as a file's would be; it must be text.
+/// Normalises an entry name like a file path. The name must be UTF-8.
 pub(crate) fn clean_name(raw: &[u8]) -> Result<String, EntryProblem> {
-    let path = entry::clean(raw)?;
+    let path = entry::normalize_path(raw)?;
     path.into_os_string()
         .into_string()
         .map_err(|_not_text| EntryProblem::BadField("name"))
 }
 
 /// Unpacks the archive `reader` into the empty directory `dest`.
-pub(crate) fn unpack(reader: impl Read, dest: &Path, limits: UnpackLimits) -> Result<Unpacked, UnpackError> {
+pub(crate) fn unpack(
+    reader: impl Read,
+    dest: &Path,
+    limits: UnpackLimits,
+) -> Result<UnpackSummary, UnpackError> {
     let root = open_directory(rustix::fs::CWD, dest).on("open", dest)?;
-    let mut writer = Writer::new(root, (dest, dest), limits);
+    let mut writer = EntryWriter::new(root, (dest, dest), limits);
     let mut stream = TarStream::new(reader);
-    let (mut entries, mut newest) = (0, 0);
+    let (mut entries, mut newest_mtime) = (0, 0);
     while let Some(entry) = stream.next_entry()? {
         entries += 1;
         if entries > limits.entries {
@@ -115,21 +119,21 @@ pub(crate) fn unpack(reader: impl Read, dest: &Path, limits: UnpackLimits) -> Re
             });
         }
         let name = || String::from_utf8_lossy(&entry.path).into_owned();
-        let refuse = |problem| UnpackError::Entry {
+        let reject = |problem| UnpackError::Entry {
             entry: name(),
             problem,
         };
-        let mut item = Item::plan(&entry).map_err(refuse)?;
-        item.find_holes(&entry, &mut stream).map_err(refuse)?;
-        newest = item.meta.mtime.tv_sec.max(newest);
+        let mut item = Item::from_layer_entry(&entry).map_err(reject)?;
+        item.read_sparse_map(&entry, &mut stream).map_err(reject)?;
+        newest_mtime = item.meta.mtime.tv_sec.max(newest_mtime);
         writer.write(&item, &mut stream)?;
     }
     let (bytes, implied) = writer.finish()?;
-    Ok(Unpacked {
+    Ok(UnpackSummary {
         bytes,
         entries,
         implied,
-        marked_end: stream.marked_end(),
-        newest,
+        has_end_marker: stream.has_end_marker(),
+        newest_mtime,
     })
 }

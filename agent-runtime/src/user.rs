@@ -1,9 +1,8 @@
-//! Who a container's process runs as: `user[:group]` and supplementary groups, looked up in the
-//! image's own `/etc/passwd` and `/etc/group`.
+//! Resolves `user[:group]` and supplementary groups against the image's `/etc/passwd` and `/etc/group`.
 //!
-//! The lookup is a pure function of the two files' bytes; `user/layered.rs` reads them without ever
-//! leaving the image's layers. It mirrors Docker's rules with one exception: a line whose ids are not
-//! numbers is skipped, where Docker takes them for 0, which is root.
+//! Resolution is a pure function of the two files, which `user/layered.rs` reads from the image's layers. It
+//! follows Docker's rules with one exception: a line with non-numeric IDs is skipped, whereas Docker reads
+//! them as 0 (root).
 
 mod layered;
 
@@ -14,64 +13,64 @@ use thiserror::Error;
 
 pub use layered::{LayeredError, LayeredRoot};
 
-/// `/etc/passwd` and `/etc/group` beyond this size are refused: the largest directory exports seen in
-/// images are a few hundred kilobytes.
-const MAX_FILE: u64 = 8 << 20;
+/// Size limit for `/etc/passwd` and `/etc/group`. The largest seen in images are a few hundred kilobytes.
+const MAX_FILE_BYTES: u64 = 8 << 20;
 
-/// The largest id that Docker accepts in a user specification; the kernel keeps the last for "no id".
+/// The largest ID that Docker accepts in a user specification.
 const MAX_ID: u32 = i32::MAX as u32;
 
 /// The account files of one root file system.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Accounts {
-    /// The bytes of `/etc/passwd`, empty when there is none.
+    /// Contents of `/etc/passwd`. Empty if the file is missing.
     pub passwd: Vec<u8>,
-    /// The bytes of `/etc/group`, empty when there is none.
+    /// Contents of `/etc/group`. Empty if the file is missing.
     pub group: Vec<u8>,
 }
 
 impl Accounts {
-    /// Reads them from overlay layers, topmost first (a container's upper directory, then its lowers).
+    /// Reads the files from overlay layers, topmost first: a container's upper directory, then its lower
+    /// ones.
     pub fn from_layers<'a>(layers: impl IntoIterator<Item = &'a Path>) -> Result<Self, LayeredError> {
         Self::from_root(&LayeredRoot::open(layers)?)
     }
 
-    /// Reads them from one assembled root, such as `/proc/<pid>/root` of a running container.
+    /// Reads the files from a mounted root, such as `/proc/<pid>/root` of a running container.
     pub fn from_directory(root: BorrowedFd<'_>) -> Result<Self, LayeredError> {
         Self::from_root(&LayeredRoot::from_directory(root)?)
     }
 
     fn from_root(root: &LayeredRoot) -> Result<Self, LayeredError> {
         Ok(Self {
-            passwd: root.read("/etc/passwd", MAX_FILE)?.unwrap_or_default(),
-            group: root.read("/etc/group", MAX_FILE)?.unwrap_or_default(),
+            passwd: root.read("/etc/passwd", MAX_FILE_BYTES)?.unwrap_or_default(),
+            group: root.read("/etc/group", MAX_FILE_BYTES)?.unwrap_or_default(),
         })
     }
 }
 
-/// A user with everything that the process needs to become it.
+/// The IDs and home directory that a process runs with.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ResolvedUser {
     /// User id inside the container.
     pub uid: u32,
     /// Primary group id inside the container.
     pub gid: u32,
-    /// Supplementary groups, the primary one first, as Docker sets them.
+    /// Supplementary groups, starting with the primary one as in Docker.
     pub groups: Vec<u32>,
-    /// Home directory by the user's id, `/` without an entry.
+    /// Home directory of the first entry with this UID, or `/` if there is none.
     pub home: String,
 }
 
-/// Resolves `user[:group]` (absent or empty: the account with id 0) and further groups.
+/// Resolves `user[:group]` and extra groups. A missing or empty user means UID 0.
 pub fn resolve(
-    wanted: Option<&str>,
+    user_spec: Option<&str>,
     extra_groups: &[String],
     accounts: &Accounts,
 ) -> Result<ResolvedUser, UserError> {
-    let wanted = wanted.unwrap_or("");
-    let (user_part, group_part) = match wanted.split_once(':') {
+    let user_spec = user_spec.unwrap_or("");
+    let (user_part, group_part) = match user_spec.split_once(':') {
         Some((user, group)) => (user, group),
-        None => (wanted, ""),
+        None => (user_spec, ""),
     };
     let account = find_user(user_part, accounts)?;
     let mut gid = account.gid;
@@ -92,7 +91,7 @@ pub fn resolve(
         uid: account.uid,
         gid,
         groups,
-        home: home_of(account.uid, accounts),
+        home: home_dir(account.uid, accounts),
     })
 }
 
@@ -102,12 +101,12 @@ struct Account {
     gid: u32,
 }
 
-fn find_user(wanted: &str, accounts: &Accounts) -> Result<Account, UserError> {
+fn find_user(user: &str, accounts: &Accounts) -> Result<Account, UserError> {
     let found = passwd_entries(&accounts.passwd).find(|entry| {
-        if wanted.is_empty() {
+        if user.is_empty() {
             entry.uid == 0
         } else {
-            entry.name == wanted || entry.uid.to_string() == wanted
+            entry.name == user || entry.uid.to_string() == user
         }
     });
     if let Some(entry) = found {
@@ -117,33 +116,33 @@ fn find_user(wanted: &str, accounts: &Accounts) -> Result<Account, UserError> {
             gid: entry.gid,
         });
     }
-    if wanted.is_empty() {
+    if user.is_empty() {
         return Ok(Account {
             name: None,
             uid: 0,
             gid: 0,
         });
     }
-    match numeric(wanted)? {
+    match parse_id(user)? {
         Some(uid) => Ok(Account {
             name: None,
             uid,
             gid: 0,
         }),
         None => Err(UserError::NoSuchUser {
-            user: wanted.to_owned(),
+            user: user.to_owned(),
         }),
     }
 }
 
-fn find_group(wanted: &str, accounts: &Accounts) -> Result<u32, UserError> {
+fn find_group(group: &str, accounts: &Accounts) -> Result<u32, UserError> {
     let found =
-        group_entries(&accounts.group).find(|entry| entry.name == wanted || entry.gid.to_string() == wanted);
+        group_entries(&accounts.group).find(|entry| entry.name == group || entry.gid.to_string() == group);
     if let Some(entry) = found {
         return Ok(entry.gid);
     }
-    numeric(wanted)?.ok_or_else(|| UserError::NoSuchGroup {
-        group: wanted.to_owned(),
+    parse_id(group)?.ok_or_else(|| UserError::NoSuchGroup {
+        group: group.to_owned(),
     })
 }
 
@@ -154,7 +153,7 @@ fn groups_of_member(name: &str, accounts: &Accounts) -> Vec<u32> {
         .collect()
 }
 
-fn home_of(uid: u32, accounts: &Accounts) -> String {
+fn home_dir(uid: u32, accounts: &Accounts) -> String {
     passwd_entries(&accounts.passwd)
         .find(|entry| entry.uid == uid)
         .map(|entry| entry.home)
@@ -163,8 +162,8 @@ fn home_of(uid: u32, accounts: &Accounts) -> String {
         .to_owned()
 }
 
-/// A number, or nothing where the text is not one; an id out of range is refused rather than cut.
-fn numeric(text: &str) -> Result<Option<u32>, UserError> {
+/// Parses a numeric ID. Returns `None` if `text` is not a number, and an error if it is out of range.
+fn parse_id(text: &str) -> Result<Option<u32>, UserError> {
     if text.is_empty() || !text.bytes().all(|byte| byte.is_ascii_digit()) {
         return Ok(None);
     }
@@ -191,8 +190,8 @@ fn passwd_entries(file: &[u8]) -> impl Iterator<Item = PasswdEntry<'_>> {
     lines(file).filter_map(|line| {
         let mut fields = line.split(':');
         let (name, _password) = (fields.next()?, fields.next()?);
-        let uid = numeric(fields.next()?).ok().flatten()?;
-        let gid = numeric(fields.next()?).ok().flatten()?;
+        let uid = parse_id(fields.next()?).ok().flatten()?;
+        let gid = parse_id(fields.next()?).ok().flatten()?;
         let home = fields.nth(1).unwrap_or("");
         Some(PasswdEntry { name, uid, gid, home })
     })
@@ -202,7 +201,7 @@ fn group_entries(file: &[u8]) -> impl Iterator<Item = GroupEntry<'_>> {
     lines(file).filter_map(|line| {
         let mut fields = line.split(':');
         let (name, _password) = (fields.next()?, fields.next()?);
-        let gid = numeric(fields.next()?).ok().flatten()?;
+        let gid = parse_id(fields.next()?).ok().flatten()?;
         let members = fields.next().unwrap_or("");
         Some(GroupEntry { name, gid, members })
     })
@@ -215,22 +214,22 @@ fn lines(file: &[u8]) -> impl Iterator<Item = &str> {
         .filter(|line| !line.is_empty() && !line.starts_with('#'))
 }
 
-/// Why a user could not be resolved.
+/// Error from resolving a user or group.
 #[derive(Debug, Error, PartialEq, Eq)]
 pub enum UserError {
-    /// The name has no entry.
+    /// The user is not in `/etc/passwd`.
     #[error("user {user:?} is not in the image's /etc/passwd; use a numeric id or a name that it has")]
     NoSuchUser {
         /// The name as given.
         user: String,
     },
-    /// The name has no entry.
+    /// The group is not in `/etc/group`.
     #[error("group {group:?} is not in the image's /etc/group; use a numeric id or a name that it has")]
     NoSuchGroup {
         /// The name as given.
         group: String,
     },
-    /// The number does not fit.
+    /// A numeric ID is too large.
     #[error("id {id} is out of range: expected 0 to {MAX_ID}")]
     IdOutOfRange {
         /// The number as given.

@@ -1,8 +1,9 @@
-//! Named local volumes: `<volumes_dir>/<name>/_data`, made on first use and kept until removed by name.
+//! Named local volumes, stored at `<volumes_dir>/<name>/_data`. They are created on first use and kept until
+//! removed explicitly.
 //!
-//! Called by the runtime (mounts) and by the node-local verbs (`volume ls`, `volume rm`). Which containers use a
-//! volume is known to the caller only, and passed in where it matters. A volume made with options has another file
-//! system at `_data` while containers use it.
+//! Used by the runtime and by commands such as `volume ls` and `volume rm`. This module does not track which
+//! containers use a volume; callers pass that in. A volume with options has another file system mounted at
+//! `_data` while it is in use.
 
 mod copy;
 mod mounting;
@@ -21,28 +22,28 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use serde::Serialize;
 use tokio::sync::watch;
 
+use crate::content::crash_point::step;
 use crate::content::disk::{DiskError, DiskResult};
-use crate::content::step::step;
 use crate::content::sync_directory;
 use crate::content::tree::remove_tree;
 use crate::image::blocking;
-use record::Record;
+use record::VolumeRecord;
 
 pub use copy::PopulateError;
 pub use mounting::MountError;
 pub use options::OptionsError;
 pub use spec::{Seed, VolumeSpec};
 
-/// The longest name: it is one component of a path, and a temporary name is longer.
+/// A name must fit in one path component, even with the temporary prefix.
 const MAX_NAME_BYTES: usize = 200;
 
-/// A prefix that no volume's name can have, for directories that are being made or removed.
-const UNFINISHED: &str = ".unfinished-";
+/// Prefix of directories that are being created or removed. No valid volume name starts with it.
+const TEMP_PREFIX: &str = ".unfinished-";
 
-/// An empty file beside `_data`: the volume is not removed with its container.
-const KEPT: &str = "kept";
+/// Empty marker file next to `_data` that protects the volume from being removed with its container.
+const KEEP_MARKER: &str = "kept";
 
-/// A volume. Keys as in Docker's API.
+/// A volume, serialized as in Docker's API.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct Volume {
@@ -51,72 +52,72 @@ pub struct Volume {
     /// The directory that containers mount.
     pub mountpoint: PathBuf,
     pub labels: BTreeMap<String, String>,
-    /// What it was made with: `type`, `device` and `o`, or nothing.
+    /// Driver options: `type`, `device` and `o`, or empty.
     pub options: BTreeMap<String, String>,
-    /// RFC 3339.
+    /// Creation time in RFC 3339 format.
     pub created_at: String,
     pub scope: String,
 }
 
-/// Why a volume was not made, found or removed.
+/// Error from a volume operation.
 #[derive(Debug, thiserror::Error)]
 pub enum VolumeError {
-    /// The name is not one.
+    /// The name is invalid.
     #[error(
         "{name:?} is not a volume name: expected letters, digits, \"_\", \".\" and \"-\", beginning with a letter or \
          digit, at most {MAX_NAME_BYTES} in all"
     )]
     Name { name: String },
-    /// It cannot be made with these options.
+    /// The options are invalid.
     #[error("volume {name:?}")]
     Options {
         name: String,
         #[source]
         source: OptionsError,
     },
-    /// What it was made with cannot be mounted now.
+    /// The volume's file system could not be mounted or unmounted.
     #[error("volume {name:?} cannot be mounted")]
     Mount {
         name: String,
         #[source]
         source: MountError,
     },
-    /// Options would hide the files that the volume has on this node.
+    /// Setting options would hide the volume's local files.
     #[error(
         "volume {name:?} exists without options and has files, which the options would hide; use another name, or remove \
          it (shoal volume rm {name})"
     )]
     HasFiles { name: String },
-    /// There is none.
-    #[error("no volume {name:?} on this node; \"volume ls\" shows what there is")]
+    /// The volume does not exist.
+    #[error("no volume {name:?} on this node; list volumes with \"volume ls\"")]
     NotFound { name: String },
-    /// Containers use it.
+    /// Containers are using the volume.
     #[error("volume {name:?} is in use by {}; remove the containers first", containers.join(", "))]
     InUse { name: String, containers: Vec<String> },
-    /// It was marked to outlive its container.
+    /// The volume is marked to outlive its container.
     #[error("volume {name:?} is kept")]
     Kept { name: String },
-    /// What is recorded about it cannot be read.
+    /// The volume's record is corrupt.
     #[error("the record of volume {name:?} cannot be read")]
     Record {
         name: String,
         #[source]
         source: serde_json::Error,
     },
-    /// It was made by a newer version.
+    /// The record was written by a newer version.
     #[error(
         "the record of volume {name:?} has version {found}, which this program does not know; upgrade it"
     )]
     Version { name: String, found: u32 },
     /// A file operation failed.
-    #[error("cannot keep volume {name:?}")]
+    #[error("file operation failed for volume {name:?}")]
     Disk {
         name: String,
         #[source]
         source: DiskError,
     },
-    /// The directory of all volumes cannot be used.
-    #[error("cannot keep volumes")]
+    /// The volumes directory is unusable.
+    #[error("cannot use the volumes directory")]
     Directory(#[source] DiskError),
     /// The daemon is stopping.
     #[error("interrupted because the daemon is stopping")]
@@ -132,65 +133,66 @@ pub struct Volumes {
 #[derive(Debug)]
 struct Shared {
     dir: PathBuf,
-    /// Making, filling and removing a volume exclude each other.
-    change: Mutex<()>,
-    /// Told of volumes that were made or removed.
+    /// Serializes creating, populating and removing volumes.
+    change_lock: Mutex<()>,
+    /// Notified when a volume is created, changed or removed.
     changed: watch::Sender<()>,
-    /// Mounting and unmounting one volume exclude each other; a server that does not answer holds up only its own.
-    mounting: Mutex<BTreeMap<String, Arc<tokio::sync::Mutex<()>>>>,
+    /// Per-volume locks for mounting and unmounting, so that an unresponsive server blocks only its own
+    /// volume.
+    mount_locks: Mutex<BTreeMap<String, Arc<tokio::sync::Mutex<()>>>>,
 }
 
 impl Volumes {
-    /// Opens or makes the directory of all volumes, and removes what a crash left unfinished in it.
+    /// Opens or creates the volumes directory, and removes temporary directories left by a crash.
     ///
     /// # Errors
-    /// When the directory cannot be used.
+    /// Fails if the directory is unusable.
     pub async fn open(dir: &Path) -> Result<Self, VolumeError> {
         let dir = dir.to_owned();
         let opened = blocking(move || {
             std::fs::create_dir_all(&dir).on("create", &dir)?;
             for entry in std::fs::read_dir(&dir).on("list", &dir)? {
                 let entry = entry.on("list", &dir)?;
-                if entry.file_name().to_string_lossy().starts_with(UNFINISHED) {
+                if entry.file_name().to_string_lossy().starts_with(TEMP_PREFIX) {
                     remove_tree(&entry.path())?;
                 }
             }
             Ok(Self {
                 shared: Arc::new(Shared {
                     dir,
-                    change: Mutex::new(()),
+                    change_lock: Mutex::new(()),
                     changed: watch::Sender::new(()),
-                    mounting: Mutex::default(),
+                    mount_locks: Mutex::default(),
                 }),
             })
         });
         opened
             .await
-            .unwrap_or(Err(VolumeStart::Stopped))
+            .unwrap_or(Err(OpenFailure::Stopped))
             .map_err(|error| match error {
-                VolumeStart::Disk(source) => VolumeError::Directory(source),
-                VolumeStart::Stopped => VolumeError::Stopped,
+                OpenFailure::Disk(source) => VolumeError::Directory(source),
+                OpenFailure::Stopped => VolumeError::Stopped,
             })
     }
 
-    /// The volume of this name, made if there is none. The spec is for a new one only.
+    /// Returns the named volume, creating it from `spec` if it does not exist.
     ///
     /// # Errors
-    /// When the name is not one, the spec cannot be carried out or the disk fails; no half-made volume is left then.
+    /// Fails on an invalid name or spec, or on a disk error. No partial volume is left behind.
     pub async fn ensure(&self, name: &str, spec: VolumeSpec) -> Result<Volume, VolumeError> {
-        self.with(name, move |shared, name| shared.ensure(name, spec))
+        self.run_blocking(name, move |shared, name| shared.ensure(name, spec))
             .await
     }
 
-    /// Changes whenever a volume was made or removed.
+    /// Returns a receiver that is notified when a volume is created, changed or removed.
     pub fn changes(&self) -> watch::Receiver<()> {
         self.shared.changed.subscribe()
     }
 
-    /// Every volume, by name.
+    /// Returns all volumes, sorted by name. A volume with a corrupt record is listed without its metadata.
     ///
     /// # Errors
-    /// When the directory cannot be read. A volume whose record is damaged is listed without it.
+    /// Fails if the directory cannot be read.
     pub async fn list(&self) -> Result<Vec<Volume>, VolumeError> {
         let shared = Arc::clone(&self.shared);
         blocking(move || shared.list())
@@ -198,39 +200,39 @@ impl Volumes {
             .unwrap_or(Err(VolumeError::Stopped))
     }
 
-    /// One volume.
+    /// Returns the named volume.
     ///
     /// # Errors
-    /// When there is none of this name.
+    /// Fails if it does not exist.
     pub async fn inspect(&self, name: &str) -> Result<Volume, VolumeError> {
-        self.with(name, |shared, name| shared.read(name)).await
+        self.run_blocking(name, |shared, name| shared.read(name)).await
     }
 
-    /// Sets or clears the mark that makes [`Self::remove`] refuse the volume.
+    /// Sets or clears the marker that makes [`Self::remove`] reject the volume.
     ///
     /// # Errors
-    /// When there is none, or the disk fails.
+    /// Fails if the volume does not exist, or on a disk error.
     pub async fn set_kept(&self, name: &str, keep: bool) -> Result<(), VolumeError> {
-        self.with(name, move |shared, name| shared.set_kept(name, keep))
+        self.run_blocking(name, move |shared, name| shared.set_kept(name, keep))
             .await
     }
 
-    /// Removes a volume with its contents, unless it is kept or `users`, the containers that mount it, are any.
+    /// Removes a volume and its contents. `users` lists the containers that mount it.
     ///
     /// # Errors
-    /// When it is in use, there is none, or the disk fails; calling again goes on where it ended.
+    /// Fails if the volume is in use, kept or missing, or on a disk error. Calling again resumes the removal.
     pub async fn remove(&self, name: &str, users: &[String]) -> Result<(), VolumeError> {
         let users = users.to_vec();
-        self.with(name, move |shared, name| shared.remove(name, users))
+        self.run_blocking(name, move |shared, name| shared.remove(name, users))
             .await
     }
 
-    /// Fills an empty volume with what an image has at `path`, as Docker does whenever one is mounted: contents, owners,
-    /// modes, times, links and attributes, and those of the directory itself. A volume that holds something, or an image
-    /// without that path, is left alone. `lowers` are the image's layers, topmost first.
+    /// Copies the image's files at `path` into an empty volume, as Docker does on every mount. Preserves
+    /// owners, modes, times, links and xattrs, including those of the directory itself. Does nothing if the
+    /// volume is not empty or the image lacks `path`. `lowers` are the image's layers, topmost first.
     ///
     /// # Errors
-    /// When the path is no directory or the disk fails; the volume is as empty as before then.
+    /// Fails if `path` is not a directory, or on a disk error. The volume then stays empty.
     pub async fn populate(&self, name: &str, lowers: &[PathBuf], path: &Path) -> Result<(), PopulateError> {
         check_name(name)?;
         let (shared, name) = (Arc::clone(&self.shared), name.to_owned());
@@ -241,10 +243,11 @@ impl Volumes {
             .unwrap_or(Err(PopulateError::Volume(VolumeError::Stopped)))
     }
 
-    /// Creates the volume with the content of `path` in an image. An existing volume is left alone, even an empty one.
+    /// Creates the volume with the contents of `path` in an image. An existing volume is left alone, even an
+    /// empty one.
     ///
     /// # Errors
-    /// When the path is no directory or the disk fails; there is no volume then.
+    /// Fails if `path` is not a directory, or on a disk error. No volume is created then.
     pub async fn seed(
         &self,
         name: &str,
@@ -260,7 +263,7 @@ impl Volumes {
             .unwrap_or(Err(PopulateError::Volume(VolumeError::Stopped)))
     }
 
-    async fn with<T: Send + 'static>(
+    async fn run_blocking<T: Send + 'static>(
         &self,
         name: &str,
         work: impl FnOnce(&Shared, &str) -> Result<T, VolumeError> + Send + 'static,
@@ -273,28 +276,28 @@ impl Volumes {
     }
 }
 
-/// Why the directory could not be opened.
-enum VolumeStart {
+/// Error from opening the volumes directory.
+enum OpenFailure {
     Disk(DiskError),
     Stopped,
 }
 
-impl From<DiskError> for VolumeStart {
+impl From<DiskError> for OpenFailure {
     fn from(error: DiskError) -> Self {
         Self::Disk(error)
     }
 }
 
-/// Docker's rule for names.
+/// Validates a volume name by Docker's rules.
 fn check_name(name: &str) -> Result<(), VolumeError> {
-    let begins = name
+    let valid_start = name
         .bytes()
         .next()
         .is_some_and(|byte| byte.is_ascii_alphanumeric());
-    let rest = name
+    let valid_chars = name
         .bytes()
         .all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'.' | b'-'));
-    if begins && rest && name.len() <= MAX_NAME_BYTES {
+    if valid_start && valid_chars && name.len() <= MAX_NAME_BYTES {
         Ok(())
     } else {
         Err(VolumeError::Name {
@@ -318,36 +321,37 @@ impl Shared {
             name: name.to_owned(),
             source,
         };
-        self.make(name, spec, disk, |_data| Ok(()))
+        self.create(name, spec, disk, |_data| Ok(()))
     }
 
-    /// Makes and fills the volume under another name, so that it appears whole. The caller holds the lock.
-    fn make<E>(
+    /// Creates and fills the volume under a temporary name, then renames it atomically. The caller must hold
+    /// the lock.
+    fn create<E>(
         &self,
         name: &str,
         spec: VolumeSpec,
         disk: impl Fn(DiskError) -> E,
         fill: impl FnOnce(&Path) -> Result<(), E>,
     ) -> Result<Volume, E> {
-        let record = Record::new(jiff::Timestamp::now().to_string(), spec);
-        let (making, made) = (self.dir.join(format!("{UNFINISHED}{name}")), self.dir.join(name));
-        let data = making.join("_data");
-        remove_tree(&making).map_err(&disk)?;
+        let record = VolumeRecord::new(jiff::Timestamp::now().to_string(), spec);
+        let (temp_dir, final_dir) = (self.dir.join(format!("{TEMP_PREFIX}{name}")), self.dir.join(name));
+        let data = temp_dir.join("_data");
+        remove_tree(&temp_dir).map_err(&disk)?;
         let publish = || {
-            record.write(&making)?;
+            record.write(&temp_dir)?;
             step("volume.1-made");
-            std::fs::rename(&making, &made).on("create", &made)?;
+            std::fs::rename(&temp_dir, &final_dir).on("create", &final_dir)?;
             sync_directory(&self.dir)
         };
-        let outcome = std::fs::create_dir(&making)
+        let outcome = std::fs::create_dir(&temp_dir)
             .and_then(|()| std::fs::create_dir(&data))
-            .on("create", &making)
+            .on("create", &temp_dir)
             .map_err(&disk)
             .and_then(|()| fill(&data))
             .and_then(|()| publish().map_err(&disk));
         step("volume.2-visible");
         if outcome.is_err() {
-            remove_tree(&making).map_err(&disk)?;
+            remove_tree(&temp_dir).map_err(&disk)?;
         }
         outcome?;
         self.changed.send_replace(());
@@ -356,17 +360,17 @@ impl Shared {
 
     fn read(&self, name: &str) -> Result<Volume, VolumeError> {
         let path = self.dir.join(name);
-        // `_data` last: a server that is mounted there may not answer.
+        // Check `_data` last: a network file system mounted there may hang.
         if !path.join("volume.json").exists() && !path.join("_data").is_dir() {
             return Err(VolumeError::NotFound {
                 name: name.to_owned(),
             });
         }
-        let record = Record::read(&path, name)?;
+        let record = VolumeRecord::read(&path, name)?;
         Ok(self.describe(name, record))
     }
 
-    fn describe(&self, name: &str, record: Record) -> Volume {
+    fn describe(&self, name: &str, record: VolumeRecord) -> Volume {
         Volume {
             name: name.to_owned(),
             driver: "local".to_owned(),
@@ -398,9 +402,10 @@ impl Shared {
                     tracing::warn!(
                         volume = name,
                         error = &error as &dyn std::error::Error,
-                        "the record of a volume cannot be read"
+                        "failed to read volume record"
                     );
-                    volumes.push(self.describe(&name, Record::new(String::new(), VolumeSpec::default())));
+                    volumes
+                        .push(self.describe(&name, VolumeRecord::new(String::new(), VolumeSpec::default())));
                 }
             }
         }
@@ -414,12 +419,12 @@ impl Shared {
         if !directory.is_dir() {
             return Err(VolumeError::NotFound { name });
         }
-        let mark = directory.join(KEPT);
-        let changed = match (keep, mark.exists()) {
-            (true, _) => std::fs::write(&mark, "")
-                .on("create", &mark)
+        let marker = directory.join(KEEP_MARKER);
+        let changed = match (keep, marker.exists()) {
+            (true, _) => std::fs::write(&marker, "")
+                .on("create", &marker)
                 .and_then(|()| sync_directory(&directory)),
-            (false, true) => std::fs::remove_file(&mark).on("remove", &mark),
+            (false, true) => std::fs::remove_file(&marker).on("remove", &marker),
             (false, false) => Ok(()),
         };
         changed.map_err(|source| VolumeError::Disk { name, source })
@@ -439,24 +444,24 @@ impl Shared {
                 containers: users,
             });
         }
-        if path.join(KEPT).exists() {
+        if path.join(KEEP_MARKER).exists() {
             return Err(VolumeError::Kept {
                 name: name.to_owned(),
             });
         }
-        let going = self.dir.join(format!("{UNFINISHED}{name}"));
-        // What is mounted there is not the volume's own.
+        let temp_dir = self.dir.join(format!("{TEMP_PREFIX}{name}"));
+        // Unmount first, so that the files of the mounted file system are not deleted.
         mounting::unmount(&path.join("_data")).map_err(|source| VolumeError::Mount {
             name: name.to_owned(),
             source,
         })?;
-        let removed = remove_tree(&going)
-            .and_then(|()| std::fs::rename(&path, &going).on("remove", &path))
+        let removed = remove_tree(&temp_dir)
+            .and_then(|()| std::fs::rename(&path, &temp_dir).on("remove", &path))
             .inspect(|()| {
                 self.changed.send_replace(());
                 step("volume-remove.1-hidden");
             })
-            .and_then(|()| remove_tree(&going));
+            .and_then(|()| remove_tree(&temp_dir));
         removed.map_err(|source| VolumeError::Disk {
             name: name.to_owned(),
             source,
@@ -464,6 +469,6 @@ impl Shared {
     }
 
     fn lock(&self) -> MutexGuard<'_, ()> {
-        self.change.lock().unwrap_or_else(PoisonError::into_inner)
+        self.change_lock.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -1,17 +1,17 @@
-//! A whole build: the stages of its plan in their order, and the image of the last one under its names.
+//! Runs a build: executes the stages in order and tags the image of the last one.
 //!
-//! Every error names the Dockerfile and the line of the step that failed.
+//! Errors name the Dockerfile and the line of the failed step.
 
 use crate::{
     files::ContextFiles,
     network::StepNetwork,
-    settings::{image_config, of_image},
+    settings::{image_config, image_settings},
     stage::{BuiltStage, StageBuilder},
 };
 use bytes::Bytes;
 use shoal_agent_runtime::{
     Runtime,
-    building::{FINISHED, Kept, Layered},
+    building::{CommittedImage, FINAL_IMAGE_PREFIX, ImageRecipe},
     image::{Credential, Digest, Progress, Reference},
 };
 use shoal_dockerfile::{Error, Key, Options, Plan, Platform, Source, StageSettings, parse};
@@ -22,38 +22,38 @@ use std::{
 use tokio::sync::mpsc;
 use zeroize::Zeroizing;
 
-/// What is to be built.
+/// The inputs and options of a build.
 #[derive(Clone, Debug, Default)]
 pub struct BuildSpec {
-    /// The Dockerfile's name, for errors.
+    /// Name of the Dockerfile, for error messages.
     pub file: String,
     pub dockerfile: Vec<u8>,
-    /// `--build-arg`, by name.
+    /// The `--build-arg` values by name.
     pub arguments: BTreeMap<String, String>,
-    /// A stage's name or number; the last one if there is none.
+    /// Name or index of the target stage. Defaults to the last one.
     pub target: Option<String>,
-    /// Whether every step is carried out again.
+    /// Whether to ignore the build cache.
     pub no_cache: bool,
     pub names: Vec<Reference>,
-    /// Logins by registry, for the images that are built on.
+    /// Credentials by registry, for pulling base images.
     pub logins: Vec<(String, Credential)>,
-    /// Further labels of the image; they win over those of the file.
+    /// Additional image labels, which override those of the Dockerfile.
     pub labels: BTreeMap<String, String>,
-    /// Of RUN steps that name none: `host`, `none`, or empty for a way out and nothing else.
+    /// Default network of RUN steps: `host`, `none`, or empty for egress only.
     pub network: String,
-    /// The platform that is wanted; the node's own if empty.
+    /// The target platform. Empty means the node's own.
     pub platform: String,
-    /// Whether registries are asked for images that are here.
+    /// Whether to pull base images even if they are present.
     pub pull: bool,
-    /// What `RUN --mount=type=secret` shows, by id.
+    /// Secrets for `RUN --mount=type=secret`, by ID.
     pub secrets: BTreeMap<String, Secret>,
-    /// Further names that RUN steps know, with their addresses.
+    /// Additional (host name, address) entries for RUN steps.
     pub hosts: Vec<(String, String)>,
-    /// Size of `/dev/shm` in RUN steps; Docker's 64 MiB if there is none.
+    /// Size of `/dev/shm` in RUN steps. Defaults to 64 MiB, as in Docker.
     pub shm_bytes: Option<u64>,
 }
 
-/// A build's secret. Cleared when dropped, and never shown.
+/// A build secret. Zeroed on drop and redacted in `Debug` output.
 #[derive(Clone)]
 pub struct Secret(pub(crate) Zeroizing<Vec<u8>>);
 
@@ -69,53 +69,51 @@ impl std::fmt::Debug for Secret {
     }
 }
 
-/// What happens in a build.
+/// A progress event of a build.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum BuildEvent {
-    /// A sentence for the user: the next step, or what was found.
+    /// A status line for the user, such as the next step.
     Status(String),
-    /// What the program of a step wrote.
-    Output(Bytes),
-    /// The same of its standard error.
-    Errors(Bytes),
+    /// Standard output of a RUN step.
+    Stdout(Bytes),
+    /// Standard error of a RUN step.
+    Stderr(Bytes),
 }
 
-/// The image that was built.
+/// The result of a build.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Built {
+pub struct BuiltImage {
     /// Docker's image id.
     pub id: Digest,
     /// The manifest's digest.
     pub digest: Digest,
 }
 
-/// What builds are carried out with.
+/// The runtime and network that builds use.
 #[derive(Clone, Copy)]
-pub struct Builds<'a> {
+pub struct ImageBuilder<'a> {
     pub runtime: &'a Runtime,
-    /// None where the node has no network for containers: then steps have none either.
+    /// `None` if the node has no container networking, in which case steps have no network.
     pub network: Option<&'a dyn StepNetwork>,
 }
 
-impl std::fmt::Debug for Builds<'_> {
+impl std::fmt::Debug for ImageBuilder<'_> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Builds").finish_non_exhaustive()
     }
 }
 
-impl Builds<'_> {
-    /// Builds an image.
-    ///
-    /// Dropping the future gives the build up.
+impl ImageBuilder<'_> {
+    /// Builds an image. Dropping the future cancels the build.
     ///
     /// # Errors
-    /// Names the line of the Dockerfile that is wrong or whose step failed.
+    /// Fails if the Dockerfile is invalid or a step fails. The error names the line.
     pub async fn build(
         &self,
         spec: &BuildSpec,
         context: &dyn ContextFiles,
         events: mpsc::Sender<BuildEvent>,
-    ) -> Result<Built, Error> {
+    ) -> Result<BuiltImage, Error> {
         let plan = self.plan(spec)?;
         let builder = Builder {
             runtime: self.runtime,
@@ -127,16 +125,16 @@ impl Builds<'_> {
         };
         for name in plan.unused_arguments() {
             builder
-                .say(format!("no ARG asks for the build argument {name}"))
+                .send_status(format!("no ARG asks for the build argument {name}"))
                 .await;
         }
         let mut done: BTreeMap<usize, BuiltStage> = BTreeMap::new();
         let mut last = None;
         let target = plan.stages().last();
         for stage in plan.stages() {
-            let mut built = builder.stage(stage, &done).await?;
+            let mut built = builder.build_stage(stage, &done).await?;
             if Some(stage) != target {
-                builder.tell_settings(&mut built, false).await;
+                builder.report_settings_steps(&mut built, false).await;
             }
             done.insert(stage, built);
             last = Some(stage);
@@ -156,7 +154,7 @@ impl Builds<'_> {
             variant: String::new(),
         };
         let parsed = parse(&spec.file, &spec.dockerfile)?;
-        if !spec.platform.is_empty() && !platform.is(&spec.platform) {
+        if !spec.platform.is_empty() && !platform.matches(&spec.platform) {
             return Err(parsed.error(format!(
                 "{} cannot be built on this node, which is {}; build on a node of that platform",
                 spec.platform,
@@ -171,7 +169,7 @@ impl Builds<'_> {
     }
 }
 
-/// What all stages of a build share.
+/// The state shared by all stages of one build.
 pub(crate) struct Builder<'a> {
     pub(crate) runtime: &'a Runtime,
     pub(crate) network: Option<&'a dyn StepNetwork>,
@@ -182,37 +180,42 @@ pub(crate) struct Builder<'a> {
 }
 
 impl Builder<'_> {
-    /// Tells the user something; nobody may be listening.
-    pub(crate) async fn say(&self, text: String) {
+    /// Sends a status line. Ignores a closed receiver.
+    pub(crate) async fn send_status(&self, text: String) {
         drop(self.events.send(BuildEvent::Status(text)).await);
     }
 
-    /// Names the steps that only change settings, which are as quick as they are found again.
-    pub(crate) async fn tell_settings(&self, built: &mut BuiltStage, cached: bool) {
-        let end = if cached { " (cached)" } else { "" };
-        for text in built.untold.drain(..) {
-            self.say(format!("{text}{end}")).await;
+    /// Reports the pending steps that only changed settings, marking them as cached if `cached` is set.
+    pub(crate) async fn report_settings_steps(&self, built: &mut BuiltStage, cached: bool) {
+        let suffix = if cached { " (cached)" } else { "" };
+        for text in built.unreported.drain(..) {
+            self.send_status(format!("{text}{suffix}")).await;
         }
     }
 
-    /// The time of all files and images where the build has one: the same build is then the same image.
-    pub(crate) fn epoch(&self) -> Option<i64> {
+    /// Returns `SOURCE_DATE_EPOCH`, which fixes file and image times to make the build reproducible.
+    pub(crate) fn source_date_epoch(&self) -> Option<i64> {
         self.spec.arguments.get("SOURCE_DATE_EPOCH")?.parse().ok()
     }
 
-    async fn stage(&self, stage: usize, done: &BTreeMap<usize, BuiltStage>) -> Result<BuiltStage, Error> {
+    async fn build_stage(
+        &self,
+        stage: usize,
+        done: &BTreeMap<usize, BuiltStage>,
+    ) -> Result<BuiltStage, Error> {
         let line = self.plan.line(stage);
         let base = match self.plan.base(stage) {
-            Source::Stage(below) => match done.get(below) {
-                Some(below) => below.clone(),
-                None => return Err(self.plan.error(line, format!("stage {below} was not built"))),
+            Source::Stage(parent) => match done.get(parent) {
+                Some(parent) => parent.clone(),
+                None => return Err(self.plan.error(line, format!("stage {parent} was not built"))),
             },
-            Source::Image(name) => self.image(name, line).await?,
-            Source::Scratch | Source::Context => {
-                self.scratch().await.map_err(|text| self.plan.error(line, text))?
-            }
+            Source::Image(name) => self.base_image(name, line).await?,
+            Source::Scratch | Source::Context => self
+                .scratch_image()
+                .await
+                .map_err(|text| self.plan.error(line, text))?,
         };
-        self.say(format!(
+        self.send_status(format!(
             "[{}] FROM {}",
             self.plan.name(stage),
             self.base_name(stage)
@@ -236,24 +239,24 @@ impl Builder<'_> {
     fn base_name(&self, stage: usize) -> String {
         match self.plan.base(stage) {
             Source::Image(name) => name.clone(),
-            Source::Stage(below) => self.plan.name(*below),
+            Source::Stage(parent) => self.plan.name(*parent),
             Source::Scratch | Source::Context => "scratch".to_owned(),
         }
     }
 
-    /// An image of this node, pulled if it is not here.
-    pub(crate) async fn image(&self, name: &str, line: u32) -> Result<BuiltStage, Error> {
+    /// Starts a stage from an image, pulling it if necessary.
+    pub(crate) async fn base_image(&self, name: &str, line: u32) -> Result<BuiltStage, Error> {
         let failed = |text: String| self.plan.error(line, text);
         let images = self.runtime.images();
-        let reference: Reference = name.parse().map_err(|error| failed(chain(&error)))?;
-        let found = images
+        let reference: Reference = name.parse().map_err(|error| failed(error_chain(&error)))?;
+        let local = images
             .resolve_local(&reference)
             .await
-            .map_err(|error| failed(chain(&error)))?;
-        let digest = match found {
+            .map_err(|error| failed(error_chain(&error)))?;
+        let digest = match local {
             Some(digest) if !self.spec.pull || reference.digest().is_some() => digest,
             Some(_) | None => {
-                self.say(format!("pulling {name}")).await;
+                self.send_status(format!("pulling {name}")).await;
                 let login = self
                     .spec
                     .logins
@@ -264,7 +267,7 @@ impl Builder<'_> {
                 let pulled = pulled.await.map_err(|error| {
                     failed(format!(
                         "{name} is no stage above, and the image cannot be pulled: {}",
-                        chain(&error)
+                        error_chain(&error)
                     ))
                 })?;
                 pulled.digest
@@ -273,46 +276,48 @@ impl Builder<'_> {
         let config = images
             .config(&digest)
             .await
-            .map_err(|error| failed(chain(&error)))?;
+            .map_err(|error| failed(error_chain(&error)))?;
         let layers = images
             .diff_ids(&digest)
             .await
-            .map_err(|error| failed(chain(&error)))?;
+            .map_err(|error| failed(error_chain(&error)))?;
         let layers: Vec<String> = layers.iter().map(Digest::to_string).collect();
         let key = Key::image(&layers.join(","));
-        // Steps see its files and none of its settings, such as volumes: those come from the Dockerfile's side.
-        let plain = images.keep(Layered {
-            below: Some(digest.clone()),
+        // Create an image with the same layers and no configuration. Steps must not inherit settings such as
+        // volumes from it; the Dockerfile evaluation tracks those.
+        let plain = images.commit_image(ImageRecipe {
+            base: Some(digest.clone()),
             key: Some(key.to_string()),
-            ..Layered::default()
+            ..ImageRecipe::default()
         });
         Ok(BuiltStage {
-            image: plain.await.map_err(|error| failed(chain(&error)))?.digest,
+            image: plain.await.map_err(|error| failed(error_chain(&error)))?.digest,
             key,
-            settings: StageSettings::of_image(of_image(config)),
+            settings: StageSettings::from_image(image_settings(config)),
             history: Vec::new(),
-            history_of: Some(digest),
-            untold: Vec::new(),
+            history_base: Some(digest),
+            unreported: Vec::new(),
         })
     }
 
-    async fn scratch(&self) -> Result<BuiltStage, String> {
-        let empty = self.runtime.images().keep(Layered {
+    async fn scratch_image(&self) -> Result<BuiltStage, String> {
+        let empty = self.runtime.images().commit_image(ImageRecipe {
             key: Some(Key::scratch().to_string()),
-            ..Layered::default()
+            ..ImageRecipe::default()
         });
         Ok(BuiltStage {
-            image: empty.await.map_err(|error| chain(&error))?.digest,
+            image: empty.await.map_err(|error| error_chain(&error))?.digest,
             key: Key::scratch(),
-            settings: StageSettings::of_image(shoal_dockerfile::ImageSettings::default()),
+            settings: StageSettings::from_image(shoal_dockerfile::ImageSettings::default()),
             history: Vec::new(),
-            history_of: None,
-            untold: Vec::new(),
+            history_base: None,
+            unreported: Vec::new(),
         })
     }
 
-    /// Names the image of the last stage. The same build again is the image that is there, with the time of its making.
-    async fn finish(&self, mut built: BuiltStage) -> Result<Built, String> {
+    /// Commits and tags the image of the last stage. A repeated build reuses the cached image, including its
+    /// creation time.
+    async fn finish(&self, mut built: BuiltStage) -> Result<BuiltImage, String> {
         let images = self.runtime.images();
         let mut settings = built.settings.image.clone();
         settings.labels.extend(self.spec.labels.clone());
@@ -320,52 +325,55 @@ impl Builder<'_> {
         let described = format!(
             "{settings:?} {:?} {:?} {:?} {:?}",
             built.image,
-            built.history_of,
+            built.history_base,
             built.history,
-            self.epoch()
+            self.source_date_epoch()
         );
-        let key = format!("{FINISHED}{}", built.key.described(&described));
-        let known = match self.spec.no_cache {
+        let key = format!("{FINAL_IMAGE_PREFIX}{}", built.key.with_extra(&described));
+        let cached = match self.spec.no_cache {
             true => None,
-            false => images.step(&key).await.map_err(|error| chain(&error))?,
+            false => images
+                .cached_step(&key)
+                .await
+                .map_err(|error| error_chain(&error))?,
         };
-        self.tell_settings(&mut built, known.is_some()).await;
-        if let Some(digest) = known {
+        self.report_settings_steps(&mut built, cached.is_some()).await;
+        if let Some(digest) = cached {
             for name in &self.spec.names {
                 let tagged = images.tag(&digest.to_string(), name).await;
-                tagged.map_err(|error| chain(&error))?;
+                tagged.map_err(|error| error_chain(&error))?;
             }
             let details = images.inspect(&digest.to_string()).await;
-            let id = details.map_err(|error| chain(&error))?.id;
-            return Ok(Built { id, digest });
+            let id = details.map_err(|error| error_chain(&error))?.id;
+            return Ok(BuiltImage { id, digest });
         }
         let now = SystemTime::now()
             .duration_since(UNIX_EPOCH)
             .unwrap_or_default()
             .as_secs();
-        let kept = images.keep(Layered {
-            below: Some(built.image),
+        let committed = images.commit_image(ImageRecipe {
+            base: Some(built.image),
             config: image_config(settings),
             author,
-            created: self.epoch().or(i64::try_from(now).ok()),
-            history_of: built.history_of,
+            created: self.source_date_epoch().or(i64::try_from(now).ok()),
+            history_base: built.history_base,
             history: built.history,
             names: self.spec.names.clone(),
             key: Some(key),
-            ..Layered::default()
+            ..ImageRecipe::default()
         });
-        let Kept { id, digest, .. } = kept.await.map_err(|error| chain(&error))?;
-        Ok(Built { id, digest })
+        let CommittedImage { id, digest, .. } = committed.await.map_err(|error| error_chain(&error))?;
+        Ok(BuiltImage { id, digest })
     }
 }
 
-/// An error with its causes on one line.
-pub(crate) fn chain(error: &dyn std::error::Error) -> String {
+/// Formats an error and its sources on one line.
+pub(crate) fn error_chain(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut source = error.source();
     while let Some(cause) = source {
         let cause_text = cause.to_string();
-        // A transparent error says what its cause says.
+        // Skip the duplicate message of a transparent error.
         if !text.ends_with(&cause_text) {
             text.push_str(": ");
             text.push_str(&cause_text);

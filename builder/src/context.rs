@@ -1,17 +1,17 @@
-//! A context that came as an archive with its Dockerfile inside: who sent it did not look into it.
+//! Prepares a build context that arrived as an archive with its Dockerfile inside, unfiltered by the client.
 //!
-//! What its ignore file names is removed from the copy that the build works on, so that no step sees it.
+//! Files matched by the ignore file are deleted from the unpacked copy, so that no step sees them.
 
 use crate::tree;
 use rustix::fs::OFlags;
-use shoal_dockerfile::{Error, Ignore, MAX_FILE_BYTES};
+use shoal_dockerfile::{Error, IgnorePatterns, MAX_FILE_BYTES};
 use std::{
     fs::{self, File},
     io::{self, Read},
     path::Path,
 };
 
-/// Why a context cannot be built from.
+/// An error from reading a build context.
 #[derive(Debug, thiserror::Error)]
 pub enum ContextError {
     #[error("the context has no {file}; name another Dockerfile in it with --file")]
@@ -26,53 +26,57 @@ pub enum ContextError {
     Ignore(#[from] Error),
 }
 
-/// The Dockerfile in a context, which is left without what its ignore file names. Blocks.
+/// Returns the Dockerfile of a context and deletes the files that its ignore file matches. Blocks.
 ///
 /// # Errors
-/// When there is no such Dockerfile, or its ignore file has a mistake.
+/// Fails if the Dockerfile is missing or the ignore file is invalid.
 pub fn read_context(context: &Path, file: &str) -> Result<Vec<u8>, ContextError> {
     let dockerfile = read(context, file)?.ok_or_else(|| ContextError::NoDockerfile {
         file: file.to_owned(),
     })?;
-    let own = format!("{file}.dockerignore");
-    for name in [own.as_str(), ".dockerignore"] {
+    let specific_ignore = format!("{file}.dockerignore");
+    for name in [specific_ignore.as_str(), ".dockerignore"] {
         if let Some(bytes) = read(context, name)? {
-            let ignore = Ignore::parse(name, &bytes)?;
+            let ignore = IgnorePatterns::parse(name, &bytes)?;
             let removed = remove_ignored(context, "", &ignore);
-            removed.map_err(failed(name))?;
+            removed.map_err(read_error(name))?;
             break;
         }
     }
     Ok(dockerfile)
 }
 
-fn failed(file: &str) -> impl FnOnce(io::Error) -> ContextError {
+fn read_error(file: &str) -> impl FnOnce(io::Error) -> ContextError {
     let file = file.to_owned();
     |source| ContextError::Read { file, source }
 }
 
-/// A file of the context, whose links lead nowhere else; one byte more than is read says that there is more.
+/// Reads a file, resolving symlinks within the context. Reads one byte past the size limit so that the parser
+/// can detect an oversized file.
 fn read(context: &Path, file: &str) -> Result<Option<Vec<u8>>, ContextError> {
     let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
     let root = rustix::fs::open(context, flags, rustix::fs::Mode::empty());
-    let root = root.map_err(|errno| failed(file)(errno.into()))?;
+    let root = root.map_err(|errno| read_error(file)(errno.into()))?;
     let opened = match tree::open(&root, Path::new(file), OFlags::RDONLY | OFlags::NONBLOCK) {
         Ok(opened) => File::from(opened),
         Err(rustix::io::Errno::NOENT) => return Ok(None),
-        Err(errno) => return Err(failed(file)(errno.into())),
+        Err(errno) => return Err(read_error(file)(errno.into())),
     };
     let mut bytes = Vec::new();
     let limit = u64::try_from(MAX_FILE_BYTES)
         .unwrap_or(u64::MAX)
         .saturating_add(1);
-    opened.take(limit).read_to_end(&mut bytes).map_err(failed(file))?;
+    opened
+        .take(limit)
+        .read_to_end(&mut bytes)
+        .map_err(read_error(file))?;
     Ok(Some(bytes))
 }
 
-fn remove_ignored(context: &Path, directory: &str, ignore: &Ignore) -> io::Result<()> {
+fn remove_ignored(context: &Path, directory: &str, ignore: &IgnorePatterns) -> io::Result<()> {
     for entry in fs::read_dir(context.join(directory))? {
         let entry = entry?;
-        // What is no text is matched by no pattern.
+        // Names that are not UTF-8 match no pattern.
         let Ok(name) = entry.file_name().into_string() else {
             continue;
         };
@@ -84,7 +88,7 @@ fn remove_ignored(context: &Path, directory: &str, ignore: &Ignore) -> io::Resul
         let (is_directory, ignored) = (entry.file_type()?.is_dir(), ignore.ignores(&path));
         match (is_directory, ignored) {
             (false, true) => fs::remove_file(entry.path())?,
-            (true, true) if !ignore.takes_back() => fs::remove_dir_all(entry.path())?,
+            (true, true) if !ignore.has_exceptions() => fs::remove_dir_all(entry.path())?,
             (true, _) => {
                 remove_ignored(context, &path, ignore)?;
                 if ignored && fs::read_dir(entry.path())?.next().is_none() {
@@ -102,11 +106,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_ignored_is_gone_and_the_dockerfile_is_read() {
+    fn removes_ignored_files_and_reads_dockerfile() {
         let context = tempfile::tempdir().unwrap();
-        let place = |name: &str| context.path().join(name);
-        fs::create_dir_all(place("out/deep")).unwrap();
-        fs::create_dir_all(place("empty")).unwrap();
+        let path = |name: &str| context.path().join(name);
+        fs::create_dir_all(path("out/deep")).unwrap();
+        fs::create_dir_all(path("empty")).unwrap();
         for (name, content) in [
             ("Dockerfile", "FROM scratch"),
             (".dockerignore", "Dockerfile\nout\nempty\n!out/deep/keep"),
@@ -114,7 +118,7 @@ mod tests {
             ("out/b", ""),
             ("out/deep/keep", ""),
         ] {
-            fs::write(place(name), content).unwrap();
+            fs::write(path(name), content).unwrap();
         }
         let read = read_context(context.path(), "Dockerfile").unwrap();
         assert_eq!(read, b"FROM scratch");
@@ -125,11 +129,14 @@ mod tests {
             ("out/deep/keep", true),
             ("empty", false),
         ] {
-            assert_eq!(place(name).exists(), expect, "{name}");
+            assert_eq!(path(name).exists(), expect, "{name}");
         }
         let missing = read_context(context.path(), "Containerfile").unwrap_err();
         assert!(missing.to_string().contains("no Containerfile"), "{missing}");
-        std::os::unix::fs::symlink("/etc/hostname", place("link")).unwrap();
-        assert!(read_context(context.path(), "link").is_err(), "it leads out");
+        std::os::unix::fs::symlink("/etc/hostname", path("link")).unwrap();
+        assert!(
+            read_context(context.path(), "link").is_err(),
+            "a symlink must not escape the context"
+        );
     }
 }

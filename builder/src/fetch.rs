@@ -1,42 +1,43 @@
-//! ADD of URLs: files are fetched into a directory of their own, and copied from there as they are.
+//! Executes `ADD <url>`: downloads the files to a temporary directory and copies them from there.
 //!
-//! Without a checksum they are fetched in every build, since only their content says whether they are the same.
+//! Without `--checksum`, files are downloaded in every build, because only their content shows whether they
+//! have changed.
 
 use crate::{
-    build::chain,
-    copy::{self, Copying},
+    build::error_chain,
+    copy::{self, CopyOperation},
     stage::StageBuilder,
     tree,
 };
 use shoal_agent_runtime::building::WorkDirectory;
 use shoal_dockerfile::{Copy, CopyOptions, Source};
 
-/// The files of a step's URLs; gone with the value.
+/// The downloaded files of a step. Removed on drop.
 #[derive(Debug)]
-pub(crate) struct Fetched {
+pub(crate) struct Downloads {
     directory: WorkDirectory,
-    /// In the order of the URLs.
+    /// Paths relative to `directory`, in the order of the URLs.
     names: Vec<String>,
-    /// Of their contents.
+    /// The concatenated content digests.
     pub(crate) digests: String,
 }
 
 impl StageBuilder<'_> {
-    /// Fetches what the step names by URL, if it does.
-    pub(crate) async fn fetch(&self, step: &Copy) -> Result<Option<Fetched>, String> {
+    /// Downloads the step's URLs. Returns `None` if it has none.
+    pub(crate) async fn fetch(&self, step: &Copy) -> Result<Option<Downloads>, String> {
         if step.urls.is_empty() {
             return Ok(None);
         }
         let images = self.builder.runtime.images();
-        let directory = images.work_directory().map_err(|error| chain(&error))?;
+        let directory = images.work_directory().map_err(|error| error_chain(&error))?;
         let (mut names, mut digests) = (Vec::new(), String::new());
         for (number, url) in step.urls.iter().enumerate() {
-            self.builder.say(format!("fetching {url}")).await;
-            // Two files may have one name; the later one is copied over the other.
-            let place = directory.path().join(number.to_string());
-            std::fs::create_dir(&place).map_err(|error| format!("cannot store {url}: {error}"))?;
-            let file = images.download(url, &place).await;
-            let file = file.map_err(|error| chain(&error))?;
+            self.builder.send_status(format!("fetching {url}")).await;
+            // Use one directory per URL, since two files may have the same name.
+            let download_dir = directory.path().join(number.to_string());
+            std::fs::create_dir(&download_dir).map_err(|error| format!("cannot store {url}: {error}"))?;
+            let file = images.download(url, &download_dir).await;
+            let file = file.map_err(|error| error_chain(&error))?;
             let found = file.digest.to_string();
             if let Some(expected) = step.checksum.as_ref().filter(|expected| **expected != found) {
                 return Err(format!("{url} has the checksum {found}, expected {expected}"));
@@ -44,7 +45,7 @@ impl StageBuilder<'_> {
             names.push(format!("{number}/{}", file.name));
             digests.push_str(&found);
         }
-        Ok(Some(Fetched {
+        Ok(Some(Downloads {
             directory,
             names,
             digests,
@@ -52,24 +53,24 @@ impl StageBuilder<'_> {
     }
 }
 
-impl Fetched {
-    /// Copies the files as another step does its own. Blocks.
-    pub(crate) fn copy(&self, copying: &Copying<'_>) -> Result<(), String> {
+impl Downloads {
+    /// Copies the files to the step's target. Blocks.
+    pub(crate) fn copy(&self, operation: &CopyOperation<'_>) -> Result<(), String> {
         let source = tree::open_root(self.directory.path())?;
         let step = Copy {
-            // An archive stays one unless it is said, as with Docker.
-            add: copying.step.options.unpack == Some(true),
+            // As in Docker, a downloaded archive is unpacked only with `--unpack=true`.
+            add: operation.step.options.unpack == Some(true),
             from: Source::Context,
-            sources: self.names.iter().map(|name| copy::literal(name)).collect(),
+            sources: self.names.iter().map(|name| copy::escape_pattern(name)).collect(),
             urls: Vec::new(),
             files: Vec::new(),
             options: CopyOptions::default(),
-            ..copying.step.clone()
+            ..operation.step.clone()
         };
-        copy::copy(&Copying {
+        copy::copy(&CopyOperation {
             source: &source,
             step: &step,
-            ..*copying
+            ..*operation
         })
     }
 }

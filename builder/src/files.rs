@@ -1,32 +1,32 @@
-//! The files that a build may copy, which need not be there when it begins.
+//! Lazy access to the build context, whose files may not have been uploaded yet.
 //!
-//! A build whose steps were all done before asks for none of them.
+//! A fully cached build never requests them.
 
 use futures::future::BoxFuture;
 use shoal_dockerfile::Key;
 use std::path::PathBuf;
 
-/// A build's context.
+/// The files of a build context.
 pub trait ContextFiles: Send + Sync {
-    /// The directory that the files are in, once they are there.
+    /// Returns the directory that holds the files, waiting until they are available.
     fn directory(&self) -> BoxFuture<'_, Result<PathBuf, String>>;
 
-    /// The key that these files had in an earlier build of the same context.
-    fn known(&self, paths: &[String]) -> Option<Key>;
+    /// Returns the key that `paths` had in an earlier build of the same context.
+    fn cached_key(&self, paths: &[String]) -> Option<Key>;
 
-    /// Takes note of it for the next build.
-    fn learn(&self, paths: &[String], key: Key);
+    /// Caches the key of `paths` for later builds.
+    fn store_key(&self, paths: &[String], key: Key);
 }
 
-/// A directory that is there, of which nothing is remembered.
+/// A local directory, without key caching.
 impl ContextFiles for PathBuf {
     fn directory(&self) -> BoxFuture<'_, Result<PathBuf, String>> {
         Box::pin(std::future::ready(Ok(self.clone())))
     }
 
-    fn known(&self, _paths: &[String]) -> Option<Key> {
+    fn cached_key(&self, _paths: &[String]) -> Option<Key> {
         None
     }
 
-    fn learn(&self, _paths: &[String], _key: Key) {}
+    fn store_key(&self, _paths: &[String], _key: Key) {}
 }

@@ -1,58 +1,62 @@
-//! The key of the files that a step reads from the context: by path, mode, owner and content, never by time.
+//! Computes the cache key of context files from their path, mode, owner and content. Times are ignored.
 //!
-//! Reads every file once; the cost of a build in which nothing changed.
+//! Every file is read once, which is the main cost of a build in which nothing has changed.
 
 use crate::{
-    copy::{is_excluded, matching},
-    tree::{failed, kind, names, open, open_directory, open_root, os},
+    copy::{expand_pattern, is_excluded},
+    tree::{as_os_str, file_error, list_names, open, open_directory, open_root, stat_entry},
 };
 use rustix::{
     fd::OwnedFd,
     fs::{FileType, Mode, OFlags, Stat},
 };
 use sha2::{Digest, Sha256};
-use shoal_dockerfile::{FileContent, FileEntry, Ignore, Key};
+use shoal_dockerfile::{FileContent, FileEntry, IgnorePatterns, Key};
 use std::{ffi::OsStr, fs::File, os::unix::ffi::OsStrExt, path::Path};
 
-/// Directories inside each other; `copy` refuses deeper trees by name.
+/// Maximum directory nesting. Deeper trees are not hashed; `copy` rejects them with an error.
 const MAX_DEPTH: usize = 200;
 
-/// The key of all that these patterns stand for but what is excluded from it. Blocks.
-pub(crate) fn fingerprint(root: &OwnedFd, patterns: &[String], exclude: &Ignore) -> Result<Key, String> {
-    let mut found = Vec::new();
+/// Returns the key of the files that match `patterns` and are not excluded. Blocks.
+pub(crate) fn fingerprint(
+    root: &OwnedFd,
+    patterns: &[String],
+    exclude: &IgnorePatterns,
+) -> Result<Key, String> {
+    let mut entries = Vec::new();
     for pattern in patterns {
-        for path in matching(root, pattern)? {
-            let opened = open(root, &path, OFlags::PATH).map_err(failed("open", &path))?;
-            let stat = rustix::fs::fstat(&opened).map_err(failed("read", &path))?;
+        for path in expand_pattern(root, pattern)? {
+            let opened = open(root, &path, OFlags::PATH).map_err(file_error("open", &path))?;
+            let stat = rustix::fs::fstat(&opened).map_err(file_error("read", &path))?;
             if FileType::from_raw_mode(stat.st_mode) == FileType::Directory {
-                let directory = open_directory(root, &path).map_err(failed("open", &path))?;
-                let first = found.len();
-                below(&directory, &path, 0, &mut found)?;
-                let inside = found.split_off(first).into_iter();
-                let stays = |file: &FileEntry| {
+                let directory = open_directory(root, &path).map_err(file_error("open", &path))?;
+                let first = entries.len();
+                collect_entries(&directory, &path, 0, &mut entries)?;
+                let inside = entries.split_off(first).into_iter();
+                let is_included = |file: &FileEntry| {
                     let name = Path::new(OsStr::from_bytes(&file.path));
                     !is_excluded(exclude, name.strip_prefix(&path).unwrap_or(name))
                 };
-                found.extend(inside.filter(stays));
+                entries.extend(inside.filter(is_included));
             } else if !is_excluded(exclude, Path::new(path.file_name().unwrap_or_default())) {
-                let file =
-                    open(root, &path, OFlags::RDONLY | OFlags::NONBLOCK).map_err(failed("open", &path))?;
+                let file = open(root, &path, OFlags::RDONLY | OFlags::NONBLOCK)
+                    .map_err(file_error("open", &path))?;
                 let content = FileContent::File(sha256(file, &path)?);
-                found.push(entry(&path, &stat, content));
+                entries.push(entry(&path, &stat, content));
             }
         }
     }
-    Ok(Key::files(&found))
+    Ok(Key::files(&entries))
 }
 
-/// The key of a whole context, by which it is known again. Blocks.
+/// Returns the key that identifies a whole context. Blocks.
 ///
 /// # Errors
-/// Names the file that cannot be read.
+/// Fails if a file cannot be read.
 pub fn context_key(directory: &Path) -> Result<Key, String> {
-    let mut found = Vec::new();
-    below(&open_root(directory)?, Path::new(""), 0, &mut found)?;
-    Ok(Key::context(found))
+    let mut entries = Vec::new();
+    collect_entries(&open_root(directory)?, Path::new(""), 0, &mut entries)?;
+    Ok(Key::context(entries))
 }
 
 fn entry(path: &Path, stat: &Stat, content: FileContent) -> FileEntry {
@@ -64,31 +68,36 @@ fn entry(path: &Path, stat: &Stat, content: FileContent) -> FileEntry {
     }
 }
 
-fn below(directory: &OwnedFd, path: &Path, depth: usize, found: &mut Vec<FileEntry>) -> Result<(), String> {
+fn collect_entries(
+    directory: &OwnedFd,
+    path: &Path,
+    depth: usize,
+    entries: &mut Vec<FileEntry>,
+) -> Result<(), String> {
     if depth > MAX_DEPTH {
         return Ok(());
     }
-    for name in names(directory).map_err(failed("list", path))? {
-        let path = path.join(os(&name));
-        let (kind, stat) = kind(directory, &name).map_err(failed("read", &path))?;
+    for name in list_names(directory).map_err(file_error("list", path))? {
+        let path = path.join(as_os_str(&name));
+        let (kind, stat) = stat_entry(directory, &name).map_err(file_error("read", &path))?;
         let open = |flags| {
             let flags = flags | OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-            rustix::fs::openat(directory, &name, flags, Mode::empty()).map_err(failed("open", &path))
+            rustix::fs::openat(directory, &name, flags, Mode::empty()).map_err(file_error("open", &path))
         };
         let content = match kind {
             FileType::Directory => {
-                below(&open(OFlags::DIRECTORY)?, &path, depth + 1, found)?;
+                collect_entries(&open(OFlags::DIRECTORY)?, &path, depth + 1, entries)?;
                 FileContent::Directory
             }
             FileType::RegularFile => FileContent::File(sha256(open(OFlags::empty())?, &path)?),
             FileType::Symlink => {
-                let target =
-                    rustix::fs::readlinkat(directory, &name, Vec::new()).map_err(failed("read", &path))?;
+                let target = rustix::fs::readlinkat(directory, &name, Vec::new())
+                    .map_err(file_error("read", &path))?;
                 FileContent::Link(target.into_bytes())
             }
             _ => continue,
         };
-        found.push(entry(&path, &stat, content));
+        entries.push(entry(&path, &stat, content));
     }
     Ok(())
 }

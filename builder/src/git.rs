@@ -1,11 +1,12 @@
-//! ADD of git repositories, fetched by the node's `git` program into a directory of their own.
+//! Executes ADD of git repositories by running the node's `git` in a temporary directory.
 //!
-//! Git gets none of the node's settings, keys or passwords, and speaks only HTTP and its own protocol, also for submodules.
-//! Each build asks the server which commit a branch or tag is; files are fetched only for a step that is not cached.
+//! Git gets none of the node's configuration, keys or passwords, and may use only the HTTP(S) and git
+//! protocols, also for submodules. Each build resolves the branch or tag at the server; files are fetched
+//! only if the step is not cached.
 
 use crate::{
-    build::chain,
-    copy::{self, Copying},
+    build::error_chain,
+    copy::{self, CopyOperation},
     stage::StageBuilder,
     tree,
 };
@@ -18,11 +19,12 @@ use std::{
 };
 use tokio::process::{Child, Command};
 
-/// Enough for one commit of a very large repository on a slow line. Stalled HTTP transfers end after a minute.
+/// Timeout of one git command, enough to fetch a very large commit on a slow link. Stalled HTTP transfers
+/// fail after a minute.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 
-/// What git gets of the daemon's environment: the way to servers and to its own helpers.
-const INHERITED: [&str; 9] = [
+/// Environment variables passed from the daemon to git: `PATH` and the proxy settings.
+const INHERITED_ENV: [&str; 9] = [
     "PATH",
     "HTTP_PROXY",
     "HTTPS_PROXY",
@@ -34,7 +36,7 @@ const INHERITED: [&str; 9] = [
     "no_proxy",
 ];
 
-const SETTINGS: [(&str, &str); 6] = [
+const GIT_ENV: [(&str, &str); 6] = [
     ("GIT_CONFIG_NOSYSTEM", "1"),
     ("GIT_ALLOW_PROTOCOL", "http:https:git"),
     ("GIT_TERMINAL_PROMPT", "0"),
@@ -43,13 +45,14 @@ const SETTINGS: [(&str, &str); 6] = [
     ("LC_ALL", "C"),
 ];
 
-/// Files get git's usual modes whatever the daemon's mask is; reflogs would put the node's name into an image.
+/// Runs git with a fixed umask, so that file modes do not depend on the daemon's. Reflogs are disabled
+/// because they would leak the node's name into the image.
 const RUN_GIT: &str = r#"umask 022; exec git -c core.logAllRefUpdates=false -c maintenance.auto=false "$@""#;
 
-/// The shell's exit code for a program that it does not find.
+/// The shell's exit code for "command not found".
 const NOT_FOUND: i32 = 127;
 
-/// The files of one commit; gone with the value.
+/// A checkout of one commit. Removed on drop.
 #[derive(Debug)]
 pub(crate) struct Checkout {
     directory: WorkDirectory,
@@ -57,7 +60,8 @@ pub(crate) struct Checkout {
 }
 
 impl StageBuilder<'_> {
-    /// Gives each repository of the step the id that its reference has at the moment, which the step's key includes.
+    /// Resolves each repository's reference to its current object ID, which becomes part of the step's cache
+    /// key.
     pub(crate) async fn pin_repositories(&self, step: &mut Copy) -> Result<(), String> {
         for repository in &mut step.repositories {
             if !repository.is_pinned() {
@@ -72,8 +76,8 @@ impl StageBuilder<'_> {
     pub(crate) async fn check_out(&self, step: &Copy) -> Result<Vec<Checkout>, String> {
         let mut checkouts = Vec::new();
         for repository in &step.repositories {
-            let said = format!("fetching {}#{}", repository.public_url(), repository.reference);
-            self.builder.say(said).await;
+            let status = format!("fetching {}#{}", repository.public_url(), repository.reference);
+            self.builder.send_status(status).await;
             let directory = self.git_directory()?;
             Git::start(directory.path(), repository)?.check_out().await?;
             checkouts.push(Checkout {
@@ -86,38 +90,38 @@ impl StageBuilder<'_> {
 
     fn git_directory(&self) -> Result<WorkDirectory, String> {
         let directory = self.builder.runtime.images().work_directory();
-        directory.map_err(|error| chain(&error))
+        directory.map_err(|error| error_chain(&error))
     }
 }
 
 impl Checkout {
-    /// Copies the files as another step does a directory of the context. Blocks.
-    pub(crate) fn copy(&self, copying: &Copying<'_>) -> Result<(), String> {
+    /// Copies the checkout to the step's target. Blocks.
+    pub(crate) fn copy(&self, operation: &CopyOperation<'_>) -> Result<(), String> {
         let (repository, root) = (&self.repository, self.directory.path());
         let source = tree::open_root(root)?;
         if tree::open_directory(&source, Path::new(&repository.directory)).is_err() {
             let url = repository.public_url();
             return Err(format!("{url} has no directory {}", repository.directory));
         }
-        let mut exclude = copying.step.options.exclude.clone();
+        let mut exclude = operation.step.options.exclude.clone();
         if !repository.keep_git_dir {
             let removed = std::fs::remove_dir_all(root.join(".git"));
             removed.map_err(|error| format!("cannot remove the .git directory: {error}"))?;
-            // Each submodule has a file of this name.
+            // Each submodule has a `.git` file.
             exclude.push("**/.git".to_owned());
         }
         let step = Copy {
             from: Source::Context,
-            sources: vec![copy::literal(&repository.directory)],
+            sources: vec![copy::escape_pattern(&repository.directory)],
             files: Vec::new(),
             options: CopyOptions::default(),
-            ..copying.step.clone()
+            ..operation.step.clone()
         };
-        copy::copy(&Copying {
+        copy::copy(&CopyOperation {
             source: &source,
             step: &step,
-            exclude: &copy::excluded(&exclude)?,
-            ..*copying
+            exclude: &copy::parse_excludes(&exclude)?,
+            ..*operation
         })
     }
 }
@@ -126,8 +130,8 @@ impl Checkout {
 struct Git<'a> {
     directory: PathBuf,
     repository: &'a Repository,
-    /// Leads the process group of git and its helpers, and kills it when its input closes: when this value is dropped, or the
-    /// daemon dies.
+    /// The leader of git's process group. It kills the group when its stdin closes, that is, when this value
+    /// is dropped or the daemon dies.
     watchdog: Child,
 }
 
@@ -145,10 +149,10 @@ impl<'a> Git<'a> {
         })
     }
 
-    /// The id that the reference has on the server.
+    /// Returns the object ID of the reference on the server.
     async fn resolve(&self) -> Result<String, String> {
         let Repository { url, reference, .. } = self.repository;
-        // Without a repository of its own, git would read the settings of one further up.
+        // Create a repository so that git does not read the configuration of one in a parent directory.
         self.run(&["init", "--quiet", "--template="]).await?;
         let listed = self.run(&["ls-remote", "--", url, reference]).await?;
         // In the order in which `git fetch` tries them.
@@ -216,7 +220,7 @@ impl<'a> Git<'a> {
         ))
     }
 
-    /// Leaves a `.git` directory that knows its tag and holds no password.
+    /// Prepares `.git` for the image: adds the fetched tag and removes credentials.
     async fn prepare_git_dir(&self) -> Result<(), String> {
         let git_dir = self.directory.join(".git");
         let failed = |error| format!("cannot prepare the .git directory: {error}");
@@ -230,20 +234,20 @@ impl<'a> Git<'a> {
         }
         let url = self.repository.public_url();
         self.run(&["remote", "set-url", "--", "origin", &url]).await?;
-        // Submodules with relative addresses have inherited the password.
+        // Submodules with relative URLs have inherited the password.
         self.run(&["submodule", "--quiet", "sync", "--recursive"]).await?;
-        // The index has the times and inodes of this checkout, which would make each build another image.
+        // The index records this checkout's times and inodes, which would make the image irreproducible.
         for file in ["FETCH_HEAD", "index"] {
             std::fs::remove_file(git_dir.join(file)).map_err(failed)?;
         }
         self.run(&["read-tree", "HEAD"]).await.map(drop)
     }
 
-    /// Returns the standard output of a command that succeeded.
+    /// Runs git and returns its standard output.
     async fn run(&self, arguments: &[&str]) -> Result<String, String> {
         let url = self.repository.public_url();
         let group = self.watchdog.id().and_then(|id| i32::try_from(id).ok());
-        let inherited = INHERITED
+        let inherited = INHERITED_ENV
             .iter()
             .filter_map(|name| Some((name, std::env::var_os(name)?)));
         let running = Command::new("/bin/sh")
@@ -252,8 +256,8 @@ impl<'a> Git<'a> {
             .current_dir(&self.directory)
             .env_clear()
             .envs(inherited)
-            .envs(SETTINGS)
-            // Curl would find `.netrc` in the account's home otherwise.
+            .envs(GIT_ENV)
+            // Keep curl from reading the account's `.netrc`.
             .env("HOME", "/nonexistent")
             .process_group(group.unwrap_or(0))
             .stdin(Stdio::null())
@@ -261,7 +265,7 @@ impl<'a> Git<'a> {
             .output();
         let output = tokio::time::timeout(COMMAND_TIMEOUT, running).await;
         let minutes = COMMAND_TIMEOUT.as_secs() / 60;
-        let output = output.map_err(|_late| format!("cannot fetch {url} within {minutes} minutes"))?;
+        let output = output.map_err(|_elapsed| format!("cannot fetch {url} within {minutes} minutes"))?;
         let output = output.map_err(|error| format!("cannot run git for {url}: {error}"))?;
         match output.status.code() {
             Some(0) => Ok(String::from_utf8_lossy(&output.stdout).into_owned()),
@@ -269,9 +273,9 @@ impl<'a> Git<'a> {
                 "ADD of {url} needs the program git; install it on this node"
             )),
             _ => {
-                let said = String::from_utf8_lossy(&output.stderr);
-                let said = said.trim().replace(&self.repository.url, &url);
-                Err(format!("cannot fetch {url}: {said}"))
+                let stderr = String::from_utf8_lossy(&output.stderr);
+                let stderr = stderr.trim().replace(&self.repository.url, &url);
+                Err(format!("cannot fetch {url}: {stderr}"))
             }
         }
     }

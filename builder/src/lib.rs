@@ -1,8 +1,8 @@
 //! Builds images from Dockerfiles on this node.
 //!
-//! `shoal-dockerfile` decides what is to be done; here it is done, a stage after the other, with the containers and
-//! images of `shoal-agent-runtime`. What a step made is kept under its key and found again by the next build. A build
-//! that fails or is given up leaves finished steps, and no container or mount.
+//! `shoal-dockerfile` plans the build. This crate executes the plan stage by stage, using the containers and
+//! images of `shoal-agent-runtime`. Each step's result is cached under its key. A failed or cancelled build
+//! keeps its finished steps and leaves no container or mount behind.
 
 mod build;
 mod context;
@@ -17,7 +17,7 @@ mod settings;
 mod stage;
 mod tree;
 
-pub use build::{BuildEvent, BuildSpec, Builds, Built, Secret};
+pub use build::{BuildEvent, BuildSpec, BuiltImage, ImageBuilder, Secret};
 pub use context::{ContextError, read_context};
 pub use files::ContextFiles;
 pub use fingerprint::context_key;

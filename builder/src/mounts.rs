@@ -1,10 +1,11 @@
-//! What `RUN --mount` shows to a step: files of another place, a cache that lasts, memory.
+//! Implements `RUN --mount`: bind, cache, tmpfs and secret mounts.
 //!
-//! Caches are anonymous volumes of the node, so that `volume prune` removes them. What is mounted is in no layer.
+//! Caches are anonymous volumes on the node, so `volume prune` removes them. Mounted files never become part
+//! of a layer.
 
 use crate::{
-    build::{Secret, chain},
-    copy::{self, Copying},
+    build::{Secret, error_chain},
+    copy::{self, CopyOperation},
     stage::StageBuilder,
     tree,
 };
@@ -15,7 +16,7 @@ use shoal_agent_runtime::{
     volumes::VolumeSpec,
 };
 use shoal_dockerfile::{
-    CacheSharing, Copy, CopyOptions, Ignore, Key, Mount as Wanted, MountKind, Run, Source,
+    CacheSharing, Copy, CopyOptions, IgnorePatterns, Key, Mount as Wanted, MountKind, Run, Source,
 };
 use std::{
     collections::{BTreeMap, HashMap},
@@ -25,25 +26,26 @@ use std::{
 };
 use tokio::sync::OwnedMutexGuard;
 
-/// The label by which Docker and Shoal know a volume that nobody named.
-const ANONYMOUS: &str = "com.docker.volume.anonymous";
+/// The label that marks an anonymous volume in Docker and Shoal.
+const ANONYMOUS_LABEL: &str = "com.docker.volume.anonymous";
 
-/// Caches that one step at a time may have, by volume. One for each cache that this daemon has seen.
-static TURNS: LazyLock<Mutex<HashMap<String, Arc<tokio::sync::Mutex<()>>>>> = LazyLock::new(Mutex::default);
+/// Locks for exclusive cache mounts, by volume name. Entries are never removed.
+static CACHE_LOCKS: LazyLock<Mutex<HashMap<String, Arc<tokio::sync::Mutex<()>>>>> =
+    LazyLock::new(Mutex::default);
 
-/// What a step's mounts need until its program has ended.
+/// The resources that a step's mounts need until its program exits.
 #[derive(Debug, Default)]
-pub(crate) struct Held {
+pub(crate) struct MountResources {
     directories: Vec<WorkDirectory>,
-    turns: Vec<OwnedMutexGuard<()>>,
-    /// The files of secrets, if there are any.
+    cache_guards: Vec<OwnedMutexGuard<()>>,
+    /// The secret files, if any.
     pub(crate) secrets: Option<PayloadFiles>,
-    /// Where something is mounted, without a slash in front.
+    /// The mount points, without a leading slash.
     pub(crate) targets: Vec<PathBuf>,
 }
 
 impl StageBuilder<'_> {
-    /// The keys of the files that the mounts of a step show, in their order.
+    /// Returns the cache keys of the step's bind mount sources, in order.
     pub(crate) async fn mount_keys(&self, step: &Run) -> Result<Vec<Key>, String> {
         let mut keys = Vec::new();
         for mount in &step.mounts {
@@ -54,12 +56,18 @@ impl StageBuilder<'_> {
         Ok(keys)
     }
 
-    /// Adds the mounts of a step to its container.
-    pub(crate) async fn mounts(&self, step: &Run, spec: &mut ContainerSpec) -> Result<Held, String> {
-        let (mut held, mut contents) = (Held::default(), Contents::new());
-        for wanted in &step.mounts {
-            let mount = match &wanted.kind {
-                MountKind::Bind { from, source } => self.bind(wanted, from, source, &mut held).await?,
+    /// Adds the step's mounts to `spec`.
+    pub(crate) async fn add_mounts(
+        &self,
+        step: &Run,
+        spec: &mut ContainerSpec,
+    ) -> Result<MountResources, String> {
+        let (mut resources, mut contents) = (MountResources::default(), Contents::new());
+        for requested in &step.mounts {
+            let mount = match &requested.kind {
+                MountKind::Bind { from, source } => {
+                    self.bind_mount(requested, from, source, &mut resources).await?
+                }
                 MountKind::Cache {
                     id,
                     sharing,
@@ -72,7 +80,8 @@ impl StageBuilder<'_> {
                             "from= of a cache is not supported; fill the cache with a step".to_owned()
                         );
                     }
-                    self.cache(id, *sharing, (*owner, *mode), spec, &mut held).await?
+                    self.cache_mount(id, *sharing, (*owner, *mode), spec, &mut resources)
+                        .await?
                 }
                 MountKind::Tmpfs { size_bytes } => Mount {
                     kind: Kind::Tmpfs,
@@ -85,34 +94,38 @@ impl StageBuilder<'_> {
                         .collect(),
                 },
                 MountKind::Secret { .. } => {
-                    if self.secret(wanted, spec, &mut contents)? {
-                        let target = wanted.target.trim_start_matches('/');
-                        held.targets.push(PathBuf::from(target));
+                    if self.add_secret(requested, spec, &mut contents)? {
+                        let target = requested.target.trim_start_matches('/');
+                        resources.targets.push(PathBuf::from(target));
                     }
                     continue;
                 }
             };
-            held.targets
-                .push(PathBuf::from(wanted.target.trim_start_matches('/')));
+            resources
+                .targets
+                .push(PathBuf::from(requested.target.trim_start_matches('/')));
             spec.mounts.push(Mount {
-                target: PathBuf::from(&wanted.target),
-                read_only: wanted.read_only,
+                target: PathBuf::from(&requested.target),
+                read_only: requested.read_only,
                 ..mount
             });
         }
         if !contents.is_empty() {
             let files = spec.payloads.clone();
-            let made = tokio::task::spawn_blocking(move || PayloadFiles::make(files, &contents)).await;
-            let made = made.map_err(|error| error.to_string())?;
-            held.secrets = Some(made.map_err(|error| format!("the secrets cannot be mounted: {error}"))?);
+            let files_result =
+                tokio::task::spawn_blocking(move || PayloadFiles::make(files, &contents)).await;
+            let files_result = files_result.map_err(|error| error.to_string())?;
+            resources.secrets =
+                Some(files_result.map_err(|error| format!("the secrets cannot be mounted: {error}"))?);
         }
-        Ok(held)
+        Ok(resources)
     }
 
-    /// Adds a secret as a file or a variable; says whether it is a file. One that was not given is left out, as in Docker.
-    fn secret(
+    /// Adds a secret as a file or an environment variable. Returns true for a file. As in Docker, a missing
+    /// secret is skipped unless it is required.
+    fn add_secret(
         &self,
-        wanted: &Wanted,
+        requested: &Wanted,
         spec: &mut ContainerSpec,
         contents: &mut Contents,
     ) -> Result<bool, String> {
@@ -122,7 +135,7 @@ impl StageBuilder<'_> {
             env,
             owner: (uid, gid),
             mode,
-        } = &wanted.kind
+        } = &requested.kind
         else {
             return Ok(false);
         };
@@ -133,13 +146,14 @@ impl StageBuilder<'_> {
         };
         if let Some(name) = env {
             let text = String::from_utf8(content.to_vec());
-            let text =
-                text.map_err(|_binary| format!("the secret {id} is no text, which a variable must be"))?;
+            let text = text.map_err(|_binary| {
+                format!("the secret {id} is not valid UTF-8, which an environment variable requires")
+            })?;
             spec.env.push((name.clone(), text));
             return Ok(false);
         }
         spec.payloads.push(PayloadFile {
-            target: PathBuf::from(&wanted.target),
+            target: PathBuf::from(&requested.target),
             uid: *uid,
             gid: *gid,
             mode: *mode,
@@ -148,13 +162,13 @@ impl StageBuilder<'_> {
         Ok(true)
     }
 
-    /// Files of the context are shown where they are; all others, and those that may be written, are copied first.
-    async fn bind(
+    /// Prepares a bind mount. Read-only context files are mounted directly; everything else is copied first.
+    async fn bind_mount(
         &self,
-        wanted: &Wanted,
+        requested: &Wanted,
         from: &Source,
         source: &str,
-        held: &mut Held,
+        resources: &mut MountResources,
     ) -> Result<Mount, String> {
         let mount = |path: &Path| Mount {
             kind: Kind::Bind,
@@ -163,18 +177,18 @@ impl StageBuilder<'_> {
             read_only: true,
             options: Vec::new(),
         };
-        let root = self.source(from).await?;
-        let found = tree::open(&root, Path::new(source), OFlags::PATH);
-        let found = found.map_err(tree::failed("mount", source))?;
-        if *from == Source::Context && wanted.read_only {
-            // Links were followed within the context: this is where they led.
-            let place = std::fs::read_link(format!("/proc/self/fd/{}", found.as_raw_fd()));
+        let root = self.open_source(from).await?;
+        let source_fd = tree::open(&root, Path::new(source), OFlags::PATH);
+        let source_fd = source_fd.map_err(tree::file_error("mount", source))?;
+        if *from == Source::Context && requested.read_only {
+            // Use the path that resulted from resolving symlinks within the context.
+            let resolved = std::fs::read_link(format!("/proc/self/fd/{}", source_fd.as_raw_fd()));
             return Ok(mount(
-                &place.map_err(|error| format!("cannot mount {source}: {error}"))?,
+                &resolved.map_err(|error| format!("cannot mount {source}: {error}"))?,
             ));
         }
         let images = self.builder.runtime.images().clone();
-        let directory = images.work_directory().map_err(|error| chain(&error))?;
+        let directory = images.work_directory().map_err(|error| error_chain(&error))?;
         let target = tree::open_root(directory.path())?;
         let name = Path::new(source)
             .file_name()
@@ -182,7 +196,7 @@ impl StageBuilder<'_> {
         let step = Copy {
             add: false,
             from: from.clone(),
-            sources: vec![copy::literal(source)],
+            sources: vec![copy::escape_pattern(source)],
             urls: Vec::new(),
             checksum: None,
             repositories: Vec::new(),
@@ -193,39 +207,39 @@ impl StageBuilder<'_> {
             options: CopyOptions::default(),
         };
         let copied = tokio::task::spawn_blocking(move || {
-            let copying = Copying {
+            let operation = CopyOperation {
                 source: &root,
                 target: &target,
                 owner: None,
                 step: &step,
-                exclude: &Ignore::default(),
+                exclude: &IgnorePatterns::default(),
                 images: &images,
             };
-            copy::copy(&copying)
+            copy::copy(&operation)
         });
         copied.await.map_err(|error| error.to_string())??;
         let files = directory.path().join("files");
         let file = files.join(name);
-        let stat = rustix::fs::fstat(&found).map_err(tree::failed("read", source))?;
+        let stat = rustix::fs::fstat(&source_fd).map_err(tree::file_error("read", source))?;
         let is_directory =
             rustix::fs::FileType::from_raw_mode(stat.st_mode) == rustix::fs::FileType::Directory;
-        held.directories.push(directory);
+        resources.directories.push(directory);
         Ok(mount(if is_directory { &files } else { &file }))
     }
 
-    async fn cache(
+    async fn cache_mount(
         &self,
         id: &str,
         sharing: CacheSharing,
         (owner, mode): ((u32, u32), u32),
         spec: &mut ContainerSpec,
-        held: &mut Held,
+        resources: &mut MountResources,
     ) -> Result<Mount, String> {
         let hash = Sha256::digest(id.as_bytes());
         let name: String = hash.iter().take(16).map(|byte| format!("{byte:02x}")).collect();
         let name = format!("build-cache-{name}");
-        let turn = Arc::clone(
-            TURNS
+        let lock = Arc::clone(
+            CACHE_LOCKS
                 .lock()
                 .unwrap_or_else(PoisonError::into_inner)
                 .entry(name.clone())
@@ -233,25 +247,30 @@ impl StageBuilder<'_> {
         );
         match sharing {
             CacheSharing::Shared => {}
-            CacheSharing::Locked => held.turns.push(turn.lock_owned().await),
-            CacheSharing::Private => match turn.try_lock_owned() {
-                Ok(turn) => held.turns.push(turn),
-                Err(_taken) => return self.own_cache(owner, mode, held),
+            CacheSharing::Locked => resources.cache_guards.push(lock.lock_owned().await),
+            CacheSharing::Private => match lock.try_lock_owned() {
+                Ok(lock) => resources.cache_guards.push(lock),
+                Err(_taken) => return self.temporary_cache(owner, mode, resources),
             },
         }
-        let labels = [(ANONYMOUS, ""), ("shoal.build.cache", id)];
+        let labels = [(ANONYMOUS_LABEL, ""), ("shoal.build.cache", id)];
         let labels: BTreeMap<String, String> = labels
             .iter()
             .map(|(key, value)| ((*key).to_owned(), (*value).to_owned()))
             .collect();
-        let wanted = VolumeSpec {
+        let volume_spec = VolumeSpec {
             labels,
             ..VolumeSpec::default()
         };
-        let volume = self.builder.runtime.volumes().ensure(&name, wanted.clone()).await;
-        let volume = volume.map_err(|error| chain(&error))?;
-        dress(&volume.mountpoint, owner, mode)?;
-        spec.volumes.insert(name.clone(), wanted);
+        let volume = self
+            .builder
+            .runtime
+            .volumes()
+            .ensure(&name, volume_spec.clone())
+            .await;
+        let volume = volume.map_err(|error| error_chain(&error))?;
+        set_owner_and_mode(&volume.mountpoint, owner, mode)?;
+        spec.volumes.insert(name.clone(), volume_spec);
         Ok(Mount {
             kind: Kind::Volume,
             source: name,
@@ -261,17 +280,22 @@ impl StageBuilder<'_> {
         })
     }
 
-    /// An empty directory in place of a private cache that another step has.
-    fn own_cache(&self, owner: (u32, u32), mode: u32, held: &mut Held) -> Result<Mount, String> {
+    /// Returns an empty temporary directory instead of a private cache that another step is using.
+    fn temporary_cache(
+        &self,
+        owner: (u32, u32),
+        mode: u32,
+        resources: &mut MountResources,
+    ) -> Result<Mount, String> {
         let directory = self
             .builder
             .runtime
             .images()
             .work_directory()
-            .map_err(|error| chain(&error))?;
-        dress(directory.path(), owner, mode)?;
+            .map_err(|error| error_chain(&error))?;
+        set_owner_and_mode(directory.path(), owner, mode)?;
         let source = directory.path().display().to_string();
-        held.directories.push(directory);
+        resources.directories.push(directory);
         Ok(Mount {
             kind: Kind::Bind,
             source,
@@ -282,7 +306,7 @@ impl StageBuilder<'_> {
     }
 }
 
-fn dress(directory: &Path, (uid, gid): (u32, u32), mode: u32) -> Result<(), String> {
+fn set_owner_and_mode(directory: &Path, (uid, gid): (u32, u32), mode: u32) -> Result<(), String> {
     std::os::unix::fs::chown(directory, Some(uid), Some(gid))
         .and_then(|()| std::fs::set_permissions(directory, std::fs::Permissions::from_mode(mode)))
         .map_err(|error| format!("the owner of a cache cannot be set: {error}"))

@@ -1,23 +1,25 @@
-//! What gives the containers of RUN steps a way out: the node's network, which this crate does not know.
+//! The interface through which the node's network gives RUN steps egress.
 //!
-//! A step's address is taken before its container is made, since the container's own files name it.
+//! The address is reserved before the container is created, because it appears in the container's
+//! `/etc/hosts`.
 
 use futures::future::BoxFuture;
 use shoal_agent_runtime::ContainerId;
 use std::{net::IpAddr, path::PathBuf};
 
-/// Gives steps their addresses.
+/// Allocates addresses for build steps.
 pub trait StepNetwork: Send + Sync {
-    /// Takes a free address; waits until there is one.
+    /// Reserves an address, waiting until one is free.
     fn reserve(&self) -> BoxFuture<'_, Box<dyn StepAddress>>;
 }
 
-/// An address of one step. It and the links of its container go with this value.
+/// The address of one step. Dropping it releases the address and the container's interfaces.
 pub trait StepAddress: Send {
     fn address(&self) -> IpAddr;
-    /// Gives a container that was made and not started its link; `namespace` is the file of its network namespace.
+    /// Connects a container that is created but not started. `namespace` is the path of its network
+    /// namespace.
     ///
     /// # Errors
-    /// Says why it cannot have one.
+    /// Fails if the interface cannot be set up.
     fn attach(&mut self, container: ContainerId, namespace: PathBuf) -> BoxFuture<'_, Result<(), String>>;
 }

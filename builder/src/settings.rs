@@ -1,11 +1,11 @@
-//! An image's configuration as the store has it, and as Dockerfiles change it.
+//! Converts between the image store's `ImageConfig` and the Dockerfile crate's `ImageSettings`.
 //!
-//! The same values under two names, so that neither crate knows the other.
+//! The two types are separate so that neither crate depends on the other.
 
 use shoal_agent_runtime::image::{ImageConfig, ImageHealthcheck};
 use shoal_dockerfile::{HealthCheck, ImageSettings};
 
-pub(crate) fn of_image(config: ImageConfig) -> ImageSettings {
+pub(crate) fn image_settings(config: ImageConfig) -> ImageSettings {
     let env = config
         .env
         .iter()

@@ -1,20 +1,20 @@
-//! The steps of one stage: found in the cache, or carried out and kept.
+//! Executes the steps of one stage, or takes them from the build cache.
 //!
-//! Every step that changes files works on the files of the image below it, with room for changes that belong to a
-//! container of its own; what changed becomes a layer. RUN starts a program in that container, the others do not.
+//! Each step that changes files gets a temporary container snapshot on top of the previous image, and its
+//! changes are committed as a layer. Only RUN starts a process in it.
 
 use crate::{
-    build::{BuildEvent, Builder, chain},
-    copy::{self, Copying},
-    fetch::Fetched,
+    build::{BuildEvent, Builder, error_chain},
+    copy::{self, CopyOperation},
+    fetch::Downloads,
     fingerprint::fingerprint,
     network::StepAddress,
     tree,
 };
 use futures::StreamExt;
 use shoal_agent_runtime::{
-    ContainerSpec, LogFilter, LogQuery, LogStream, Mount, MountKind, Network, OwnContainer, PinnedImage,
-    building::{HistoryStep, Kept, Layered, WorkDirectory},
+    ContainerSpec, InternalContainer, LogFilter, LogQuery, LogStream, Mount, MountKind, Network, PinnedImage,
+    building::{CommittedImage, HistoryStep, ImageRecipe, WorkDirectory},
     image::Digest,
 };
 use shoal_dockerfile::{Action, Copy, Error, Key, MakeDirectory, Run, Script, Source, StageSettings, Step};
@@ -24,8 +24,8 @@ use std::{
     path::PathBuf,
 };
 
-/// What the runtime mounts in every container, without a slash in front.
-const MOUNTED: [&str; 6] = [
+/// The mount points that the runtime adds to every container, without a leading slash.
+const RUNTIME_MOUNTS: [&str; 6] = [
     "proc",
     "sys",
     "dev",
@@ -34,18 +34,18 @@ const MOUNTED: [&str; 6] = [
     "etc/resolv.conf",
 ];
 
-/// A stage as far as it is built.
+/// The state of a stage after the steps so far.
 #[derive(Clone, Debug)]
 pub(crate) struct BuiltStage {
-    /// Has all files so far.
+    /// The image with the files so far.
     pub(crate) image: Digest,
     pub(crate) key: Key,
     pub(crate) settings: StageSettings,
     pub(crate) history: Vec<HistoryStep>,
-    /// The image whose history comes before.
-    pub(crate) history_of: Option<Digest>,
-    /// Steps that only change settings, which nobody was told of yet.
-    pub(crate) untold: Vec<String>,
+    /// The image whose history precedes `history`.
+    pub(crate) history_base: Option<Digest>,
+    /// Status lines of settings-only steps that have not been reported yet.
+    pub(crate) unreported: Vec<String>,
 }
 
 pub(crate) struct StageBuilder<'a> {
@@ -58,11 +58,11 @@ pub(crate) struct StageBuilder<'a> {
 impl StageBuilder<'_> {
     pub(crate) async fn step(&mut self, step: Step) -> Result<(), Error> {
         let line = step.line;
-        let done = self.carry_out(step).await;
-        done.map_err(|problem| self.builder.plan.error(line, problem))
+        let result = self.execute(step).await;
+        result.map_err(|problem| self.builder.plan.error(line, problem))
     }
 
-    async fn carry_out(&mut self, mut step: Step) -> Result<(), String> {
+    async fn execute(&mut self, mut step: Step) -> Result<(), String> {
         if let Action::Run(run) = &mut step.action {
             run.hosts.clone_from(&self.builder.spec.hosts);
             if run.network.is_empty() {
@@ -71,16 +71,16 @@ impl StageBuilder<'_> {
         }
         let name = self.builder.plan.name(self.stage);
         let first_line = step.text.lines().next().unwrap_or_default();
-        let said = format!("[{name}] {first_line}");
+        let status = format!("[{name}] {first_line}");
         if step.action == Action::Configure {
-            self.built.untold.push(said);
-            self.remember(step.created_by, false);
+            self.built.unreported.push(status);
+            self.push_history(step.created_by, false);
             return Ok(());
         }
         if let Action::Copy(copy) = &mut step.action {
             self.pin_repositories(copy).await?;
         }
-        // What a checksum vouches for is fetched only if the step is carried out.
+        // With a checksum, the download is needed only on a cache miss.
         let fetched = match &step.action {
             Action::Copy(copy) if copy.checksum.is_none() => self.fetch(copy).await?,
             _ => None,
@@ -90,88 +90,91 @@ impl StageBuilder<'_> {
         let cached = match self.builder.spec.no_cache {
             true => None,
             false => images
-                .step(&key.to_string())
+                .cached_step(&key.to_string())
                 .await
-                .map_err(|error| chain(&error))?,
+                .map_err(|error| error_chain(&error))?,
         };
-        // An earlier build had the same settings if it got as far as this step.
+        // If this step is cached, the settings steps before it were part of the earlier build too.
         self.builder
-            .tell_settings(&mut self.built, cached.is_some())
+            .report_settings_steps(&mut self.built, cached.is_some())
             .await;
         if let Some(image) = cached {
-            self.builder.say(format!("{said} (cached)")).await;
+            self.builder.send_status(format!("{status} (cached)")).await;
             let layers =
                 |image: Digest| async move { images.diff_ids(&image).await.map(|layers| layers.len()) };
             let before = layers(self.built.image.clone())
                 .await
-                .map_err(|error| chain(&error))?;
-            let after = layers(image.clone()).await.map_err(|error| chain(&error))?;
+                .map_err(|error| error_chain(&error))?;
+            let after = layers(image.clone()).await.map_err(|error| error_chain(&error))?;
             self.built.image = image;
             self.built.key = key;
-            self.remember(step.created_by, after > before);
+            self.push_history(step.created_by, after > before);
             return Ok(());
         }
-        self.builder.say(said).await;
-        let container = self.builder.runtime.own_container();
-        let kept = self.change((&step.action, fetched), &key, &container).await;
-        // Before anybody hears how it went, nothing is left of it.
+        self.builder.send_status(status).await;
+        let container = self.builder.runtime.internal_container();
+        let committed = self
+            .execute_and_commit((&step.action, fetched), &key, &container)
+            .await;
+        // Remove the container before reporting the result, even on failure.
         let removed = container.remove().await;
-        let kept = kept?;
-        removed.map_err(|error| chain(&error))?;
-        self.built.image = kept.digest;
+        let committed = committed?;
+        removed.map_err(|error| error_chain(&error))?;
+        self.built.image = committed.digest;
         self.built.key = key;
-        self.remember(step.created_by, kept.layer);
+        self.push_history(step.created_by, committed.layer);
         Ok(())
     }
 
-    /// Does what the step says, in a container of its own, and keeps what changed.
-    async fn change(
+    /// Executes the action in `container` and commits the changes.
+    async fn execute_and_commit(
         &self,
-        (action, fetched): (&Action, Option<Fetched>),
+        (action, fetched): (&Action, Option<Downloads>),
         key: &Key,
-        container: &OwnContainer,
-    ) -> Result<Kept, String> {
+        container: &InternalContainer,
+    ) -> Result<CommittedImage, String> {
         let mounted = match action {
             Action::Run(run) => self.run(run, container).await?,
             Action::Copy(copy) => self.copy((copy, fetched), container).await?,
             Action::MakeDirectory(directory) => self.make_directory(directory, container).await?,
             Action::Configure => Vec::new(),
         };
-        let kept = self.builder.runtime.images().keep(Layered {
-            below: Some(self.built.image.clone()),
+        let committed = self.builder.runtime.images().commit_image(ImageRecipe {
+            base: Some(self.built.image.clone()),
             changes: Some(container.id().clone()),
             consume: true,
             mounted,
-            created: self.builder.epoch(),
+            created: self.builder.source_date_epoch(),
             clamp: true,
             key: Some(key.to_string()),
-            ..Layered::default()
+            ..ImageRecipe::default()
         });
-        kept.await.map_err(|error| chain(&error))
+        committed.await.map_err(|error| error_chain(&error))
     }
 
-    fn remember(&mut self, created_by: String, layer: bool) {
+    fn push_history(&mut self, created_by: String, layer: bool) {
         self.built.history.push(HistoryStep { created_by, layer });
     }
 
-    /// The key of what the step will make.
-    async fn key(&self, action: &Action, fetched: Option<&Fetched>) -> Result<Key, String> {
-        let below = &self.built.key;
+    /// Returns the cache key of the step's result.
+    async fn key(&self, action: &Action, fetched: Option<&Downloads>) -> Result<Key, String> {
+        let parent = &self.built.key;
         Ok(match action {
-            Action::Configure => *below,
-            Action::MakeDirectory(step) => below.make_directory(step),
-            Action::Run(step) => below.run(step, &self.mount_keys(step).await?),
+            Action::Configure => *parent,
+            Action::MakeDirectory(step) => parent.make_directory(step),
+            Action::Run(step) => parent.run(step, &self.mount_keys(step).await?),
             Action::Copy(step) => {
                 let sources = self
                     .source_key(&step.from, &step.sources, &step.options.exclude)
                     .await?;
-                let sources = fetched.map_or(sources, |fetched| sources.described(&fetched.digests));
-                below.copy(step, &sources)
+                let sources = fetched.map_or(sources, |fetched| sources.with_extra(&fetched.digests));
+                parent.copy(step, &sources)
             }
         })
     }
 
-    /// The key of files that a step reads. Those of the context count by what they are, never by their time.
+    /// Returns the cache key of the files that a step reads. Context files are keyed by content and metadata,
+    /// not by time.
     pub(crate) async fn source_key(
         &self,
         from: &Source,
@@ -182,32 +185,32 @@ impl StageBuilder<'_> {
             Source::Context => self.context_key(paths, exclude).await?,
             Source::Scratch => Key::scratch(),
             Source::Stage(stage) => self.done.get(stage).map_or_else(Key::scratch, |stage| stage.key),
-            Source::Image(name) => self.other_image(name).await?.key,
+            Source::Image(name) => self.source_image(name).await?.key,
         })
     }
 
     async fn context_key(&self, paths: &[String], exclude: &[String]) -> Result<Key, String> {
         let context = self.builder.context;
         let excluded = exclude.iter().map(|pattern| format!("--exclude={pattern}"));
-        let asked: Vec<String> = paths.iter().cloned().chain(excluded).collect();
-        if let Some(key) = context.known(&asked) {
+        let cache_paths: Vec<String> = paths.iter().cloned().chain(excluded).collect();
+        if let Some(key) = context.cached_key(&cache_paths) {
             return Ok(key);
         }
         let (directory, read) = (context.directory().await?, paths.to_vec());
-        let exclude = copy::excluded(exclude)?;
+        let exclude = copy::parse_excludes(exclude)?;
         let read = move || fingerprint(&tree::open_root(&directory)?, &read, &exclude);
         let key = tokio::task::spawn_blocking(read).await;
         let key = key.map_err(|error| error.to_string())??;
-        context.learn(&asked, key);
+        context.store_key(&cache_paths, key);
         Ok(key)
     }
 
-    async fn other_image(&self, name: &str) -> Result<BuiltStage, String> {
-        let found = self.builder.image(name, 0).await;
+    async fn source_image(&self, name: &str) -> Result<BuiltStage, String> {
+        let found = self.builder.base_image(name, 0).await;
         found.map_err(|error| error.message)
     }
 
-    pub(crate) async fn source(&self, from: &Source) -> Result<OwnedFd, String> {
+    pub(crate) async fn open_source(&self, from: &Source) -> Result<OwnedFd, String> {
         let image = match from {
             Source::Context => return tree::open_root(&self.builder.context.directory().await?),
             Source::Scratch => return Err("there are no files in scratch".to_owned()),
@@ -215,16 +218,16 @@ impl StageBuilder<'_> {
                 Some(stage) => stage.image.clone(),
                 None => return Err(format!("stage {stage} was not built")),
             },
-            Source::Image(name) => self.other_image(name).await?.image,
+            Source::Image(name) => self.source_image(name).await?.image,
         };
-        let files = self.builder.runtime.images().files(&image).await;
-        files.map_err(|error| chain(&error))
+        let files = self.builder.runtime.images().mount_read_only(&image).await;
+        files.map_err(|error| error_chain(&error))
     }
 
     async fn copy(
         &self,
-        (step, fetched): (&Copy, Option<Fetched>),
-        container: &OwnContainer,
+        (step, fetched): (&Copy, Option<Downloads>),
+        container: &InternalContainer,
     ) -> Result<Vec<PathBuf>, String> {
         let fetched = match fetched {
             Some(fetched) => Some(fetched),
@@ -232,28 +235,28 @@ impl StageBuilder<'_> {
         };
         let checkouts = self.check_out(step).await?;
         let images = self.builder.runtime.images().clone();
-        let source = self.source(&step.from).await?;
-        let changing = images.change(&self.built.image, container.id()).await;
-        let changing = changing.map_err(|error| chain(&error))?;
+        let source = self.open_source(&step.from).await?;
+        let writable = images.mount_writable(&self.built.image, container.id()).await;
+        let writable = writable.map_err(|error| error_chain(&error))?;
         let step = step.clone();
         let copied = tokio::task::spawn_blocking(move || {
-            let owner = tree::owner(changing.root(), &step.chown)?;
-            let copying = Copying {
+            let owner = tree::resolve_owner(writable.root(), &step.chown)?;
+            let operation = CopyOperation {
                 source: &source,
-                target: changing.root(),
+                target: writable.root(),
                 owner,
                 step: &step,
-                exclude: &copy::excluded(&step.options.exclude)?,
+                exclude: &copy::parse_excludes(&step.options.exclude)?,
                 images: &images,
             };
             if !step.sources.is_empty() || !step.files.is_empty() {
-                copy::copy(&copying)?;
+                copy::copy(&operation)?;
             }
             for checkout in &checkouts {
-                checkout.copy(&copying)?;
+                checkout.copy(&operation)?;
             }
             match fetched {
-                Some(fetched) => fetched.copy(&copying),
+                Some(fetched) => fetched.copy(&operation),
                 None => Ok(()),
             }
         });
@@ -264,32 +267,32 @@ impl StageBuilder<'_> {
     async fn make_directory(
         &self,
         step: &MakeDirectory,
-        container: &OwnContainer,
+        container: &InternalContainer,
     ) -> Result<Vec<PathBuf>, String> {
-        let changing = self
+        let writable = self
             .builder
             .runtime
             .images()
-            .change(&self.built.image, container.id())
+            .mount_writable(&self.built.image, container.id())
             .await;
-        let changing = changing.map_err(|error| chain(&error))?;
+        let writable = writable.map_err(|error| error_chain(&error))?;
         let step = step.clone();
-        let made = tokio::task::spawn_blocking(move || {
-            let owner = tree::owner(changing.root(), &step.user)?;
-            tree::make_directories(changing.root(), &step.path, owner).map(drop)
+        let result = tokio::task::spawn_blocking(move || {
+            let owner = tree::resolve_owner(writable.root(), &step.user)?;
+            tree::make_directories(writable.root(), &step.path, owner).map(drop)
         });
-        made.await.map_err(|error| error.to_string())??;
+        result.await.map_err(|error| error.to_string())??;
         Ok(Vec::new())
     }
 
-    /// Runs the program to its end; its container is left with what it changed.
-    async fn run(&self, step: &Run, container: &OwnContainer) -> Result<Vec<PathBuf>, String> {
+    /// Runs the step's program to completion. Returns the mount points to exclude from the layer.
+    async fn run(&self, step: &Run, container: &InternalContainer) -> Result<Vec<PathBuf>, String> {
         let runtime = self.builder.runtime;
         let image = PinnedImage {
             reference: self.builder.plan.name(self.stage),
             digest: self.built.image.to_string(),
         };
-        let address = self.address(step).await;
+        let address = self.reserve_address(step).await;
         let network = match (step.network.as_str(), &address) {
             ("host", _) => Network::Host,
             (_, Some(_)) => Network::Private,
@@ -303,62 +306,67 @@ impl StageBuilder<'_> {
         spec.workdir = Some(step.directory.clone());
         spec.user = Some(step.user.clone()).filter(|user| !user.is_empty());
         spec.mounts.extend(self.builder.spec.shm_bytes.map(shared_memory));
-        // All of it is held until the program has ended.
-        let held = self.mounts(step, &mut spec).await?;
+        // These must stay alive until the program has exited.
+        let resources = self.add_mounts(step, &mut spec).await?;
         let script = step
             .script
             .as_ref()
-            .map(|script| self.script(script, &mut spec))
+            .map(|script| self.mount_script(script, &mut spec))
             .transpose()?;
-        let created = runtime.create_with(spec, held.secrets.as_ref()).await;
-        created.map_err(|error| chain(&error))?;
-        let exit = self.exit(container, address).await?;
+        let created = runtime.create_with(spec, resources.secrets.as_ref()).await;
+        created.map_err(|error| error_chain(&error))?;
+        let exit = self.start_and_wait(container, address).await?;
         drop(script);
         if exit != 0 {
-            // In the words by which Docker's clients know it.
+            // Docker's clients match this text.
             let command = step.arguments.join(" ");
             return Err(format!(
                 "The command '{command}' returned a non-zero code: {exit}"
             ));
         }
-        Ok(MOUNTED.iter().map(PathBuf::from).chain(held.targets).collect())
+        Ok(RUNTIME_MOUNTS
+            .iter()
+            .map(PathBuf::from)
+            .chain(resources.targets)
+            .collect())
     }
 
-    /// An address for a step that is to have a way out.
-    async fn address(&self, step: &Run) -> Option<Box<dyn StepAddress>> {
+    /// Reserves an address if the step uses the default network.
+    async fn reserve_address(&self, step: &Run) -> Option<Box<dyn StepAddress>> {
         if !step.network.is_empty() {
             return None;
         }
         let Some(network) = self.builder.network else {
-            let text = "this node has no network for containers before it is in a cluster: the step runs without one";
-            self.builder.say(text.to_owned()).await;
+            let text = "this node has no container network until it is in a cluster: the step runs without a \
+                 network";
+            self.builder.send_status(text.to_owned()).await;
             return None;
         };
         Some(network.reserve().await)
     }
 
-    /// Gives the container its link, starts its program and waits for its end.
-    async fn exit(
+    /// Connects the container to the network, starts it and returns its exit code.
+    async fn start_and_wait(
         &self,
-        container: &OwnContainer,
+        container: &InternalContainer,
         mut address: Option<Box<dyn StepAddress>>,
     ) -> Result<i32, String> {
         let (runtime, id) = (self.builder.runtime, container.id());
         if let Some(address) = &mut address {
             let namespace = runtime.network_namespace(id).await;
-            let namespace = namespace.map_err(|error| chain(&error))?;
+            let namespace = namespace.map_err(|error| error_chain(&error))?;
             address.attach(id.clone(), namespace).await?;
         }
-        runtime.start(id).await.map_err(|error| chain(&error))?;
-        self.follow(container).await;
-        let exit = runtime.wait(id).await.map_err(|error| chain(&error))?;
+        runtime.start(id).await.map_err(|error| error_chain(&error))?;
+        self.forward_output(container).await;
+        let exit = runtime.wait(id).await.map_err(|error| error_chain(&error))?;
         Ok(exit.code)
     }
 
-    /// A here-document that is a program of its own, as an executable file of the container.
-    fn script(&self, script: &Script, spec: &mut ContainerSpec) -> Result<WorkDirectory, String> {
+    /// Mounts a here-document script into the container as an executable file.
+    fn mount_script(&self, script: &Script, spec: &mut ContainerSpec) -> Result<WorkDirectory, String> {
         let directory = self.builder.runtime.images().work_directory();
-        let directory = directory.map_err(|error| chain(&error))?;
+        let directory = directory.map_err(|error| error_chain(&error))?;
         let path = directory.path().join("script");
         std::fs::write(&path, &script.content)
             .and_then(|()| std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o755)))
@@ -373,8 +381,8 @@ impl StageBuilder<'_> {
         Ok(directory)
     }
 
-    /// Passes on what the program writes, until it has ended.
-    async fn follow(&self, container: &OwnContainer) {
+    /// Forwards the program's output until it exits.
+    async fn forward_output(&self, container: &InternalContainer) {
         let query = LogQuery {
             container: container.id().clone(),
             tail: None,
@@ -387,11 +395,11 @@ impl StageBuilder<'_> {
         };
         let mut records = std::pin::pin!(records);
         while let Some(record) = records.next().await {
-            // A part that was written faster than it was read is missing from the output, and from nothing else.
+            // If the reader falls behind, only the displayed output has a gap.
             if let Ok(record) = record {
                 let event = match record.stream {
-                    LogStream::Stderr => BuildEvent::Errors(record.text),
-                    LogStream::Stdout => BuildEvent::Output(record.text),
+                    LogStream::Stderr => BuildEvent::Stderr(record.text),
+                    LogStream::Stdout => BuildEvent::Stdout(record.text),
                 };
                 drop(self.builder.events.send(event).await);
             }
@@ -399,7 +407,7 @@ impl StageBuilder<'_> {
     }
 }
 
-/// `/dev/shm` of another size than every container has.
+/// Returns a `/dev/shm` mount of the given size.
 fn shared_memory(bytes: u64) -> Mount {
     Mount {
         kind: MountKind::Tmpfs,

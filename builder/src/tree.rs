@@ -1,6 +1,6 @@
-//! Files below a root that no name leads out of: every link is followed as a program in a container would find it.
+//! File access confined to a root directory: symlinks resolve as they would inside a container.
 //!
-//! Roots are the context, an image, or an image with room for changes.
+//! The root is the build context or a mounted image.
 
 use rustix::{
     fd::OwnedFd,
@@ -14,12 +14,15 @@ use std::{
     path::Path,
 };
 
-/// Who a file is to belong to; as its source has it if nobody is said.
+/// The owner for new files, or `None` to keep the source's.
 pub(crate) type Owner = Option<(Uid, Gid)>;
 
-/// What went wrong with a file.
-pub(crate) fn failed<'a>(what: &'a str, path: impl AsRef<Path> + 'a) -> impl FnOnce(Errno) -> String + 'a {
-    move |errno| format!("cannot {what} /{}: {errno}", path.as_ref().display())
+/// Returns a closure that formats an errno as a message about `path`.
+pub(crate) fn file_error<'a>(
+    action: &'a str,
+    path: impl AsRef<Path> + 'a,
+) -> impl FnOnce(Errno) -> String + 'a {
+    move |errno| format!("cannot {action} /{}: {errno}", path.as_ref().display())
 }
 
 pub(crate) fn open_root(path: &Path) -> Result<OwnedFd, String> {
@@ -28,7 +31,7 @@ pub(crate) fn open_root(path: &Path) -> Result<OwnedFd, String> {
         .map_err(|errno| format!("cannot open {}: {errno}", path.display()))
 }
 
-/// Opens a path from a root; empty for the root itself.
+/// Opens `path` within `root`. An empty path is the root itself.
 pub(crate) fn open(root: &OwnedFd, path: &Path, flags: OFlags) -> Result<OwnedFd, Errno> {
     let path = if path.as_os_str().is_empty() {
         Path::new(".")
@@ -43,8 +46,8 @@ pub(crate) fn open_directory(root: &OwnedFd, path: &Path) -> Result<OwnedFd, Err
     open(root, path, OFlags::RDONLY | OFlags::DIRECTORY)
 }
 
-/// The names in a directory, sorted.
-pub(crate) fn names(directory: &OwnedFd) -> Result<Vec<CString>, Errno> {
+/// Lists a directory, sorted.
+pub(crate) fn list_names(directory: &OwnedFd) -> Result<Vec<CString>, Errno> {
     let mut names = Vec::new();
     for entry in Dir::read_from(directory)? {
         let name = entry?.file_name().to_owned();
@@ -56,36 +59,37 @@ pub(crate) fn names(directory: &OwnedFd) -> Result<Vec<CString>, Errno> {
     Ok(names)
 }
 
-pub(crate) fn os(name: &CString) -> &OsStr {
+pub(crate) fn as_os_str(name: &CString) -> &OsStr {
     OsStr::from_bytes(name.to_bytes())
 }
 
-/// Makes the missing directories of an absolute path, and opens the last.
+/// Creates the missing directories of an absolute path and opens the last one.
 pub(crate) fn make_directories(root: &OwnedFd, path: &str, owner: Owner) -> Result<OwnedFd, String> {
-    let mut here = std::path::PathBuf::new();
-    let mut opened = open_directory(root, &here).map_err(failed("open", ""))?;
+    let mut current = std::path::PathBuf::new();
+    let mut opened = open_directory(root, &current).map_err(file_error("open", ""))?;
     for name in path.split('/').filter(|name| !name.is_empty()) {
-        here.push(name);
-        opened = match open_directory(root, &here) {
+        current.push(name);
+        opened = match open_directory(root, &current) {
             Err(Errno::NOENT) => {
                 rustix::fs::mkdirat(&opened, name, Mode::from_raw_mode(0o755))
-                    .map_err(failed("make", &here))?;
-                let made = open_directory(root, &here).map_err(failed("open", &here))?;
+                    .map_err(file_error("make", &current))?;
+                let created = open_directory(root, &current).map_err(file_error("open", &current))?;
                 let (uid, gid) = owner.unwrap_or((Uid::ROOT, Gid::ROOT));
-                rustix::fs::fchown(&made, Some(uid), Some(gid)).map_err(failed("set the owner of", &here))?;
-                // The mask of this process is no matter of the image.
-                rustix::fs::fchmod(&made, Mode::from_raw_mode(0o755))
-                    .map_err(failed("set the mode of", &here))?;
-                made
+                rustix::fs::fchown(&created, Some(uid), Some(gid))
+                    .map_err(file_error("set the owner of", &current))?;
+                // Set the mode explicitly so that it does not depend on the umask.
+                rustix::fs::fchmod(&created, Mode::from_raw_mode(0o755))
+                    .map_err(file_error("set the mode of", &current))?;
+                created
             }
-            other => other.map_err(failed("make the directory", &here))?,
+            other => other.map_err(file_error("make the directory", &current))?,
         };
     }
     Ok(opened)
 }
 
-/// The user that `--chown` or USER names, with the accounts of the image. A number alone is a group's too.
-pub(crate) fn owner(root: &OwnedFd, text: &str) -> Result<Owner, String> {
+/// Resolves `--chown` or USER against the image's accounts. A single number is both the UID and the GID.
+pub(crate) fn resolve_owner(root: &OwnedFd, text: &str) -> Result<Owner, String> {
     if text.is_empty() {
         return Ok(None);
     }
@@ -97,15 +101,15 @@ pub(crate) fn owner(root: &OwnedFd, text: &str) -> Result<Owner, String> {
             (user.uid, user.gid)
         }
     };
-    // The last number means nobody in the kernel, and would leave the owner as it is.
+    // `chown` treats `u32::MAX_BYTES` as "do not change".
     if uid == u32::MAX || gid == u32::MAX {
-        return Err(format!("{text} is no user"));
+        return Err(format!("{text} is not a valid user"));
     }
     Ok(Some((Uid::from_raw(uid), Gid::from_raw(gid))))
 }
 
-/// What a name in a directory is, links not followed.
-pub(crate) fn kind(directory: &OwnedFd, name: &CString) -> Result<(FileType, rustix::fs::Stat), Errno> {
+/// Returns the type and status of a directory entry without following symlinks.
+pub(crate) fn stat_entry(directory: &OwnedFd, name: &CString) -> Result<(FileType, rustix::fs::Stat), Errno> {
     let stat = rustix::fs::statat(directory, name, AtFlags::SYMLINK_NOFOLLOW)?;
     Ok((FileType::from_raw_mode(stat.st_mode), stat))
 }

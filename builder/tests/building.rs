@@ -1,6 +1,6 @@
-//! Builds on a runtime of their own: what an image has afterwards, what is found again, what a failure leaves.
+//! Integration tests of builds: image contents, caching and cleanup after failures.
 //!
-//! Need root, as all tests that make containers.
+//! Like all tests that create containers, they need root.
 
 #![expect(
     clippy::unwrap_used,
@@ -8,51 +8,48 @@
     reason = "a test fails by panicking"
 )]
 
-#[expect(
-    dead_code,
-    reason = "shared with the tests of the runtime, which need more of it"
-)]
+#[expect(dead_code, reason = "shared with the runtime's tests, which use more of it")]
 #[path = "../../agent-runtime/tests/runtime/world.rs"]
 mod world;
 
 use shoal_agent_runtime::image::Digest;
-use shoal_builder::{BuildEvent, BuildSpec, Builds, Built};
+use shoal_builder::{BuildEvent, BuildSpec, BuiltImage, ImageBuilder};
 use shoal_dockerfile::Error;
 use std::{collections::BTreeMap, fs, os::unix::fs::PermissionsExt, path::Path};
 use tokio::sync::mpsc;
 use world::World;
 
-struct Done {
-    result: Result<Built, Error>,
-    said: Vec<String>,
+struct BuildOutcome {
+    result: Result<BuiltImage, Error>,
+    statuses: Vec<String>,
     output: String,
 }
 
-async fn run(world: &World, context: &Path, dockerfile: &str, spec: BuildSpec) -> Done {
+async fn run(world: &World, context: &Path, dockerfile: &str, spec: BuildSpec) -> BuildOutcome {
     let spec = BuildSpec {
         file: "Dockerfile".to_owned(),
         dockerfile: dockerfile.as_bytes().to_vec(),
         ..spec
     };
     let (sender, mut events) = mpsc::channel(16);
-    let (mut said, mut output) = (Vec::new(), Vec::new());
+    let (mut statuses, mut output) = (Vec::new(), Vec::new());
     let listening = async {
         while let Some(event) = events.recv().await {
             match event {
-                BuildEvent::Status(text) => said.push(text),
-                BuildEvent::Output(bytes) | BuildEvent::Errors(bytes) => output.extend(bytes),
+                BuildEvent::Status(text) => statuses.push(text),
+                BuildEvent::Stdout(bytes) | BuildEvent::Stderr(bytes) => output.extend(bytes),
             }
         }
     };
     let context = context.to_owned();
-    let builds = Builds {
+    let builds = ImageBuilder {
         runtime: &world.runtime,
         network: None,
     };
     let (result, ()) = tokio::join!(builds.build(&spec, &context, sender), listening);
-    Done {
+    BuildOutcome {
         result,
-        said,
+        statuses,
         output: String::from_utf8(output).unwrap(),
     }
 }
@@ -66,22 +63,22 @@ fn named(name: &str) -> BuildSpec {
 
 fn context() -> tempfile::TempDir {
     let context = tempfile::tempdir().unwrap();
-    let place = |name: &str| context.path().join(name);
-    fs::create_dir_all(place("src/deep")).unwrap();
+    let path = |name: &str| context.path().join(name);
+    fs::create_dir_all(path("src/deep")).unwrap();
     for (name, content) in [
         ("a.txt", "one"),
         ("root.tar.xz", "no archive"),
         ("src/b.txt", "two"),
         ("src/deep/c.sh", "echo three"),
     ] {
-        fs::write(place(name), content).unwrap();
-        fs::set_permissions(place(name), fs::Permissions::from_mode(0o644)).unwrap();
+        fs::write(path(name), content).unwrap();
+        fs::set_permissions(path(name), fs::Permissions::from_mode(0o644)).unwrap();
     }
     context
 }
 
-/// What a shell prints in a container of an image.
-async fn printed(world: &World, image: &Digest, script: &str) -> String {
+/// Runs a shell script in a container of `image` and returns its output.
+async fn script_output(world: &World, image: &Digest, script: &str) -> String {
     let mut spec = world.spec(&[]);
     spec.image.digest = image.to_string();
     spec.entrypoint = Some(["sh", "-c", script].map(str::to_owned).to_vec());
@@ -113,7 +110,7 @@ CMD ["cat", "/etc/conf"]
 "#;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_build_has_what_its_steps_made_and_is_found_again() {
+async fn multi_stage_build_succeeds_and_is_cached() {
     let (world, context) = (World::new().await, context());
     let first = run(&world, context.path(), STAGES, named("app:1")).await;
     let built = first.result.unwrap();
@@ -123,7 +120,7 @@ async fn a_build_has_what_its_steps_made_and_is_found_again() {
         first.output
     );
     let script = "cat /copied/all /copied/hard; readlink /copied/link; ls -ln /copied/all; cat /bin/deep/c.sh; id; cat /etc/conf";
-    let text = printed(&world, &built.digest, script).await;
+    let text = script_output(&world, &built.digest, script).await;
     assert!(text.starts_with("onetwoonetwoall\n-rw-------"), "{text}");
     assert!(text.contains("1000     77"), "{text}");
     assert!(
@@ -137,14 +134,14 @@ async fn a_build_has_what_its_steps_made_and_is_found_again() {
     assert!(details.config.exposed_ports.contains("80/tcp") && details.config.user == "user");
     assert_eq!(details.root_fs.layers.len(), 4);
 
-    // A file that was only touched is the same file.
+    // Changing only a file's time does not invalidate the cache.
     fs::write(context.path().join("a.txt"), "one").unwrap();
     let again = run(&world, context.path(), STAGES, named("app:2")).await;
-    assert!(again.output.is_empty(), "{:?}", again.said);
+    assert!(again.output.is_empty(), "{:?}", again.statuses);
     assert_eq!(
         again.result.unwrap(),
         built,
-        "the time of its making is that of the first"
+        "a cached build should keep the original creation time"
     );
     assert_eq!(images.inspect("app:2").await.unwrap().id, built.id);
     let labelled = BuildSpec {
@@ -159,20 +156,20 @@ async fn a_build_has_what_its_steps_made_and_is_found_again() {
     assert_eq!(images.inspect("app:3").await.unwrap().config.labels["a"], "c");
     fs::write(context.path().join("a.txt"), "other").unwrap();
     let changed = run(&world, context.path(), STAGES, named("app:3")).await;
-    assert!(changed.output.starts_with("hello\n"), "{:?}", changed.said);
+    assert!(changed.output.starts_with("hello\n"), "{:?}", changed.statuses);
 
-    // What the first stage removed and replaced is removed and replaced for its next steps.
+    // Deletions and replacements in the first stage carry over to its image.
     let target = BuildSpec {
         target: Some("build".to_owned()),
         ..BuildSpec::default()
     };
     let built = run(&world, context.path(), STAGES, target).await.result.unwrap();
-    let text = printed(&world, &built.digest, "ls /etc/group 2> /dev/null || ls /root").await;
+    let text = script_output(&world, &built.digest, "ls /etc/group 2> /dev/null || ls /root").await;
     assert_eq!(text, "file\n");
     assert_eq!(world.remains(), Vec::<String>::new());
 }
 
-/// An archive with the file `inside`, compressed by xz and by bzip2.
+/// An archive that contains the file `inside`, compressed with xz and with bzip2.
 #[rustfmt::skip]
 const XZ: &[u8] = &[
     0xfd, 0x37, 0x7a, 0x58, 0x5a, 0x00, 0x00, 0x04, 0xe6, 0xd6, 0xb4, 0x46, 0x02, 0x00, 0x21, 0x01, 0x10, 0x00,
@@ -194,7 +191,7 @@ const BZIP2: &[u8] = &[
     0xc2, 0x84, 0x84, 0xa8, 0x41, 0x97, 0x10,
 ];
 
-const CHOSEN: &str = "FROM busybox:test
+const COPY_OPTIONS: &str = "FROM busybox:test
 COPY --exclude=*.txt --exclude=deep/*.sh src /without/
 COPY --exclude=* --exclude=!b.txt src /only/
 COPY --parents src/deep/c.sh src/./deep a.txt /with/
@@ -203,13 +200,13 @@ ADD --unpack=false archive.xz /whole
 ";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn steps_take_the_files_that_they_name_and_unpack_archives() {
+async fn copy_filters_files_and_add_unpacks_archives() {
     let (world, context) = (World::new().await, context());
     fs::write(context.path().join("archive.xz"), XZ).unwrap();
     fs::write(context.path().join("archive.bz2"), BZIP2).unwrap();
-    let first = run(&world, context.path(), CHOSEN, BuildSpec::default()).await;
+    let first = run(&world, context.path(), COPY_OPTIONS, BuildSpec::default()).await;
     let built = first.result.unwrap();
-    let text = printed(
+    let text = script_output(
         &world,
         &built.digest,
         "cd / && find without only with unpacked -type f | sort; wc -c < /whole",
@@ -224,18 +221,18 @@ async fn steps_take_the_files_that_they_name_and_unpack_archives() {
         "128",
     ];
     assert_eq!(text.split_whitespace().collect::<Vec<_>>(), expect);
-    // What a step leaves out is not its business.
+    // Changing an excluded file does not invalidate the step.
     fs::write(context.path().join("src/b.txt"), "changed").unwrap();
-    let again = run(&world, context.path(), CHOSEN, BuildSpec::default()).await;
-    let said = again.said.join("\n");
+    let again = run(&world, context.path(), COPY_OPTIONS, BuildSpec::default()).await;
+    let status_text = again.statuses.join("\n");
     assert!(
-        said.contains("src /without/ (cached)") && said.contains("src /only/\n"),
-        "{said}"
+        status_text.contains("src /without/ (cached)") && status_text.contains("src /only/\n"),
+        "{status_text}"
     );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_step_that_fails_is_named_and_leaves_nothing() {
+async fn failed_step_names_line_and_leaves_nothing() {
     let (world, context) = (World::new().await, context());
     for (dockerfile, expect) in [
         (
@@ -276,7 +273,7 @@ async fn a_step_that_fails_is_named_and_leaves_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_same_build_is_the_same_image() {
+async fn build_is_reproducible_with_source_date_epoch() {
     let (world, context) = (World::new().await, context());
     let spec = BuildSpec {
         no_cache: true,
@@ -296,7 +293,7 @@ async fn the_same_build_is_the_same_image() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_is_mounted_is_seen_by_its_step_and_in_no_layer() {
+async fn mounts_are_visible_to_step_but_not_in_layer() {
     let (world, context) = (World::new().await, context());
     let dockerfile = "FROM busybox:test AS other\nRUN echo other > /file\nFROM busybox:test\n\
         RUN --mount=type=cache,target=/cache,id=c --mount=source=src,target=/src --mount=type=tmpfs,target=/mem \
@@ -310,7 +307,7 @@ async fn what_is_mounted_is_seen_by_its_step_and_in_no_layer() {
         let done = run(&world, context.path(), dockerfile, spec).await;
         let built = done.result.unwrap();
         assert_eq!(done.output, format!("twoother\n{lines}\n"));
-        let text = printed(
+        let text = script_output(
             &world,
             &built.digest,
             "ls -d /cache /src /mem /other /kept 2> /dev/null; true",
@@ -328,14 +325,14 @@ async fn what_is_mounted_is_seen_by_its_step_and_in_no_layer() {
     let done = run(&world, context.path(), dockerfile, secret).await;
     let built = done.result.unwrap();
     assert_eq!(done.output, "hunter2 hunter2\nkey\n");
-    let text = printed(&world, &built.digest, "ls /run/secrets 2> /dev/null; echo $KEY").await;
+    let text = script_output(&world, &built.digest, "ls /run/secrets 2> /dev/null; echo $KEY").await;
     assert_eq!(text, "\n");
     let volumes = world.runtime.volumes().list().await.unwrap();
     assert_eq!(volumes.len(), 1);
     assert_eq!(volumes[0].labels["shoal.build.cache"], "c");
 }
 
-/// Answers each request on a port of its own with the same file; its address.
+/// Starts an HTTP server that serves `content` as `/file.txt`. Returns its URL.
 fn serve(content: &'static str) -> String {
     use std::io::{BufRead, BufReader, Write};
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
@@ -344,26 +341,26 @@ fn serve(content: &'static str) -> String {
         for stream in listener.incoming() {
             let mut stream = stream.unwrap();
             let lines = BufReader::new(stream.try_clone().unwrap()).lines();
-            let asked: Vec<String> = lines
+            let request: Vec<String> = lines
                 .map_while(Result::ok)
                 .take_while(|line| !line.is_empty())
                 .collect();
-            let status = match asked[0].contains("/file.txt") {
+            let status = match request[0].contains("/file.txt") {
                 true => "200 OK\r\nLast-Modified: Wed, 21 Oct 2015 07:28:00 GMT",
                 false => "404 Not Found",
             };
             let length = content.len();
-            let answer = format!(
+            let response = format!(
                 "HTTP/1.1 {status}\r\nContent-Length: {length}\r\nConnection: close\r\n\r\n{content}"
             );
-            stream.write_all(answer.as_bytes()).unwrap();
+            stream.write_all(response.as_bytes()).unwrap();
         }
     });
     format!("http://{address}")
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_file_of_the_web_is_added_as_it_is() {
+async fn add_downloads_url() {
     let (world, context) = (World::new().await, context());
     let server = serve("hello");
     let sum = "sha256:2cf24dba5fb0a30e26e83b2ac5b9e29e1b161e5c1fa7425e73043362938b9824";
@@ -372,7 +369,7 @@ async fn a_file_of_the_web_is_added_as_it_is() {
     );
     let done = run(&world, context.path(), &dockerfile, BuildSpec::default()).await;
     let built = done.result.unwrap();
-    let text = printed(
+    let text = script_output(
         &world,
         &built.digest,
         "cat /added/* /one; stat -c %a-%Y /added/file.txt /one",
@@ -381,14 +378,19 @@ async fn a_file_of_the_web_is_added_as_it_is() {
     assert_eq!(text, "onehellohello644-1445412480\n600-1445412480\n");
     let again = run(&world, context.path(), &dockerfile, BuildSpec::default()).await;
     let fetched = again
-        .said
+        .statuses
         .iter()
-        .filter(|said| said.starts_with("fetching"))
+        .filter(|status| status.starts_with("fetching"))
         .count();
-    assert_eq!((again.result.unwrap(), fetched), (built, 1), "{:?}", again.said);
+    assert_eq!(
+        (again.result.unwrap(), fetched),
+        (built, 1),
+        "{:?}",
+        again.statuses
+    );
     for (line, expect) in [
         (format!("ADD {server}/other /"), "Dockerfile:2: "),
-        (format!("ADD {server}/ /"), "is no address of a file"),
+        (format!("ADD {server}/ /"), "is not the URL of a file"),
         (
             format!("ADD --checksum={} {server}/file.txt /", sum.replace("2cf", "3cf")),
             "has the checksum sha256:2cf24",
@@ -406,8 +408,8 @@ async fn a_file_of_the_web_is_added_as_it_is() {
     assert_eq!(world.remains(), Vec::<String>::new());
 }
 
-/// Runs a script that makes or changes repositories in this directory.
-fn in_repositories(directory: &Path, script: &str) -> String {
+/// Runs a shell script in `directory` with an isolated git configuration.
+fn run_git_script(directory: &Path, script: &str) -> String {
     let output = std::process::Command::new("sh")
         .args(["-ec", script])
         .current_dir(directory)
@@ -419,7 +421,7 @@ fn in_repositories(directory: &Path, script: &str) -> String {
     String::from_utf8(output.stdout).unwrap().trim().to_owned()
 }
 
-/// Serves the repositories of a directory on a port of its own; its address.
+/// Serves the repositories in `directory` with `git daemon`. Returns the base URL.
 fn serve_repositories(directory: &Path) -> String {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
@@ -444,16 +446,17 @@ fn serve_repositories(directory: &Path) -> String {
     format!("git://{address}")
 }
 
-/// `app` has the submodule `lib` and the tag `v1`, one commit behind `main`. Prints the commit of `v1`.
+/// Creates `app`, with the submodule `lib` and the tag `v1` one commit behind `main`. Prints the commit of
+/// `v1`.
 const REPOSITORIES: &str = "git init -qb main lib; cd lib; echo lib > file; git add .; git commit -qm lib; cd ..
 git init -qb main app; cd app; mkdir docs; echo one > docs/page; echo true > run; chmod 755 run
 git -c protocol.file.allow=always submodule -q add ../lib lib; git add .; git commit -qm one; git tag -am v1 v1
 git rev-parse HEAD; echo two > docs/page; git commit -qam two";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_repository_is_added_and_fetched_again_when_its_branch_moves() {
+async fn add_fetches_repository_again_when_branch_moves() {
     let (world, context) = (World::new().await, context());
-    let first = in_repositories(context.path(), REPOSITORIES);
+    let first = run_git_script(context.path(), REPOSITORIES);
     let app = format!("{}/app", serve_repositories(context.path()));
     let dockerfile = format!(
         "FROM busybox:test\nARG URL={app}\nADD --keep-git-dir --checksum={} $URL#v1 /tag\n\
@@ -462,7 +465,10 @@ async fn a_repository_is_added_and_fetched_again_when_its_branch_moves() {
     );
     let build = async || {
         let done = run(&world, context.path(), &dockerfile, BuildSpec::default()).await;
-        let fetched = done.said.iter().filter(|said| said.starts_with("fetching"));
+        let fetched = done
+            .statuses
+            .iter()
+            .filter(|status| status.starts_with("fetching"));
         (fetched.count(), done.result.unwrap())
     };
     let (fetched, built) = build().await;
@@ -470,23 +476,23 @@ async fn a_repository_is_added_and_fetched_again_when_its_branch_moves() {
     let script = "cat /tag/docs/page /commit/page /head/docs/page /head/lib/file /tag/.git/HEAD; \
         ls /tag/.git/refs/tags; stat -c %a-%u /head/run /head/docs/page; find /head /commit -name .git";
     assert_eq!(
-        printed(&world, &built.digest, script).await,
+        script_output(&world, &built.digest, script).await,
         format!("one\none\ntwo\nlib\n{first}\nv1\n755-7\n644-7\n")
     );
     assert_eq!(build().await, (0, built));
-    in_repositories(
+    run_git_script(
         context.path(),
         "cd app; echo three > docs/page; git commit -qam three",
     );
     let (fetched, built) = build().await;
     assert_eq!(fetched, 1);
     assert_eq!(
-        printed(&world, &built.digest, "cat /head/docs/page").await,
+        script_output(&world, &built.digest, "cat /head/docs/page").await,
         "three\n"
     );
 
     let local = "cd app; git checkout -qb local; git config -f .gitmodules submodule.lib.url $PWD/../lib; git commit -qam local";
-    in_repositories(context.path(), local);
+    run_git_script(context.path(), local);
     for (source, expect) in [
         (format!("{app}#nosuch"), "has no branch or tag nosuch"),
         (format!("{app}#main:nosuch"), "has no directory nosuch"),

@@ -76,7 +76,7 @@ impl ComposeArgs {
             files,
             project_dir,
             name: name.given.map(str::to_owned),
-            name_otherwise: name.otherwise.map(str::to_owned),
+            default_name: name.otherwise.map(str::to_owned),
             // A variable that is no text cannot be put into a text.
             environment: env::vars_os()
                 .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))

@@ -1,39 +1,42 @@
-//! Chains of names that may come back to themselves: services that extend each other, files that include each other.
+//! Detects cycles and overlong chains of references, such as `extends` and `include`.
 //!
-//! Every member of a circle finds it, and one of them names it.
+//! Every member of a cycle detects it, but only one reports it.
 
-/// Longest chain; the longest known has 4.
-const MAX_CHAIN: usize = 16;
+/// Maximum chain length. The longest seen in practice is 4.
+const MAX_CHAIN_LENGTH: usize = 16;
 
-/// How a chain goes on.
+/// The result of checking the next step of a chain.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Next {
-    Fine,
-    /// A message, unless another member of the circle gives it.
-    Refused(Option<String>),
+pub(crate) enum StepCheck {
+    Allowed,
+    /// An error message, or `None` if another member of the cycle reports it.
+    Rejected(Option<String>),
 }
 
-/// May `step` follow on `chain`?
-pub(crate) fn next(chain: &[impl AsRef<str>], step: &str) -> Next {
+/// Checks whether `step` may be appended to `chain`.
+pub(crate) fn check_step(chain: &[impl AsRef<str>], step: &str) -> StepCheck {
     let Some(begin) = chain.iter().position(|name| name.as_ref() == step) else {
-        return match chain.len() < MAX_CHAIN {
-            true => Next::Fine,
-            false => Next::Refused(Some(format!("a chain of more than {MAX_CHAIN} ends here"))),
+        return match chain.len() < MAX_CHAIN_LENGTH {
+            true => StepCheck::Allowed,
+            false => StepCheck::Rejected(Some(format!(
+                "the chain of references is longer than {MAX_CHAIN_LENGTH}"
+            ))),
         };
     };
-    let circle: Vec<&str> = chain[begin..].iter().map(AsRef::as_ref).collect();
-    let speaks = circle.iter().min() == Some(&step);
-    Next::Refused(speaks.then(|| format!("a circle without an end: {}, {step}", circle.join(", "))))
+    let cycle: Vec<&str> = chain[begin..].iter().map(AsRef::as_ref).collect();
+    let is_reporter = cycle.iter().min() == Some(&step);
+    StepCheck::Rejected(is_reporter.then(|| format!("circular reference: {}, {step}", cycle.join(", "))))
 }
 
-/// Returns why `step` may not follow on `chain`, for a caller that visits each name once and so finds a circle once.
-pub(crate) fn refusal(chain: &[&str], step: &str) -> Option<String> {
-    match next(chain, step) {
-        Next::Fine => None,
-        Next::Refused(Some(message)) => Some(message),
-        Next::Refused(None) => {
-            let circle: Vec<&str> = chain.iter().copied().skip_while(|name| *name != step).collect();
-            Some(format!("a circle without an end: {}, {step}", circle.join(", ")))
+/// Like [`check_step`], but always returns the error message. For callers that visit each name once, and so
+/// find each cycle once.
+pub(crate) fn step_error(chain: &[&str], step: &str) -> Option<String> {
+    match check_step(chain, step) {
+        StepCheck::Allowed => None,
+        StepCheck::Rejected(Some(message)) => Some(message),
+        StepCheck::Rejected(None) => {
+            let cycle: Vec<&str> = chain.iter().copied().skip_while(|name| *name != step).collect();
+            Some(format!("circular reference: {}, {step}", cycle.join(", ")))
         }
     }
 }
@@ -43,13 +46,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_member_names_a_circle() {
-        assert_eq!(next(&["a"], "b"), Next::Fine);
-        let named = Next::Refused(Some("a circle without an end: a, b, a".to_owned()));
-        assert_eq!(next(&["a", "b"], "a"), named);
-        assert_eq!(next(&["x", "a", "b"], "a"), named);
-        assert_eq!(next(&["b", "a"], "b"), Next::Refused(None));
-        let long: Vec<String> = (0..MAX_CHAIN).map(|n| n.to_string()).collect();
-        assert!(matches!(next(&long, "x"), Next::Refused(Some(_))));
+    fn only_one_member_reports_a_cycle() {
+        assert_eq!(check_step(&["a"], "b"), StepCheck::Allowed);
+        let named = StepCheck::Rejected(Some("circular reference: a, b, a".to_owned()));
+        assert_eq!(check_step(&["a", "b"], "a"), named);
+        assert_eq!(check_step(&["x", "a", "b"], "a"), named);
+        assert_eq!(check_step(&["b", "a"], "b"), StepCheck::Rejected(None));
+        let long: Vec<String> = (0..MAX_CHAIN_LENGTH).map(|n| n.to_string()).collect();
+        assert!(matches!(check_step(&long, "x"), StepCheck::Rejected(Some(_))));
     }
 }

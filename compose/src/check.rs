@@ -1,22 +1,21 @@
-//! The managers' own checks, run on what was read, with their fields turned back into lines of the file.
+//! Runs the managers' validation on the loaded stack and maps each error back to the Compose file.
 //!
-//! A manager would refuse the same with the path of a spec's field; here the user gets the key that he
-//! wrote and its place.
+//! A manager would report the same errors by spec field. Here the user sees the key and its location instead.
 
 use crate::{
     report::Report,
-    tree::{At, Node, Value},
+    tree::{Location, Node, Value},
 };
 use shoal_core::{model::StackSpec, validate};
 
-/// Faults that are located in the file; each takes a search through its services.
-const MAX_FAULTS: usize = 200;
+/// Maximum errors to report, since locating each one searches the services.
+const MAX_ERRORS: usize = 200;
 
-/// Reports every fault of the stack at the key it comes from.
+/// Reports each validation error at the key that caused it.
 pub(crate) fn check(report: &mut Report, stack: &StackSpec, tree: &Node) {
-    for fault in validate::stack(stack).into_iter().take(MAX_FAULTS) {
-        let (at, path) = place(tree, &with_names(stack, &fault.field));
-        // What could not be read has a message already, and what follows from that needs none.
+    for fault in validate::stack(stack).into_iter().take(MAX_ERRORS) {
+        let (at, path) = locate(tree, &with_network_name(stack, &fault.field));
+        // Skip follow-up errors for values that already failed to parse.
         if report.has_error_within(&path) || is_incomplete(tree, &fault.field) {
             continue;
         }
@@ -29,14 +28,14 @@ pub(crate) fn check(report: &mut Report, stack: &StackSpec, tree: &Node) {
     }
 }
 
-/// Could the service not be extended? The key is gone otherwise.
+/// Returns whether the field's service failed to resolve `extends`, which removes the key on success.
 fn is_incomplete(tree: &Node, field: &str) -> bool {
-    let service = in_service(tree, field).and_then(|(name, _)| tree.get("services")?.get(name));
+    let service = split_service_field(tree, field).and_then(|(name, _)| tree.get("services")?.get(name));
     service.is_some_and(|service| service.get("extends").is_some())
 }
 
-/// Fields of a service's spec, and the keys of the file that set them; the first that is there counts.
-const KEYS: &[(&str, &[&str])] = &[
+/// Maps service spec fields to the Compose keys that set them. The first key present is used.
+const SERVICE_KEYS: &[(&str, &[&str])] = &[
     ("update", &["deploy.update_config"]),
     ("rollback", &["deploy.rollback_config"]),
     ("depends_on", &["depends_on"]),
@@ -99,8 +98,9 @@ const KEYS: &[(&str, &[&str])] = &[
     ("task.container", &[""]),
 ];
 
-/// A service's networks are in another order than in the file, and named there.
-fn with_names(stack: &StackSpec, field: &str) -> String {
+/// Replaces a network index in `field` with the network's name, because the spec orders networks differently
+/// from the file.
+fn with_network_name(stack: &StackSpec, field: &str) -> String {
     let named = || {
         let (service, rest) = field.strip_prefix("services.")?.split_once(".task.networks[")?;
         let (index, rest) = rest.split_once(']')?;
@@ -111,25 +111,25 @@ fn with_names(stack: &StackSpec, field: &str) -> String {
     named().unwrap_or_else(|| field.to_owned())
 }
 
-/// Fields of a network's spec that the file writes elsewhere.
+/// Network spec fields that have a different path in the file.
 const NETWORK_KEYS: &[(&str, &str)] = &[(".subnets", ".ipam.config"), (".options", ".driver_opts")];
 
-/// The place of a spec's field in the file, and its path there.
-fn place(tree: &Node, field: &str) -> (At, String) {
-    let Some((name, inner)) = in_service(tree, field) else {
+/// Returns the location and key path in the file for a spec field.
+fn locate(tree: &Node, field: &str) -> (Location, String) {
+    let Some((name, inner)) = split_service_field(tree, field) else {
         let moved = NETWORK_KEYS.iter().find_map(|(spec, key)| {
             let (network, rest) = field.split_once(spec)?;
             Some(format!("{network}{key}{rest}"))
         });
-        return deepest(tree, "", moved.as_deref().unwrap_or(field));
+        return deepest_match(tree, "", moved.as_deref().unwrap_or(field));
     };
     let service = format!("services.{name}");
-    let Some((spec, keys)) = KEYS.iter().find(|(spec, _)| {
+    let Some((spec, keys)) = SERVICE_KEYS.iter().find(|(spec, _)| {
         inner
             .strip_prefix(spec)
             .is_some_and(|tail| tail.is_empty() || tail.starts_with(['.', '[']))
     }) else {
-        return deepest(tree, &service, "");
+        return deepest_match(tree, &service, "");
     };
     let tail = inner[spec.len()..].trim_start_matches('.');
     let found = keys
@@ -137,25 +137,25 @@ fn place(tree: &Node, field: &str) -> (At, String) {
         .map(|key| {
             (
                 format!("{service}.{key}"),
-                deepest(tree, &service, &format!("{key}.{tail}")),
+                deepest_match(tree, &service, &format!("{key}.{tail}")),
             )
         })
-        .find(|(wanted, (_, path))| path.starts_with(wanted.trim_end_matches('.')) && *path != service)
+        .find(|(key_path, (_, path))| path.starts_with(key_path.trim_end_matches('.')) && *path != service)
         .map(|(_, found)| found);
-    found.unwrap_or_else(|| deepest(tree, &service, ""))
+    found.unwrap_or_else(|| deepest_match(tree, &service, ""))
 }
 
-/// Follows a path as far as the file goes. Names may have dots, so that the longest key that fits is the next one.
-fn deepest(tree: &Node, start: &str, path: &str) -> (At, String) {
-    let whole = format!("{start}.{path}");
-    let (mut node, mut at, mut reached, mut rest) = (tree, tree.at, String::new(), whole.as_str());
+/// Follows `path` as far as it exists in the tree. Keys may contain dots, so the longest matching key wins.
+fn deepest_match(tree: &Node, start: &str, path: &str) -> (Location, String) {
+    let full_path = format!("{start}.{path}");
+    let (mut node, mut at, mut reached, mut rest) = (tree, tree.at, String::new(), full_path.as_str());
     loop {
         rest = rest.trim_start_matches('.');
         match &node.value {
             Value::Mapping(entries) => {
                 let next = entries
                     .iter()
-                    .filter_map(|entry| Some((entry, after(rest, &entry.key)?)));
+                    .filter_map(|entry| Some((entry, strip_key(rest, &entry.key)?)));
                 let Some((entry, tail)) = next.max_by_key(|(entry, _)| entry.key.len()) else {
                     return (at, reached);
                 };
@@ -178,20 +178,20 @@ fn deepest(tree: &Node, start: &str, path: &str) -> (At, String) {
     }
 }
 
-/// What follows a key at the beginning of a path.
-fn after<'a>(path: &'a str, key: &str) -> Option<&'a str> {
+/// Returns the rest of `path` if it starts with the whole key `key`.
+fn strip_key<'a>(path: &'a str, key: &str) -> Option<&'a str> {
     let tail = path.strip_prefix(key).filter(|_| !key.is_empty())?;
     (tail.is_empty() || tail.starts_with(['.', '['])).then_some(tail)
 }
 
-/// The service that a field of a stack's spec is of, and the field within it.
-fn in_service<'a>(tree: &Node, field: &'a str) -> Option<(&'a str, &'a str)> {
+/// Splits a stack spec field into the service name and the field within that service.
+fn split_service_field<'a>(tree: &Node, field: &'a str) -> Option<(&'a str, &'a str)> {
     let rest = field.strip_prefix("services.")?;
     let services = match tree.get("services").map(|services| &services.value) {
         Some(Value::Mapping(entries)) => entries.as_slice(),
         Some(Value::Scalar(_) | Value::Sequence(_)) | None => &[],
     };
-    let named = services.iter().filter_map(|entry| after(rest, &entry.key));
+    let named = services.iter().filter_map(|entry| strip_key(rest, &entry.key));
     let inner = named.min_by_key(|inner| inner.len())?;
     Some((&rest[..rest.len() - inner.len()], inner.trim_start_matches('.')))
 }

@@ -1,13 +1,13 @@
-//! Env files: `.env`, `env_file` and `--env-file`, by the rules of the Compose specification.
+//! Parses env files (`.env`, `env_file` and `--env-file`) as the Compose specification defines them.
 //!
-//! `NAME=value` or `NAME: value` a line, `export` before it, comments, single quotes (nothing inside means
-//! anything), double quotes (escapes and variables), both over several lines. A name without a value is
-//! taken from the caller's environment. Later lines win. The `raw` format takes each value as it stands.
+//! Each line is `NAME=value` or `NAME: value`, optionally prefixed with `export`. Single quotes are literal,
+//! double quotes allow escapes and variables, and both may span lines. A name without a value is taken from
+//! the caller's environment. Later lines win. The `raw` format takes values verbatim.
 
 use crate::interpolate::{InterpolateError, interpolate};
 use std::collections::BTreeMap;
 
-/// What an env file cannot be read for, with its line.
+/// A syntax error in an env file.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("line {line}: {message}")]
 pub struct EnvFileError {
@@ -15,29 +15,29 @@ pub struct EnvFileError {
     pub message: String,
 }
 
-/// The variables of an env file, in its order of names; `lookup` answers for those set elsewhere and wins.
+/// Parses an env file. `lookup` provides external variables, which take precedence during interpolation.
 pub fn parse(
     text: &str,
     raw: bool,
     lookup: &dyn Fn(&str) -> Option<String>,
 ) -> Result<BTreeMap<String, String>, EnvFileError> {
-    read(text, raw, lookup).map(|read| read.values)
+    parse_with_missing(text, raw, lookup).map(|parsed| parsed.values)
 }
 
-/// What an env file says.
+/// A parsed env file.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Read {
+pub(crate) struct ParsedEnvFile {
     pub(crate) values: BTreeMap<String, String>,
-    /// Variables that its values name and nobody sets, with their lines.
+    /// Unset variables that its values refer to, with their line numbers.
     pub(crate) missing: Vec<(u32, String)>,
 }
 
-/// As [`parse`], with what became nothing.
-pub(crate) fn read(
+/// Like [`parse`], but also returns the unset variables.
+pub(crate) fn parse_with_missing(
     text: &str,
     raw: bool,
     lookup: &dyn Fn(&str) -> Option<String>,
-) -> Result<Read, EnvFileError> {
+) -> Result<ParsedEnvFile, EnvFileError> {
     let text = text
         .strip_prefix('\u{feff}')
         .unwrap_or(text)
@@ -56,7 +56,7 @@ pub(crate) fn read(
             };
         }
     }
-    Ok(Read {
+    Ok(ParsedEnvFile {
         values,
         missing: scanner.missing,
     })
@@ -123,7 +123,7 @@ impl<'a> Scanner<'a> {
         if raw {
             return Ok(Some((name, Some(self.take_line().to_owned()))));
         }
-        let value = self.value(&|wanted| lookup(wanted).or_else(|| earlier.get(wanted).cloned()))?;
+        let value = self.value(&|variable| lookup(variable).or_else(|| earlier.get(variable).cloned()))?;
         Ok(Some((name, Some(value))))
     }
 
@@ -134,7 +134,7 @@ impl<'a> Scanner<'a> {
             Some(quote @ ('"' | '\'')) => {
                 self.rest = &ahead[1..];
                 let inner = self.quoted(quote)?;
-                self.only_a_comment()?;
+                self.expect_line_end()?;
                 if quote == '\'' {
                     return Ok(inner.replace("\\'", "'"));
                 }
@@ -155,15 +155,15 @@ impl<'a> Scanner<'a> {
         }
     }
 
-    /// Everything up to the closing quote, over lines.
+    /// Consumes text up to the closing quote, across lines.
     fn quoted(&mut self, quote: char) -> Result<&'a str, EnvFileError> {
         let mut escaped = false;
-        for (index, found) in self.rest.char_indices() {
+        for (index, ch) in self.rest.char_indices() {
             if escaped {
                 escaped = false;
-            } else if found == '\\' {
+            } else if ch == '\\' {
                 escaped = true;
-            } else if found == quote {
+            } else if ch == quote {
                 let inner = &self.rest[..index];
                 self.rest = &self.rest[index + 1..];
                 self.line += u32::try_from(inner.matches('\n').count()).unwrap_or(0);
@@ -173,7 +173,7 @@ impl<'a> Scanner<'a> {
         Err(self.fail(format!("the quote {quote} is never closed")))
     }
 
-    fn only_a_comment(&mut self) -> Result<(), EnvFileError> {
+    fn expect_line_end(&mut self) -> Result<(), EnvFileError> {
         let line = self.rest.split('\n').next().unwrap_or_default().trim();
         if !line.is_empty() && !line.starts_with('#') {
             return Err(self.fail("expected the end of the line after the closing quote"));
@@ -189,10 +189,10 @@ impl<'a> Scanner<'a> {
         lookup: &dyn Fn(&str) -> Option<String>,
     ) -> Result<String, EnvFileError> {
         let message = match interpolate(text, lookup) {
-            Ok(done) => {
-                let missing = done.missing.into_iter();
+            Ok(result) => {
+                let missing = result.missing.into_iter();
                 self.missing.extend(missing.map(|name| (line, name)));
-                return Ok(done.text);
+                return Ok(result.text);
             }
             Err(error @ InterpolateError::Malformed { .. }) => {
                 format!("{error}, or put the value in single quotes")
@@ -211,13 +211,13 @@ fn check_name(name: &str) -> Result<(), String> {
     Ok(())
 }
 
-/// The escapes of a double-quoted value; a `\$` becomes `$$`, which interpolation then reads as `$`.
+/// Processes the escapes of a double-quoted value. `\$` becomes `$$`, which interpolation turns into `$`.
 fn unescape(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
     let mut chars = text.chars();
-    while let Some(found) = chars.next() {
-        if found != '\\' {
-            out.push(found);
+    while let Some(ch) = chars.next() {
+        if ch != '\\' {
+            out.push(ch);
             continue;
         }
         match chars.next() {
@@ -254,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn lines() {
+    fn parses_lines() {
         for (text, expect) in [
             ("", ""),
             ("# note\n\n  \nA=1\r\nB=2", "A=\"1\" B=\"2\""),
@@ -288,7 +288,8 @@ mod tests {
             ("A=a$ $(b)", "A=\"a$ $(b)\""),
             (
                 "A=${b",
-                "line 1: \"${b\" is no variable; write $$ for a dollar sign, or put the value in single quotes",
+                "line 1: \"${b\" is not a valid variable; write $$ for a dollar sign, or put the value \
+                 in single quotes",
             ),
             ("=x", "line 1: expected NAME=value, found \"\""),
         ] {
@@ -297,7 +298,7 @@ mod tests {
     }
 
     #[test]
-    fn raw_lines_are_taken_as_they_stand() {
+    fn raw_values_are_verbatim() {
         check(
             "A=\"x\" $B # y\n#c\nB= 1",
             true,

@@ -1,34 +1,35 @@
-//! Variables in texts: `$V`, `${V}`, and `${V:-d}`, `-`, `:?`, `?`, `:+`, `+` with nesting; `$$` is `$`.
+//! Variable interpolation: `$V`, `${V}`, and the nestable operators `:-`, `-`, `:?`, `?`, `:+` and `+`. `$$`
+//! is a literal `$`.
 //!
-//! A dollar sign that begins no variable stands for itself, as with Compose: `$(date)`, `$1`.
-//! Used for every scalar of a Compose file but keys, and for env files. The caller looks variables up;
-//! names that are not set and have no default are handed back, so that it can warn.
+//! As in Compose, a dollar sign that does not start a variable is literal: `$(date)`, `$1`. Applies to all
+//! values (not keys) of a Compose file, and to env files. Unset variables without a default are returned, so
+//! that the caller can warn.
 
-/// Deepest nesting of `${A:-${B:-…}}`.
+/// Maximum nesting of `${A:-${B:-…}}`.
 const MAX_NESTING: usize = 16;
-/// Longest text a value may grow to: the kernel takes no longer argument or variable (128 KiB) anyway.
+/// Maximum size of an expanded value. The kernel limits an argument or variable to 128 KiB anyway.
 const MAX_RESULT_BYTES: usize = 1 << 20;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Interpolated {
     pub(crate) text: String,
-    /// Variables that are not set and became nothing.
+    /// Unset variables, which expanded to the empty string.
     pub(crate) missing: Vec<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum InterpolateError {
-    #[error("{found:?} is no variable; write $$ for a dollar sign")]
+    #[error("{found:?} is not a valid variable; write $$ for a dollar sign")]
     Malformed { found: String },
     #[error("variable {name} is required{}{message}", if message.is_empty() { "" } else { ": " })]
     Required { name: String, message: String },
     #[error("variables are nested deeper than {MAX_NESTING} levels")]
     TooDeep,
-    #[error("the value grows over {MAX_RESULT_BYTES} bytes")]
+    #[error("the expanded value exceeds {MAX_RESULT_BYTES} bytes")]
     TooLong,
 }
 
-/// Looks a variable up.
+/// Returns a variable's value.
 pub(crate) type Lookup<'a> = dyn Fn(&str) -> Option<String> + 'a;
 
 pub(crate) fn interpolate(text: &str, lookup: &Lookup<'_>) -> Result<Interpolated, InterpolateError> {
@@ -56,7 +57,7 @@ fn expand(
             rest = tail;
         } else if let Some(inner) = after.strip_prefix('{') {
             let close = closing_brace(inner).ok_or_else(|| malformed(&rest[dollar..]))?;
-            out.push_str(&braced(&inner[..close], lookup, missing, nesting)?);
+            out.push_str(&expand_braced(&inner[..close], lookup, missing, nesting)?);
             rest = &inner[close + 1..];
         } else {
             let name = leading_name(after);
@@ -78,8 +79,8 @@ fn expand(
     Ok(out)
 }
 
-/// What stands between the braces: a name, then perhaps an operator and its word.
-fn braced(
+/// Expands the contents of `${…}`: a name, optionally followed by an operator and its operand.
+fn expand_braced(
     inner: &str,
     lookup: &Lookup<'_>,
     missing: &mut Vec<String>,
@@ -94,19 +95,19 @@ fn braced(
     if tail.is_empty() {
         return Ok(value.unwrap_or_else(|| note_missing(name, missing)));
     }
-    let (operator, word, empty_counts_as_unset) = match tail.strip_prefix(':') {
+    let (operator, operand, empty_counts_as_unset) = match tail.strip_prefix(':') {
         Some(tail) => (tail.chars().next(), tail.get(1..), true),
         None => (tail.chars().next(), tail.get(1..), false),
     };
-    let word = word.unwrap_or_default();
+    let operand = operand.unwrap_or_default();
     let value = value.filter(|value| !(empty_counts_as_unset && value.is_empty()));
     match (operator, value) {
         (Some('-' | '?'), Some(value)) => Ok(value),
-        (Some('-'), None) if is_password_hash(word) => Ok(word.to_owned()),
-        (Some('-'), None) | (Some('+'), Some(_)) => expand(word, lookup, missing, nesting + 1),
+        (Some('-'), None) if is_password_hash(operand) => Ok(operand.to_owned()),
+        (Some('-'), None) | (Some('+'), Some(_)) => expand(operand, lookup, missing, nesting + 1),
         (Some('+'), None) => Ok(String::new()),
         (Some('?'), None) => {
-            let message = expand(word, lookup, missing, nesting + 1)?;
+            let message = expand(operand, lookup, missing, nesting + 1)?;
             Err(InterpolateError::Required {
                 name: name.to_owned(),
                 message,
@@ -116,16 +117,16 @@ fn braced(
     }
 }
 
-/// Ways to hash a password, as crypt(5) and others name them.
-const HASHES: [&str; 13] = [
+/// Prefixes of password hash methods, from crypt(5) and similar tools.
+const HASH_METHODS: [&str; 13] = [
     "1", "2a", "2b", "2x", "2y", "5", "6", "7", "apr1", "argon2i", "argon2id", "gy", "y",
 ];
 
-/// `$2y$05$abc…`: a default like that is taken as it stands, as `docker stack deploy` does; what follows its dollar signs are no
-/// variables.
+/// Returns whether `text` looks like a password hash such as `$2y$05$abc…`. Like `docker stack deploy`, we
+/// use such a default verbatim.
 fn is_password_hash(text: &str) -> bool {
     let method = text.strip_prefix('$').and_then(|rest| rest.split_once('$'));
-    method.is_some_and(|(method, rest)| HASHES.contains(&method) && !rest.starts_with('{'))
+    method.is_some_and(|(method, rest)| HASH_METHODS.contains(&method) && !rest.starts_with('{'))
 }
 
 fn note_missing(name: &str, missing: &mut Vec<String>) -> String {
@@ -139,7 +140,7 @@ fn malformed(found: &str) -> InterpolateError {
     }
 }
 
-/// Where the brace that was opened before `text` closes.
+/// Returns the index of the brace that closes the one opened before `text`.
 fn closing_brace(text: &str) -> Option<usize> {
     let bytes = text.as_bytes();
     let (mut open, mut index) = (1_usize, 0);
@@ -186,15 +187,15 @@ mod tests {
             _ => None,
         };
         let got = match interpolate(text, &lookup) {
-            Ok(done) if done.missing.is_empty() => done.text,
-            Ok(done) => format!("{} missing {}", done.text, done.missing.join(",")),
+            Ok(result) if result.missing.is_empty() => result.text,
+            Ok(result) => format!("{} missing {}", result.text, result.missing.join(",")),
             Err(error) => error.to_string(),
         };
         assert_eq!(got, expect, "{text}");
     }
 
     #[test]
-    fn every_form() {
+    fn expands_every_form() {
         for (text, expect) in [
             ("plain", "plain"),
             ("$V", "v"),
@@ -231,21 +232,30 @@ mod tests {
             ("${NO-$apr1$V$x}", "$apr1$V$x"),
             ("${NO:-$V$NOT}", "v missing NOT"),
             ("${V:-$2y$05$abc}", "v"),
-            ("${", "\"${\" is no variable; write $$ for a dollar sign"),
-            ("${}", "\"${}\" is no variable; write $$ for a dollar sign"),
-            ("${V", "\"${V\" is no variable; write $$ for a dollar sign"),
+            ("${", "\"${\" is not a valid variable; write $$ for a dollar sign"),
+            (
+                "${}",
+                "\"${}\" is not a valid variable; write $$ for a dollar sign",
+            ),
+            (
+                "${V",
+                "\"${V\" is not a valid variable; write $$ for a dollar sign",
+            ),
             (
                 "${V/x/y}",
-                "\"${V/x/y}\" is no variable; write $$ for a dollar sign",
+                "\"${V/x/y}\" is not a valid variable; write $$ for a dollar sign",
             ),
-            ("${V:ä}", "\"${V:ä}\" is no variable; write $$ for a dollar sign"),
+            (
+                "${V:ä}",
+                "\"${V:ä}\" is not a valid variable; write $$ for a dollar sign",
+            ),
         ] {
             check(text, expect);
         }
     }
 
     #[test]
-    fn bounded() {
+    fn limits_nesting_and_size() {
         let deep = format!("{}x{}", "${NO:-".repeat(40), "}".repeat(40));
         check(&deep, "variables are nested deeper than 16 levels");
         let long = "x".repeat(MAX_RESULT_BYTES);

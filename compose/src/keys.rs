@@ -1,189 +1,192 @@
-//! Every key of the Compose specification, and what is done with it: one table a mapping.
+//! Tables of all Compose keys and how each is handled, one table per mapping.
 //!
-//! `Done` is carried out. `Noted` is a note with its reason: the services that Docker starts on Linux are the same with
-//! and without it. `Ignored` is a warning with its reason: the service runs without it as it would with it, or nearly.
-//! `Refused` is an error with its reason: without it the service would be another one,
-//! or less confined than the file says. A key in no table is unknown, unless it begins with `x-`.
+//! - `Supported`: the key is applied.
+//! - `NoEffect`: a note. The key has no effect with Docker on Linux either.
+//! - `Ignored`: a warning. The service runs the same, or nearly so, without the key.
+//! - `Unsupported`: an error. Without the key the service would behave differently or be less confined.
+//!
+//! Any other key is unknown, unless it starts with `x-`.
 
-/// What is done with a known key.
+/// How a known key is handled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Rule {
-    Done,
-    Noted(&'static str),
+    Supported,
+    NoEffect(&'static str),
     Ignored(&'static str),
-    Refused(&'static str),
+    Unsupported(&'static str),
 }
 
-use Rule::{Done, Ignored, Noted, Refused};
+use Rule::{Ignored, NoEffect, Supported, Unsupported};
 
 pub(crate) type Keys = &'static [(&'static str, Rule)];
 
-const WINDOWS: &str = "means something on Windows only";
+const WINDOWS: &str = "only applies on Windows";
 const REAL_TIME: &str =
-    "few kernels have it; cap_add: SYS_NICE and the ulimit rtprio let a program schedule in real time";
-const NO_PLUGIN: &str = "secrets are kept by the cluster; there are no plugins for them";
-const CDI: &str = "the CDI files of a node say what a container gets with a device";
-const NO_BRIDGE: &str = "there is no bridge: containers' links are routed";
+    "few kernels support it; use cap_add: SYS_NICE and the rtprio ulimit for real-time scheduling";
+const NO_PLUGIN: &str = "secrets are stored by the cluster; secret plugins are not supported";
+const CDI: &str = "the node's CDI files define how a device is set up";
+const NO_BRIDGE: &str = "there is no bridge: container interfaces are routed";
 
 pub(crate) const TOP: Keys = &[
-    ("configs", Done),
-    ("include", Done),
-    ("models", Ignored("models are not built yet")),
-    ("name", Done),
-    ("networks", Done),
-    ("secrets", Done),
-    ("services", Done),
-    ("version", Done),
-    ("volumes", Done),
+    ("configs", Supported),
+    ("include", Supported),
+    ("models", Ignored("models are not implemented yet")),
+    ("name", Supported),
+    ("networks", Supported),
+    ("secrets", Supported),
+    ("services", Supported),
+    ("version", Supported),
+    ("volumes", Supported),
 ];
 
 pub(crate) const SERVICE: Keys = &[
-    ("annotations", Done),
-    // A stack runs detached.
-    ("attach", Done),
-    ("blkio_config", Done),
-    ("build", Done),
-    ("cap_add", Done),
-    ("cap_drop", Done),
-    ("cgroup", Done),
+    ("annotations", Supported),
+    // A stack always runs detached.
+    ("attach", Supported),
+    ("blkio_config", Supported),
+    ("build", Supported),
+    ("cap_add", Supported),
+    ("cap_drop", Supported),
+    ("cgroup", Supported),
     (
         "cgroup_parent",
-        Ignored("every container has a cgroup of its own under the node's"),
+        Ignored("every container gets its own cgroup under the node's"),
     ),
-    ("cgroupns_mode", Done),
-    ("command", Done),
-    ("configs", Done),
-    ("container_name", Done),
-    ("cpu_count", Noted(WINDOWS)),
-    ("cpu_percent", Noted(WINDOWS)),
-    ("cpu_period", Done),
-    ("cpu_quota", Done),
+    ("cgroupns_mode", Supported),
+    ("command", Supported),
+    ("configs", Supported),
+    ("container_name", Supported),
+    ("cpu_count", NoEffect(WINDOWS)),
+    ("cpu_percent", NoEffect(WINDOWS)),
+    ("cpu_period", Supported),
+    ("cpu_quota", Supported),
     ("cpu_rt_period", Ignored(REAL_TIME)),
     ("cpu_rt_runtime", Ignored(REAL_TIME)),
-    ("cpu_shares", Done),
-    ("cpus", Done),
-    ("cpuset", Done),
-    ("credential_spec", Refused(WINDOWS)),
-    ("depends_on", Done),
-    ("deploy", Done),
-    ("develop", Noted("only `docker compose watch` reads it")),
-    ("device_cgroup_rules", Done),
-    ("devices", Done),
-    ("dns", Done),
-    ("dns_opt", Done),
-    ("dns_search", Done),
-    ("domainname", Done),
-    ("entrypoint", Done),
-    ("env_file", Done),
-    ("environment", Done),
-    ("expose", Done),
-    ("extends", Done),
+    ("cpu_shares", Supported),
+    ("cpus", Supported),
+    ("cpuset", Supported),
+    ("credential_spec", Unsupported(WINDOWS)),
+    ("depends_on", Supported),
+    ("deploy", Supported),
+    ("develop", NoEffect("only `docker compose watch` reads it")),
+    ("device_cgroup_rules", Supported),
+    ("devices", Supported),
+    ("dns", Supported),
+    ("dns_opt", Supported),
+    ("dns_search", Supported),
+    ("domainname", Supported),
+    ("entrypoint", Supported),
+    ("env_file", Supported),
+    ("environment", Supported),
+    ("expose", Supported),
+    ("extends", Supported),
     (
         "external_links",
-        Ignored("a service outside the file is found by its name in a network that both join"),
+        Ignored("reach a service outside the file by its name on a shared network"),
     ),
-    ("extra_hosts", Done),
-    ("gpus", Done),
-    ("group_add", Done),
-    ("healthcheck", Done),
-    ("hostname", Done),
-    ("image", Done),
-    ("init", Done),
-    ("ipc", Done),
-    ("isolation", Noted(WINDOWS)),
-    ("label_file", Done),
-    ("labels", Done),
-    ("links", Done),
-    ("logging", Done),
-    ("mac_address", Done),
-    ("mem_limit", Done),
-    ("mem_reservation", Done),
-    ("mem_swappiness", Done),
-    ("memswap_limit", Done),
-    ("models", Refused("models are not built yet")),
-    ("network_mode", Done),
-    ("networks", Done),
-    ("oom_kill_disable", Done),
-    ("oom_score_adj", Done),
-    ("pid", Done),
-    ("pids_limit", Done),
-    ("platform", Done),
-    ("ports", Done),
-    ("post_start", Done),
+    ("extra_hosts", Supported),
+    ("gpus", Supported),
+    ("group_add", Supported),
+    ("healthcheck", Supported),
+    ("hostname", Supported),
+    ("image", Supported),
+    ("init", Supported),
+    ("ipc", Supported),
+    ("isolation", NoEffect(WINDOWS)),
+    ("label_file", Supported),
+    ("labels", Supported),
+    ("links", Supported),
+    ("logging", Supported),
+    ("mac_address", Supported),
+    ("mem_limit", Supported),
+    ("mem_reservation", Supported),
+    ("mem_swappiness", Supported),
+    ("memswap_limit", Supported),
+    ("models", Unsupported("models are not implemented yet")),
+    ("network_mode", Supported),
+    ("networks", Supported),
+    ("oom_kill_disable", Supported),
+    ("oom_score_adj", Supported),
+    ("pid", Supported),
+    ("pids_limit", Supported),
+    ("platform", Supported),
+    ("ports", Supported),
+    ("post_start", Supported),
     (
         "pre_start",
-        Refused(
-            "write a service of its own, and `depends_on` it with `condition: service_completed_successfully`",
+        Unsupported(
+            "use a separate service, and `depends_on` it with `condition: \
+             service_completed_successfully`",
         ),
     ),
-    ("pre_stop", Done),
-    ("privileged", Done),
-    ("profiles", Done),
+    ("pre_stop", Supported),
+    ("privileged", Supported),
+    ("profiles", Supported),
     (
         "provider",
-        Refused("services run by a provider are not built yet"),
+        Unsupported("provider services are not implemented yet"),
     ),
-    ("pull_policy", Done),
+    ("pull_policy", Supported),
     (
         "pull_refresh_after",
-        Noted("the registry is asked with each deploy"),
+        NoEffect("the registry is checked on every deploy"),
     ),
-    ("read_only", Done),
-    ("restart", Done),
-    ("runtime", Done),
-    ("scale", Done),
-    ("secrets", Done),
-    ("security_opt", Done),
-    ("shm_size", Done),
-    ("stdin_open", Done),
-    ("stop_grace_period", Done),
-    ("stop_signal", Done),
+    ("read_only", Supported),
+    ("restart", Supported),
+    ("runtime", Supported),
+    ("scale", Supported),
+    ("secrets", Supported),
+    ("security_opt", Supported),
+    ("shm_size", Supported),
+    ("stdin_open", Supported),
+    ("stop_grace_period", Supported),
+    ("stop_signal", Supported),
     (
         "storage_opt",
-        Ignored("limits of a container's own disk space are not built yet"),
+        Ignored("limits on a container's disk space are not implemented yet"),
     ),
-    ("sysctls", Done),
-    ("tmpfs", Done),
-    ("tty", Done),
-    ("ulimits", Done),
+    ("sysctls", Supported),
+    ("tmpfs", Supported),
+    ("tty", Supported),
+    ("ulimits", Supported),
     (
         "use_api_socket",
-        Refused("handing the cluster's socket to a container is not built yet"),
+        Unsupported("passing the cluster's socket to a container is not implemented yet"),
     ),
-    ("user", Done),
-    ("userns_mode", Done),
-    ("uts", Done),
-    ("volumes", Done),
-    ("volumes_from", Done),
-    ("working_dir", Done),
+    ("user", Supported),
+    ("userns_mode", Supported),
+    ("uts", Supported),
+    ("volumes", Supported),
+    ("volumes_from", Supported),
+    ("working_dir", Supported),
 ];
 
-const OWN_CACHE: &str = "a node finds the steps again that its builds have done";
+const LOCAL_CACHE: &str = "each node uses its local build cache";
 const NO_ATTESTATION: &str = "images have no attestations";
 
 pub(crate) const BUILD: Keys = &[
     (
         "additional_contexts",
-        Ignored("a build sees its context, the stages of its file and images"),
+        Ignored("a build can use only its context, its own stages and images"),
     ),
-    ("args", Done),
-    ("cache_from", Noted(OWN_CACHE)),
-    ("cache_to", Ignored(OWN_CACHE)),
-    ("context", Done),
-    ("dockerfile", Done),
-    ("dockerfile_inline", Done),
+    ("args", Supported),
+    ("cache_from", NoEffect(LOCAL_CACHE)),
+    ("cache_to", Ignored(LOCAL_CACHE)),
+    ("context", Supported),
+    ("dockerfile", Supported),
+    ("dockerfile_inline", Supported),
     (
         "entitlements",
-        Ignored("steps run as containers of services do, without further powers"),
+        Ignored("build steps run without additional privileges"),
     ),
-    ("extra_hosts", Done),
-    ("isolation", Noted(WINDOWS)),
-    ("labels", Done),
-    ("network", Done),
-    ("no_cache", Done),
+    ("extra_hosts", Supported),
+    ("isolation", NoEffect(WINDOWS)),
+    ("labels", Supported),
+    ("network", Supported),
+    ("no_cache", Supported),
     (
         "no_cache_filter",
-        Ignored("no_cache: true carries out every step"),
+        Ignored("use no_cache: true to rerun every step"),
     ),
     (
         "platforms",
@@ -191,184 +194,189 @@ pub(crate) const BUILD: Keys = &[
     ),
     (
         "privileged",
-        Ignored("steps run as containers of services do, without further powers"),
+        Ignored("build steps run without additional privileges"),
     ),
     ("provenance", Ignored(NO_ATTESTATION)),
-    ("pull", Done),
+    ("pull", Supported),
     ("sbom", Ignored(NO_ATTESTATION)),
-    ("secrets", Done),
-    ("shm_size", Done),
-    ("ssh", Ignored("use a secret with the key")),
-    ("tags", Done),
-    ("target", Done),
-    ("ulimits", Ignored("steps have the node's limits")),
+    ("secrets", Supported),
+    ("shm_size", Supported),
+    ("ssh", Ignored("pass the key as a build secret")),
+    ("tags", Supported),
+    ("target", Supported),
+    ("ulimits", Ignored("build steps use the node's limits")),
 ];
 
-pub(crate) const LOGGING: Keys = &[("driver", Done), ("options", Done)];
+pub(crate) const LOGGING: Keys = &[("driver", Supported), ("options", Supported)];
 
 pub(crate) const DEPLOY: Keys = &[
-    ("endpoint_mode", Done),
-    ("labels", Done),
-    ("mode", Done),
-    ("placement", Done),
-    ("replicas", Done),
-    ("resources", Done),
-    ("restart_policy", Done),
-    ("rollback_config", Done),
-    ("update_config", Done),
+    ("endpoint_mode", Supported),
+    ("labels", Supported),
+    ("mode", Supported),
+    ("placement", Supported),
+    ("replicas", Supported),
+    ("resources", Supported),
+    ("restart_policy", Supported),
+    ("rollback_config", Supported),
+    ("update_config", Supported),
 ];
 
 pub(crate) const PLACEMENT: Keys = &[
-    ("constraints", Done),
-    ("max_replicas_per_node", Done),
-    ("preferences", Done),
+    ("constraints", Supported),
+    ("max_replicas_per_node", Supported),
+    ("preferences", Supported),
 ];
 
-pub(crate) const PREFERENCE: Keys = &[("spread", Done)];
+pub(crate) const PREFERENCE: Keys = &[("spread", Supported)];
 
-pub(crate) const RESOURCES: Keys = &[("limits", Done), ("reservations", Done)];
+pub(crate) const RESOURCES: Keys = &[("limits", Supported), ("reservations", Supported)];
 
-pub(crate) const LIMITS: Keys = &[("cpus", Done), ("memory", Done), ("pids", Done)];
+pub(crate) const LIMITS: Keys = &[("cpus", Supported), ("memory", Supported), ("pids", Supported)];
 
 pub(crate) const RESERVATIONS: Keys = &[
-    ("cpus", Done),
-    ("devices", Done),
-    ("generic_resources", Done),
-    ("memory", Done),
+    ("cpus", Supported),
+    ("devices", Supported),
+    ("generic_resources", Supported),
+    ("memory", Supported),
 ];
 
 pub(crate) const RESTART_POLICY: Keys = &[
-    ("condition", Done),
-    ("delay", Done),
-    ("max_attempts", Done),
-    ("window", Done),
+    ("condition", Supported),
+    ("delay", Supported),
+    ("max_attempts", Supported),
+    ("window", Supported),
 ];
 
 pub(crate) const UPDATE_CONFIG: Keys = &[
-    ("delay", Done),
-    ("failure_action", Done),
-    ("max_failure_ratio", Done),
-    ("monitor", Done),
-    ("order", Done),
-    ("parallelism", Done),
+    ("delay", Supported),
+    ("failure_action", Supported),
+    ("max_failure_ratio", Supported),
+    ("monitor", Supported),
+    ("order", Supported),
+    ("parallelism", Supported),
 ];
 
 pub(crate) const HEALTHCHECK: Keys = &[
-    ("disable", Done),
-    ("interval", Done),
-    ("retries", Done),
-    ("start_interval", Done),
-    ("start_period", Done),
-    ("test", Done),
-    ("timeout", Done),
+    ("disable", Supported),
+    ("interval", Supported),
+    ("retries", Supported),
+    ("start_interval", Supported),
+    ("start_period", Supported),
+    ("test", Supported),
+    ("timeout", Supported),
 ];
 
-/// Of an item of `post_start` and `pre_stop`.
+/// Keys of a `post_start` or `pre_stop` item.
 pub(crate) const HOOK: Keys = &[
-    ("command", Done),
-    ("environment", Done),
-    ("privileged", Done),
-    ("user", Done),
-    ("working_dir", Done),
+    ("command", Supported),
+    ("environment", Supported),
+    ("privileged", Supported),
+    ("user", Supported),
+    ("working_dir", Supported),
 ];
 
 pub(crate) const BLOCK_IO: Keys = &[
-    ("device_read_bps", Done),
-    ("device_read_iops", Done),
-    ("device_write_bps", Done),
-    ("device_write_iops", Done),
-    ("weight", Done),
-    ("weight_device", Done),
+    ("device_read_bps", Supported),
+    ("device_read_iops", Supported),
+    ("device_write_bps", Supported),
+    ("device_write_iops", Supported),
+    ("weight", Supported),
+    ("weight_device", Supported),
 ];
 
-pub(crate) const DEVICE_WEIGHT: Keys = &[("path", Done), ("weight", Done)];
+pub(crate) const DEVICE_WEIGHT: Keys = &[("path", Supported), ("weight", Supported)];
 
-pub(crate) const DEVICE_RATE: Keys = &[("path", Done), ("rate", Done)];
+pub(crate) const DEVICE_RATE: Keys = &[("path", Supported), ("rate", Supported)];
 
 pub(crate) const PORT: Keys = &[
-    // Notes for other programs.
-    ("app_protocol", Done),
-    ("host_ip", Done),
-    ("mode", Done),
-    ("name", Done),
-    ("protocol", Done),
-    ("published", Done),
-    ("target", Done),
+    // Metadata for other tools.
+    ("app_protocol", Supported),
+    ("host_ip", Supported),
+    ("mode", Supported),
+    ("name", Supported),
+    ("protocol", Supported),
+    ("published", Supported),
+    ("target", Supported),
 ];
 
 pub(crate) const MOUNT: Keys = &[
-    ("bind", Done),
-    ("cluster", Refused("cluster volumes are not built yet")),
-    // On Linux every mount is consistent, which satisfies all of its values.
-    ("consistency", Done),
-    ("image", Done),
-    ("read_only", Done),
-    ("source", Done),
-    ("target", Done),
-    ("tmpfs", Done),
-    ("type", Done),
-    ("volume", Done),
+    ("bind", Supported),
+    ("cluster", Unsupported("cluster volumes are not implemented yet")),
+    // On Linux every mount is fully consistent, which satisfies all values.
+    ("consistency", Supported),
+    ("image", Supported),
+    ("read_only", Supported),
+    ("source", Supported),
+    ("target", Supported),
+    ("tmpfs", Supported),
+    ("type", Supported),
+    ("volume", Supported),
 ];
 
 pub(crate) const MOUNT_BIND: Keys = &[
-    ("create_host_path", Done),
-    ("propagation", Done),
-    ("recursive", Done),
+    ("create_host_path", Supported),
+    ("propagation", Supported),
+    ("recursive", Supported),
     (
         "selinux",
-        Noted("containers have no SELinux label, so files need none"),
+        NoEffect("containers have no SELinux label, so files need none"),
     ),
 ];
 
-pub(crate) const MOUNT_VOLUME: Keys = &[("labels", Done), ("nocopy", Done), ("subpath", Done)];
+pub(crate) const MOUNT_VOLUME: Keys = &[
+    ("labels", Supported),
+    ("nocopy", Supported),
+    ("subpath", Supported),
+];
 
-pub(crate) const MOUNT_IMAGE: Keys = &[("subpath", Done)];
+pub(crate) const MOUNT_IMAGE: Keys = &[("subpath", Supported)];
 
-pub(crate) const MOUNT_TMPFS: Keys = &[("mode", Done), ("size", Done)];
+pub(crate) const MOUNT_TMPFS: Keys = &[("mode", Supported), ("size", Supported)];
 
 pub(crate) const VOLUME: Keys = &[
-    ("driver", Done),
-    ("driver_opts", Done),
-    ("external", Done),
-    ("labels", Done),
-    ("name", Done),
+    ("driver", Supported),
+    ("driver_opts", Supported),
+    ("external", Supported),
+    ("labels", Supported),
+    ("name", Supported),
 ];
 
 pub(crate) const NETWORK: Keys = &[
-    ("attachable", Done),
-    ("driver", Done),
-    ("driver_opts", Done),
-    ("enable_ipv4", Done),
-    ("enable_ipv6", Done),
-    ("external", Done),
-    ("internal", Done),
-    ("ipam", Done),
-    ("labels", Done),
-    ("name", Done),
+    ("attachable", Supported),
+    ("driver", Supported),
+    ("driver_opts", Supported),
+    ("enable_ipv4", Supported),
+    ("enable_ipv6", Supported),
+    ("external", Supported),
+    ("internal", Supported),
+    ("ipam", Supported),
+    ("labels", Supported),
+    ("name", Supported),
 ];
 
-/// Of `driver_opts`. What would leave a network or port more open than the file says is refused.
+/// Keys of a network's `driver_opts`. An option is an error if ignoring it would leave a network or port more
+/// exposed than the file specifies.
 pub(crate) const NETWORK_OPTIONS: Keys = &[
     ("com.docker.network.bridge.default_bridge", Ignored(NO_BRIDGE)),
     (
         "com.docker.network.bridge.enable_icc",
-        Refused("members of a network reach each other; give each service a network of its own"),
+        Unsupported("members of a network can always reach each other; give each service its own network"),
     ),
     (
         "com.docker.network.bridge.enable_ip_masquerade",
-        Ignored("connections that leave a node have its address"),
+        Ignored("outgoing connections always use the node's address"),
     ),
     (
         "com.docker.network.bridge.gateway_mode_ipv4",
-        Refused("use internal: true for a network without a way out"),
+        Unsupported("use internal: true to block egress"),
     ),
     (
         "com.docker.network.bridge.gateway_mode_ipv6",
-        Refused("use internal: true for a network without a way out"),
+        Unsupported("use internal: true to block egress"),
     ),
     (
         "com.docker.network.bridge.host_binding_ipv4",
-        Refused("name the host's address at each port"),
+        Unsupported("set the host address on each port"),
     ),
     ("com.docker.network.bridge.inhibit_ipv4", Ignored(NO_BRIDGE)),
     ("com.docker.network.bridge.name", Ignored(NO_BRIDGE)),
@@ -382,112 +390,128 @@ pub(crate) const NETWORK_OPTIONS: Keys = &[
     ),
     (
         "com.docker.network.driver.mtu",
-        Ignored("it is derived from the path"),
+        Ignored("the MTU is derived from the network path"),
     ),
     (
         "com.docker.network.driver.overlay.vxlanid_list",
-        Ignored("the cluster chooses it"),
+        Ignored("the cluster assigns VXLAN IDs"),
     ),
-    ("com.docker.network.enable_ipv4", Done),
-    ("com.docker.network.enable_ipv6", Done),
-    ("encrypted", Done),
-    ("ipvlan_flag", Done),
-    ("ipvlan_mode", Done),
-    ("macvlan_mode", Done),
-    ("parent", Done),
+    ("com.docker.network.enable_ipv4", Supported),
+    ("com.docker.network.enable_ipv6", Supported),
+    ("encrypted", Supported),
+    ("ipvlan_flag", Supported),
+    ("ipvlan_mode", Supported),
+    ("macvlan_mode", Supported),
+    ("parent", Supported),
 ];
 
 pub(crate) const IPAM: Keys = &[
-    ("config", Done),
-    ("driver", Done),
-    ("options", Ignored("there is one way of giving addresses")),
+    ("config", Supported),
+    ("driver", Supported),
+    ("options", Ignored("the built-in IPAM driver has no options")),
 ];
 
 pub(crate) const IPAM_CONFIG: Keys = &[
-    ("aux_addresses", Done),
-    ("gateway", Done),
-    ("ip_range", Done),
-    ("subnet", Done),
+    ("aux_addresses", Supported),
+    ("gateway", Supported),
+    ("ip_range", Supported),
+    ("subnet", Supported),
 ];
 
-/// Of a service's place in a network.
+/// Keys of a service's network attachment.
 pub(crate) const NETWORK_USE: Keys = &[
-    ("aliases", Done),
+    ("aliases", Supported),
     (
         "driver_opts",
-        Ignored("there are none for a service's place in a network"),
+        Ignored("network attachments have no driver options"),
     ),
-    ("gw_priority", Done),
+    ("gw_priority", Supported),
     (
         "interface_name",
         Ignored("interfaces are eth0, eth1 and so on, in the order of the networks"),
     ),
-    ("ipv4_address", Done),
-    ("ipv6_address", Done),
+    ("ipv4_address", Supported),
+    ("ipv6_address", Supported),
     (
         "link_local_ips",
-        Ignored("containers' links are routed; use the addresses of the network"),
+        Ignored("container interfaces are routed; use the network's addresses"),
     ),
-    ("mac_address", Done),
-    ("priority", Done),
+    ("mac_address", Supported),
+    ("priority", Supported),
 ];
 
-pub(crate) const EXTERNAL: Keys = &[("name", Done)];
+pub(crate) const EXTERNAL: Keys = &[("name", Supported)];
 
 pub(crate) const SECRET: Keys = &[
-    ("driver", Refused(NO_PLUGIN)),
-    ("driver_opts", Refused(NO_PLUGIN)),
-    ("environment", Done),
-    ("external", Done),
-    ("file", Done),
-    ("labels", Done),
-    ("name", Done),
-    ("template_driver", Done),
+    ("driver", Unsupported(NO_PLUGIN)),
+    ("driver_opts", Unsupported(NO_PLUGIN)),
+    ("environment", Supported),
+    ("external", Supported),
+    ("file", Supported),
+    ("labels", Supported),
+    ("name", Supported),
+    ("template_driver", Supported),
 ];
 
 pub(crate) const CONFIG: Keys = &[
-    ("content", Done),
-    ("environment", Done),
-    ("external", Done),
-    ("file", Done),
-    ("labels", Done),
-    ("name", Done),
-    ("template_driver", Done),
+    ("content", Supported),
+    ("environment", Supported),
+    ("external", Supported),
+    ("file", Supported),
+    ("labels", Supported),
+    ("name", Supported),
+    ("template_driver", Supported),
 ];
 
-/// Of a secret or config in a service.
+/// Keys of a service's reference to a secret or config.
 pub(crate) const PAYLOAD_USE: Keys = &[
-    ("gid", Done),
-    ("mode", Done),
-    ("source", Done),
-    ("target", Done),
-    ("uid", Done),
+    ("gid", Supported),
+    ("mode", Supported),
+    ("source", Supported),
+    ("target", Supported),
+    ("uid", Supported),
 ];
 
-pub(crate) const DEPENDENCY: Keys = &[("condition", Done), ("required", Done), ("restart", Done)];
+pub(crate) const DEPENDENCY: Keys = &[
+    ("condition", Supported),
+    ("required", Supported),
+    ("restart", Supported),
+];
 
-pub(crate) const DEVICE: Keys = &[("permissions", Done), ("source", Done), ("target", Done)];
+pub(crate) const DEVICE: Keys = &[
+    ("permissions", Supported),
+    ("source", Supported),
+    ("target", Supported),
+];
 
-/// Of `gpus` and of `deploy.resources.reservations.devices`.
+/// Keys of an item in `gpus` or `deploy.resources.reservations.devices`.
 pub(crate) const DEVICE_REQUEST: Keys = &[
-    ("capabilities", Done),
-    ("count", Done),
-    ("device_ids", Done),
-    ("driver", Done),
+    ("capabilities", Supported),
+    ("count", Supported),
+    ("device_ids", Supported),
+    ("driver", Supported),
     ("options", Ignored(CDI)),
 ];
 
-pub(crate) const GENERIC_RESOURCE: Keys = &[("discrete_resource_spec", Done)];
+pub(crate) const GENERIC_RESOURCE: Keys = &[("discrete_resource_spec", Supported)];
 
-pub(crate) const DISCRETE_RESOURCE: Keys = &[("kind", Done), ("value", Done)];
+pub(crate) const DISCRETE_RESOURCE: Keys = &[("kind", Supported), ("value", Supported)];
 
-pub(crate) const EXTENDS: Keys = &[("file", Done), ("service", Done)];
+pub(crate) const EXTENDS: Keys = &[("file", Supported), ("service", Supported)];
 
-pub(crate) const INCLUDE: Keys = &[("env_file", Done), ("path", Done), ("project_directory", Done)];
+pub(crate) const INCLUDE: Keys = &[
+    ("env_file", Supported),
+    ("path", Supported),
+    ("project_directory", Supported),
+];
 
-pub(crate) const ENV_FILE: Keys = &[("format", Done), ("path", Done), ("required", Done)];
+pub(crate) const ENV_FILE: Keys = &[
+    ("format", Supported),
+    ("path", Supported),
+    ("required", Supported),
+];
 
-pub(crate) const ULIMIT: Keys = &[("hard", Done), ("soft", Done)];
+pub(crate) const ULIMIT: Keys = &[("hard", Supported), ("soft", Supported)];
 
 pub(crate) fn rule(keys: Keys, key: &str) -> Option<Rule> {
     keys.binary_search_by(|(name, _)| (*name).cmp(key))
@@ -503,7 +527,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tables_are_sorted_so_that_they_can_be_searched() {
+    fn tables_are_sorted_for_binary_search() {
         for keys in [
             TOP,
             SERVICE,
@@ -550,7 +574,7 @@ mod tests {
         }
     }
 
-    /// The keys of the specification's schema (August 2026), and `pre_start` of its prose.
+    /// Service keys from the specification's schema (August 2026), plus `pre_start` from its text.
     const SPECIFICATION: &str = "annotations attach blkio_config build cap_add cap_drop cgroup cgroup_parent \
         command configs container_name cpu_count cpu_percent cpu_period cpu_quota cpu_rt_period cpu_rt_runtime \
         cpu_shares cpus cpuset credential_spec depends_on deploy develop device_cgroup_rules devices dns dns_opt \
@@ -563,7 +587,7 @@ mod tests {
         volumes volumes_from working_dir";
 
     #[test]
-    fn every_key_of_the_specification_is_known() {
+    fn all_specification_keys_are_known() {
         for key in SPECIFICATION.split_whitespace() {
             assert!(rule(SERVICE, key).is_some(), "{key}");
         }

@@ -1,9 +1,8 @@
-//! Compose files in, a `StackSpec` out, with a report that names file and line of everything it says.
+//! Converts Compose files to a `StackSpec`, with diagnostics that point to a file and line.
 //!
-//! Called by the CLI (and by whoever else is handed a Compose file). Nothing here reads a file, a clock
-//! or the environment: the caller passes texts and variables, and answers for further files through
-//! [`Files`]. Every key of the specification is carried out, or reported with the reason; none is dropped
-//! without a word. Reading never panics and is bounded in bytes, depth, aliases and nodes.
+//! This crate does no I/O and reads neither the clock nor the environment: the caller passes in texts and
+//! variables, and supplies referenced files through [`Files`]. Every key of the specification is either
+//! applied or reported with a reason. Loading never panics and is bounded in bytes, depth, aliases and nodes.
 
 mod chain;
 mod check;
@@ -22,9 +21,9 @@ mod reader;
 mod render;
 mod report;
 mod service;
-mod shared_volumes;
 mod tree;
 mod volumes;
+mod volumes_from;
 
 #[cfg(test)]
 mod tests;

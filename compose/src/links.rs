@@ -1,44 +1,45 @@
-//! Further names by which services find each other: `links`, `container_name` and `hostname`.
+//! Turns `links`, `container_name` and `hostname` into network aliases.
 //!
-//! A link under another name (`db:database`) becomes an alias of the linked service in the networks that both join, for
-//! everybody there. The names of a service's container and host are aliases too, since Docker answers them.
+//! A renamed link (`db:database`) becomes an alias of the linked service in the networks that both join,
+//! visible to all their members. Container names and hostnames also become aliases, because Docker's DNS
+//! resolves them.
 
 use crate::{
     reader::{Field, Reader},
-    service::meant,
+    service::did_you_mean,
     tree::Value,
 };
 use shoal_core::model::{NetworkMode, ServiceSpec, StackSpec};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The services that have a name in a network, by network and name.
-struct Names(BTreeMap<(String, String), BTreeSet<String>>);
+/// The services that own each (network, name) pair.
+struct NameIndex(BTreeMap<(String, String), BTreeSet<String>>);
 
-impl Names {
-    fn of(stack: &StackSpec) -> Self {
+impl NameIndex {
+    fn from_stack(stack: &StackSpec) -> Self {
         let mut names = Self(BTreeMap::new());
         for (service, spec) in &stack.services {
-            for place in &spec.task.networks {
-                for name in place.aliases.iter().chain([service]) {
-                    names.insert(&place.network, name, service);
+            for attachment in &spec.task.networks {
+                for name in attachment.aliases.iter().chain([service]) {
+                    names.insert(&attachment.network, name, service);
                 }
             }
         }
         names
     }
 
-    /// Returns whether the service did not have the name yet.
+    /// Adds a name and returns whether it is new for the service.
     fn insert(&mut self, network: &str, name: &str, service: &str) -> bool {
         let owners = self.0.entry((network.to_owned(), name.to_owned())).or_default();
         owners.insert(service.to_owned())
     }
 
     /// Returns whether another service has this name in one of the networks.
-    fn is_taken(&self, networks: &BTreeSet<String>, (own, alias): (&str, &str)) -> bool {
+    fn is_taken(&self, networks: &BTreeSet<String>, (service, alias): (&str, &str)) -> bool {
         let owners = networks
             .iter()
             .filter_map(|network| self.0.get(&(network.clone(), alias.to_owned())));
-        owners.flatten().any(|owner| owner != own)
+        owners.flatten().any(|owner| owner != service)
     }
 
     fn add_alias(
@@ -47,17 +48,17 @@ impl Names {
         networks: &BTreeSet<String>,
         alias: &str,
     ) {
-        for place in &mut spec.task.networks {
-            if networks.contains(&place.network) && self.insert(&place.network, alias, service) {
-                place.aliases.push(alias.to_owned());
+        for attachment in &mut spec.task.networks {
+            if networks.contains(&attachment.network) && self.insert(&attachment.network, alias, service) {
+                attachment.aliases.push(alias.to_owned());
             }
         }
     }
 }
 
-/// Settles the links of the stack's services, once all of them are read.
-pub(crate) fn settle(reader: &mut Reader<'_>, services: &[(&str, Field<'_>)], stack: &mut StackSpec) {
-    let mut names = Names::of(stack);
+/// Resolves `links` after all services have been read.
+pub(crate) fn resolve(reader: &mut Reader<'_>, services: &[(&str, Field<'_>)], stack: &mut StackSpec) {
+    let mut names = NameIndex::from_stack(stack);
     for (name, service) in services {
         let links = service.node.get("links").filter(|links| !links.is_null());
         let (Some(links), true) = (links, stack.services.contains_key(*name)) else {
@@ -66,13 +67,13 @@ pub(crate) fn settle(reader: &mut Reader<'_>, services: &[(&str, Field<'_>)], st
         for item in reader.list(&Field::new(links, format!("{}.links", service.path))) {
             let Some(text) = reader.text(&item) else { continue };
             let (target, alias) = text.split_once(':').unwrap_or((&text, &text));
-            link(reader, (stack, &mut names), &item, (name, target, alias));
+            add_link(reader, (stack, &mut names), &item, (name, target, alias));
         }
     }
 }
 
-/// The services by their `container_name`.
-pub(crate) fn containers(services: &[(&str, Field<'_>)]) -> BTreeMap<String, String> {
+/// Maps each `container_name` to its service.
+pub(crate) fn container_names(services: &[(&str, Field<'_>)]) -> BTreeMap<String, String> {
     let named = services.iter().filter_map(|(name, service)| {
         let Value::Scalar(container) = &service.node.get("container_name")?.value else {
             return None;
@@ -82,9 +83,13 @@ pub(crate) fn containers(services: &[(&str, Field<'_>)]) -> BTreeMap<String, Str
     named.collect()
 }
 
-/// Gives services the further names that the file gives to their containers.
-pub(crate) fn own_names(reader: &mut Reader<'_>, services: &[(&str, Field<'_>)], stack: &mut StackSpec) {
-    let mut names = Names::of(stack);
+/// Adds each service's `container_name` and `hostname` as aliases.
+pub(crate) fn add_container_aliases(
+    reader: &mut Reader<'_>,
+    services: &[(&str, Field<'_>)],
+    stack: &mut StackSpec,
+) {
+    let mut names = NameIndex::from_stack(stack);
     for (name, service) in services {
         for key in ["container_name", "hostname"] {
             let Some(node) = service.node.get(key).filter(|node| !node.is_null()) else {
@@ -94,22 +99,24 @@ pub(crate) fn own_names(reader: &mut Reader<'_>, services: &[(&str, Field<'_>)],
             let Some(alias) = reader.text(&field).filter(|alias| is_dns_name(alias)) else {
                 continue;
             };
-            let own = stack.services.get(*name).map(joined).unwrap_or_default();
-            if alias == *name || own.is_empty() {
+            let networks = stack.services.get(*name).map(joined_networks).unwrap_or_default();
+            if alias == *name || networks.is_empty() {
                 continue;
             }
-            if names.is_taken(&own, (name, &alias)) {
-                let message =
-                    format!("another service of the network is called {alias:?}; names lead to that one");
+            if names.is_taken(&networks, (name, &alias)) {
+                let message = format!(
+                    "another service on the network is named {alias:?}; the name resolves to that \
+                         service"
+                );
                 reader.warn(&field, message);
             } else if let Some(spec) = stack.services.get_mut(*name) {
-                names.add_alias((name, spec), &own, &alias);
+                names.add_alias((name, spec), &networks, &alias);
             }
         }
     }
 }
 
-/// One without placeholders, that a resolver takes.
+/// Returns whether `text` is a valid DNS name, which excludes templates.
 fn is_dns_name(text: &str) -> bool {
     let allowed = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_');
     let label = |label: &str| {
@@ -121,21 +128,24 @@ fn is_dns_name(text: &str) -> bool {
     text.len() <= 253 && text.split('.').all(label)
 }
 
-fn link(
+fn add_link(
     reader: &mut Reader<'_>,
-    (stack, names): (&mut StackSpec, &mut Names),
+    (stack, names): (&mut StackSpec, &mut NameIndex),
     field: &Field<'_>,
     (name, target, alias): (&str, &str, &str),
 ) {
     let Some(linked) = stack.services.get(target) else {
-        let hint = meant(reader, target, stack.services.keys());
+        let hint = did_you_mean(reader, target, stack.services.keys());
         reader.error(field, format!("there is no service {target:?} to link to{hint}"));
         return;
     };
-    let own = stack.services.get(name).map(joined).unwrap_or_default();
-    let shared: BTreeSet<String> = joined(linked).intersection(&own).cloned().collect();
+    let own_networks = stack.services.get(name).map(joined_networks).unwrap_or_default();
+    let shared: BTreeSet<String> = joined_networks(linked)
+        .intersection(&own_networks)
+        .cloned()
+        .collect();
     if shared.is_empty() {
-        let message = format!("not carried out: {name} and {target} have no network in common");
+        let message = format!("ignored: {name} and {target} have no network in common");
         reader.warn(field, message);
         return;
     }
@@ -143,7 +153,7 @@ fn link(
         return;
     }
     if names.is_taken(&shared, (target, alias)) {
-        let message = format!("{alias:?} is the name of another service in the network that both join");
+        let message = format!("{alias:?} is already the name of another service on a shared network");
         reader.error(field, message);
         return;
     }
@@ -152,12 +162,12 @@ fn link(
     }
 }
 
-/// The networks that a service joins, by their names in the file.
-fn joined(spec: &ServiceSpec) -> BTreeSet<String> {
+/// Returns the networks that a service joins, by their keys in the file.
+fn joined_networks(spec: &ServiceSpec) -> BTreeSet<String> {
     match spec.task.container.network {
         NetworkMode::Networks => {
             let networks = spec.task.networks.iter();
-            networks.map(|place| place.network.clone()).collect()
+            networks.map(|attachment| attachment.network.clone()).collect()
         }
         NetworkMode::Host | NetworkMode::None | NetworkMode::Service => BTreeSet::new(),
     }

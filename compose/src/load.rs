@@ -1,8 +1,8 @@
-//! The way from files to a stack: parse, interpolate, merge, read.
+//! The loading pipeline: parse, interpolate, merge, then read into a stack.
 //!
-//! The first file may be followed by others that are merged on top. Each file is interpolated before the
-//! merge, with the caller's variables over those of the env files. Whatever happens, all messages come
-//! back; the stack only without errors.
+//! Later files are merged over earlier ones. Each file is interpolated before merging, and the caller's
+//! variables override those from env files. Diagnostics are always returned; the stack only if there are no
+//! errors.
 
 mod extends;
 mod include;
@@ -13,33 +13,32 @@ use crate::{
     check::check,
     interpolate::interpolate,
     keys, links, merge, networks,
-    parse::{Cost, parse},
+    parse::{TreeSize, parse},
     payloads::{self, Payloads},
     reader::{Field, Reader},
     render::render,
     report::{Diagnostic, Report, Severity},
     service::{self, Build, Scope},
-    shared_volumes,
-    tree::{At, Directive, Node, Value},
-    volumes,
+    tree::{Directive, Location, Node, Value},
+    volumes, volumes_from,
 };
 use shoal_core::{
     limits,
     model::{ServiceSpec, StackSpec},
     written::{Comments, decode_with_comments},
 };
-use sources::{Place, Sources};
+use sources::{FileContext, FileResolver};
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The names looked for, in this order, where none is given.
+/// Default file names, in search order.
 pub const DEFAULT_FILES: [&str; 4] = [
     "compose.yaml",
     "compose.yml",
     "docker-compose.yaml",
     "docker-compose.yml",
 ];
-/// The files merged on top of a default one, where they exist.
+/// Files that are merged over a default file if they exist.
 pub const OVERRIDE_FILES: [&str; 4] = [
     "compose.override.yaml",
     "compose.override.yml",
@@ -47,88 +46,89 @@ pub const OVERRIDE_FILES: [&str; 4] = [
     "docker-compose.override.yml",
 ];
 
-/// Twice what a manager accepts in one transaction. Ranges of ports and shared env files can make a short file much larger.
+/// Twice the size that a manager accepts in one transaction. Port ranges and shared env files can expand a
+/// short file considerably.
 const MAX_SERVICES_BYTES: usize = 8 << 20;
 
-/// A Compose file as the caller read it.
+/// The contents of a Compose file.
 #[derive(Clone, Debug, Default)]
 pub struct SourceFile {
-    /// As messages shall name it.
+    /// The name to use in diagnostics.
     pub name: String,
-    /// UTF-8, or UTF-16 with its mark.
+    /// UTF-8, or UTF-16 with a byte order mark.
     pub bytes: Vec<u8>,
 }
 
-/// What the caller wants read, and with what.
+/// Inputs and options for [`load`].
 #[derive(Clone, Debug, Default)]
 pub struct Options {
     pub files: Vec<SourceFile>,
-    /// Absolute; relative paths of the files start here.
+    /// Absolute directory against which relative paths are resolved.
     pub project_dir: String,
-    /// The stack's name; absent, the files' `name` counts.
+    /// The stack's name. Overrides `name` in the files.
     pub name: Option<String>,
-    /// The stack's name where neither says one.
-    pub name_otherwise: Option<String>,
-    /// The caller's environment: it wins over env files.
+    /// The stack's name if neither `name` nor the files set one.
+    pub default_name: Option<String>,
+    /// The caller's environment, which overrides env files.
     pub environment: BTreeMap<String, String>,
-    /// Files of variables; absent: `.env` in the project directory, if it is there.
+    /// Env files. Defaults to `.env` in the project directory, if it exists.
     pub env_files: Option<Vec<String>>,
-    /// The profiles switched on, beside those of `COMPOSE_PROFILES`.
+    /// Active profiles, in addition to those in `COMPOSE_PROFILES`.
     pub profiles: Vec<String>,
-    /// Every warning is an error.
+    /// Treats warnings as errors.
     pub strict: bool,
-    /// Leave variables as they stand (only good for showing the files).
+    /// Leaves variables unexpanded. Only the merged YAML is produced then.
     pub skip_interpolation: bool,
 }
 
-/// Why a further file could not be had.
+/// Error from reading a referenced file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum FileError {
     NotFound,
-    /// In words that end up in the message.
+    /// The reason, which is included in the diagnostic.
     Unreadable(String),
 }
 
-/// The caller's answer to requests for further files. Paths are absolute or as the user wrote them.
+/// Reads files that a Compose file refers to. Paths are absolute or as the user wrote them.
 pub trait Files {
     fn read(&mut self, path: &str) -> Result<Vec<u8>, FileError>;
 }
 
-/// What came of it.
+/// The result of [`load`].
 #[derive(Clone, Debug, Default)]
 pub struct Loaded {
-    /// Present if there is no error.
+    /// The stack, if there were no errors.
     pub stack: Option<StackSpec>,
-    /// How the images of services with `build` are made, by service.
+    /// Build settings by service.
     pub builds: BTreeMap<String, Build>,
     /// Images of services with `pull_policy: never`.
     pub never_pulled: BTreeSet<String>,
-    /// The sources of binds that were written as relative paths, made absolute.
+    /// Absolute sources of the binds that were written as relative paths.
     pub project_binds: BTreeSet<String>,
     /// `Options::project_dir`.
     pub project_dir: String,
     pub diagnostics: Vec<Diagnostic>,
-    /// The files merged and interpolated, as YAML.
+    /// The merged and interpolated files, as YAML.
     pub merged: String,
 }
 
-/// Reads the files of one stack.
+/// Loads a stack from its Compose files.
 pub fn load(options: &Options, files: &mut dyn Files) -> Loaded {
     let mut report = Report::default();
     let mut reader = Reader { report: &mut report };
     let env_files = (options.env_files.as_deref(), options.project_dir.as_str());
     let environment = variables::environment(&mut reader, files, &options.environment, env_files);
-    let merged = merged(options, &environment, (&mut reader, &mut *files));
+    let merged = load_and_merge(options, &environment, (&mut reader, &mut *files));
     let mut loaded = Loaded {
         project_dir: options.project_dir.clone(),
         ..Loaded::default()
     };
     if let Some(tree) = merged {
         loaded.merged = render(&tree, !options.skip_interpolation);
-        // With variables left as they stand there is only something to show.
+        // Without interpolation, the tree can only be displayed.
         if !options.skip_interpolation {
-            let found = (&mut *files, &mut loaded);
-            loaded.stack = stack(options, &environment, &tree, &mut reader, found);
+            let outputs = (&mut *files, &mut loaded);
+            loaded.stack = read_stack(options, &environment, &tree, &mut reader, outputs);
         }
     }
     let failed = report.has_errors();
@@ -136,33 +136,33 @@ pub fn load(options: &Options, files: &mut dyn Files) -> Loaded {
     let only_notes = loaded
         .diagnostics
         .iter()
-        .all(|said| said.severity == Severity::Note);
+        .all(|diagnostic| diagnostic.severity == Severity::Note);
     if failed || options.strict && !only_notes {
         loaded.stack = None;
     }
     loaded
 }
 
-pub(crate) fn unreadable(what: &str, path: &str, error: &FileError) -> String {
+pub(crate) fn file_error_message(kind: &str, path: &str, error: &FileError) -> String {
     match error {
-        FileError::NotFound => format!("the {what} {path} does not exist"),
-        FileError::Unreadable(reason) => format!("the {what} {path} cannot be read: {reason}"),
+        FileError::NotFound => format!("the {kind} {path} does not exist"),
+        FileError::Unreadable(reason) => format!("the {kind} {path} cannot be read: {reason}"),
     }
 }
 
-fn whole_file(reader: &mut Reader<'_>, name: &str) -> At {
-    At {
+fn file_location(reader: &mut Reader<'_>, name: &str) -> Location {
+    Location {
         file: reader.report.add_file(name),
-        ..At::default()
+        ..Location::default()
     }
 }
 
-/// What a file says where texts are read.
+/// Reads a file and decodes it as text.
 pub(crate) fn read_text(files: &mut dyn Files, path: &str, comments: Comments) -> Result<String, FileError> {
     decode_with_comments(&files.read(path)?, comments).map_err(FileError::Unreadable)
 }
 
-fn merged(
+fn load_and_merge(
     options: &Options,
     environment: &BTreeMap<String, String>,
     (reader, files): (&mut Reader<'_>, &mut dyn Files),
@@ -170,29 +170,29 @@ fn merged(
     let mut trees = Vec::new();
     for file in &options.files {
         match decode_with_comments(&file.bytes, Comments::Trailing) {
-            Ok(text) => trees.extend(parsed(reader, &file.name, &text)),
+            Ok(text) => trees.extend(parse_file(reader, &file.name, &text)),
             Err(message) => {
-                let at = whole_file(reader, &file.name);
+                let at = file_location(reader, &file.name);
                 reader.report.error(at, "", message);
             }
         }
     }
-    let place = Place {
+    let context = FileContext {
         environment,
-        folder: options.project_dir.trim_end_matches('/'),
+        dir: options.project_dir.trim_end_matches('/'),
     };
-    let mut sources = Sources {
+    let mut sources = FileResolver {
         reader,
         files,
         project: project_name(options, environment, &trees),
         skip_interpolation: options.skip_interpolation,
         extended: BTreeMap::new(),
         opened: 0,
-        spent: Cost::default(),
+        used: TreeSize::default(),
     };
     let mut merged: Option<Node> = None;
     for tree in trees {
-        let tree = sources.complete(tree, place, &mut Vec::new());
+        let tree = sources.resolve(tree, context, &mut Vec::new());
         merged = Some(match merged {
             None => tree,
             Some(base) => merge::merge(base, tree),
@@ -204,8 +204,8 @@ fn merged(
     merged
 }
 
-fn parsed(reader: &mut Reader<'_>, name: &str, text: &str) -> Option<Node> {
-    let number = whole_file(reader, name).file;
+fn parse_file(reader: &mut Reader<'_>, name: &str, text: &str) -> Option<Node> {
+    let number = file_location(reader, name).file;
     match parse(number, text) {
         Ok(tree) => Some(tree),
         Err(error) => {
@@ -215,14 +215,14 @@ fn parsed(reader: &mut Reader<'_>, name: &str, text: &str) -> Option<Node> {
     }
 }
 
-/// The variable that holds the stack's name, for the rest of the files.
+/// The variable that exposes the stack's name to the files.
 const PROJECT_NAME: &str = "COMPOSE_PROJECT_NAME";
 
-/// The name before the files are merged, of which the last one's counts. What is wrong with it is said later, where it is
-/// read in its turn.
+/// Determines the stack's name before merging; the last file's `name` wins. An invalid name is reported
+/// later, by `stack_name`.
 fn project_name(options: &Options, environment: &BTreeMap<String, String>, trees: &[Node]) -> Option<String> {
     let lookup = |name: &str| environment.get(name).cloned();
-    let written = || {
+    let from_files = || {
         let mut names = trees.iter().rev().filter_map(|tree| tree.get("name"));
         let name = names.find(|name| !name.is_null() || name.directive == Directive::Reset)?;
         match &name.value {
@@ -232,12 +232,12 @@ fn project_name(options: &Options, environment: &BTreeMap<String, String>, trees
             Value::Scalar(_) | Value::Sequence(_) | Value::Mapping(_) => None,
         }
     };
-    let name = options.name.clone().or_else(|| Some(written()?.text));
+    let name = options.name.clone().or_else(|| Some(from_files()?.text));
     name.filter(|name| !name.is_empty())
-        .or_else(|| options.name_otherwise.clone())
+        .or_else(|| options.default_name.clone())
 }
 
-fn stack(
+fn read_stack(
     options: &Options,
     environment: &BTreeMap<String, String>,
     tree: &Node,
@@ -253,14 +253,14 @@ fn stack(
         .map(|field| volumes::volumes(reader, field, (&name, project_dir)))
         .unwrap_or_default();
     let payloads = Payloads::read(reader, fields.get("secrets"), fields.get("configs"));
-    let networks = networks::declared(reader, fields.get("networks"));
+    let networks = networks::read_networks(reader, fields.get("networks"));
     let mut profiles: BTreeSet<String> = options.profiles.iter().cloned().collect();
     if let Some(listed) = environment.get("COMPOSE_PROFILES") {
         profiles.extend(listed.split(',').map(|name| name.trim().to_owned()));
     }
-    let services = fields.get("services").map(|field| reader.named(field));
+    let services = fields.get("services").map(|field| reader.named_entries(field));
     let services = services.unwrap_or_default();
-    let containers = links::containers(&services);
+    let containers = links::container_names(&services);
     let project_binds = RefCell::default();
     let mut scope = Scope {
         environment,
@@ -281,31 +281,31 @@ fn stack(
         ..StackSpec::default()
     };
     loaded.project_binds = project_binds.take();
-    loaded.never_pulled = service::pull_policy::settle(reader, &services, &stack, &mut loaded.builds);
-    links::own_names(reader, &services, &mut stack);
-    links::settle(reader, &services, &mut stack);
-    service::dependencies::settle(reader, &services, &mut stack);
-    shared_volumes::settle(reader, &services, &mut stack);
-    stack.networks = networks::joined(networks, &stack);
-    let sources = payloads::Sources {
+    loaded.never_pulled = service::pull_policy::resolve(reader, &services, &stack, &mut loaded.builds);
+    links::add_container_aliases(reader, &services, &mut stack);
+    links::resolve(reader, &services, &mut stack);
+    service::dependencies::resolve(reader, &services, &mut stack);
+    volumes_from::resolve_all(reader, &services, &mut stack);
+    stack.networks = networks::used_networks(networks, &stack);
+    let sources = payloads::ContentSources {
         environment,
         project_dir,
         files,
     };
-    payloads.settle(reader, &mut stack, sources);
+    payloads.resolve(reader, &mut stack, sources);
     check(reader.report, &stack, tree);
     if stack.services.is_empty() && !reader.report.has_errors() {
         let at = tree.at;
         reader.report.error(
             at,
             "services",
-            "no service is named, or none of the active profiles",
+            "no services are defined, or none is in an active profile",
         );
     }
     Some(stack)
 }
 
-/// Reads the active services; `None` once they exceed `MAX_SERVICES_BYTES`.
+/// Reads the active services. Returns `None` once they exceed `MAX_SERVICES_BYTES`.
 fn read_services(
     reader: &mut Reader<'_>,
     services: &[(&str, Field<'_>)],
@@ -328,22 +328,22 @@ fn read_services(
 
 fn stack_name(
     options: &Options,
-    named: Option<&Field<'_>>,
+    name_field: Option<&Field<'_>>,
     root: &Field<'_>,
     reader: &mut Reader<'_>,
 ) -> Option<String> {
-    let (name, field) = match (&options.name, named, &options.name_otherwise) {
+    let (name, field) = match (&options.name, name_field, &options.default_name) {
         (Some(name), _, _) | (None, None, Some(name)) => (name.clone(), root),
         (None, Some(field), _) => (reader.text(field)?, field),
         (None, None, None) => {
             reader.error(
                 root,
-                "the stack has no name: give one, or write `name:` in the file",
+                "the stack has no name: pass one, or set `name:` in the file",
             );
             return None;
         }
     };
-    if is_name(&name) {
+    if is_stack_name(&name) {
         return Some(name);
     }
     reader.error(
@@ -355,12 +355,12 @@ fn stack_name(
     None
 }
 
-/// Names as Docker allows them for stacks.
-fn is_name(name: &str) -> bool {
+/// Returns whether `name` is a stack name that Docker allows.
+fn is_stack_name(name: &str) -> bool {
     is_service_name(name) && !name.contains('.')
 }
 
-/// Those of services may have dots.
+/// Like [`is_stack_name`], but also allows dots.
 pub(crate) fn is_service_name(name: &str) -> bool {
     name.len() <= 63
         && name.starts_with(|c: char| c.is_ascii_alphanumeric())

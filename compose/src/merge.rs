@@ -1,19 +1,18 @@
-//! Several files into one tree, by the merge rules of the Compose specification.
+//! Merges trees by the rules of the Compose specification.
 //!
-//! Mappings merge key by key; lists are appended without repetition; what reads as pairs (environment,
-//! labels) merges by name, volumes by target, ports by what they publish; a program (command, entrypoint,
-//! health test) is replaced. A key with nothing in it leaves what an earlier file said: `!reset` takes a key
-//! away, `!override` replaces it whole.
+//! Mappings merge by key, and lists are appended without duplicates. Environment and labels merge by name,
+//! volumes by target, and ports by their mapping. Commands, entrypoints and health tests are replaced. A null
+//! value keeps the earlier one, `!reset` removes a key, and `!override` replaces it entirely.
 
-use crate::tree::{Directive, Entry, NOTHING, Node, Value};
+use crate::tree::{Directive, Entry, NULL_TEXT, Node, Value};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// `over` on top of `base`.
+/// Merges `over` onto `base`.
 pub(crate) fn merge(base: Node, over: Node) -> Node {
     merge_at(base, over, &mut Vec::new())
 }
 
-/// A service on top of the one that it extends.
+/// Merges a service onto the one that it extends.
 pub(crate) fn merge_service(base: Node, over: Node) -> Node {
     merge_at(base, over, &mut vec!["services".to_owned(), String::new()])
 }
@@ -23,7 +22,7 @@ fn merge_at(base: Node, over: Node, path: &mut Vec<String>) -> Node {
         return over;
     }
     let how = strategy(path);
-    if over.is_null() && !null_means_something(&how, path) {
+    if over.is_null() && !null_overrides(&how, path) {
         return base;
     }
     let (at, directive) = (over.at, over.directive);
@@ -46,12 +45,12 @@ fn merge_at(base: Node, over: Node, path: &mut Vec<String>) -> Node {
             merge_values(base, over, path)
         }
         Strategy::Items(identity) => {
-            Value::Sequence(replace_same(one_or_list(base), one_or_list(over), identity))
+            Value::Sequence(merge_items(one_or_list(base), one_or_list(over), identity))
         }
-        Strategy::Hosts => Value::Sequence(replace_same(host_lines(base), host_lines(over), host_identity)),
+        Strategy::Hosts => Value::Sequence(merge_items(host_lines(base), host_lines(over), host_identity)),
         Strategy::List(identity) => match (base.value, over.value) {
             (Value::Sequence(base), Value::Sequence(over)) => {
-                Value::Sequence(replace_same(base, over, identity))
+                Value::Sequence(merge_items(base, over, identity))
             }
             (base, over) => merge_values(base, over, path),
         },
@@ -59,9 +58,9 @@ fn merge_at(base: Node, over: Node, path: &mut Vec<String>) -> Node {
     Node { at, directive, value }
 }
 
-/// A program without words is the image's own, and a name without a value takes the caller's (a label the empty
-/// one): there, nothing is something that a file can say.
-fn null_means_something(how: &Strategy, path: &[String]) -> bool {
+/// Returns whether null overrides the earlier value. A null command selects the image's, a null variable
+/// takes the caller's value, and a null label is empty.
+fn null_overrides(how: &Strategy, path: &[String]) -> bool {
     let within_pairs = || {
         let above = path.split_last().map(|(_, above)| strategy(above));
         matches!(above, Some(Strategy::Pairs(['='])))
@@ -74,20 +73,20 @@ fn merge_values(base: Value, over: Value, path: &mut Vec<String>) -> Value {
         (Value::Mapping(base), Value::Mapping(over)) => (base, over),
         (_, over) => return over,
     };
-    // The keys of a mapping are unique, so each place is taken at most once.
-    let places: BTreeMap<String, usize> = base.iter().map(|entry| entry.key.clone()).zip(0..).collect();
+    // Keys in a mapping are unique, so each slot is taken at most once.
+    let indexes: BTreeMap<String, usize> = base.iter().map(|entry| entry.key.clone()).zip(0..).collect();
     let mut entries: Vec<Option<Entry>> = base.into_iter().map(Some).collect();
     for entry in over {
-        let place = places.get(&entry.key).copied();
-        let before = place.and_then(|place| Some((place, entries[place].take()?)));
+        let index = indexes.get(&entry.key).copied();
+        let before = index.and_then(|index| Some((index, entries[index].take()?)));
         match (before, entry.value.directive) {
             (_, Directive::Reset) => {}
             (None, Directive::Merge | Directive::Override) => entries.push(Some(entry)),
-            (Some((place, before)), Directive::Merge | Directive::Override) => {
+            (Some((index, before)), Directive::Merge | Directive::Override) => {
                 path.push(entry.key.clone());
                 let value = merge_at(before.value, entry.value, path);
                 path.pop();
-                entries[place] = Some(Entry {
+                entries[index] = Some(Entry {
                     key: entry.key,
                     at: entry.at,
                     value,
@@ -98,7 +97,7 @@ fn merge_values(base: Value, over: Value, path: &mut Vec<String>) -> Value {
     Value::Mapping(entries.into_iter().flatten().collect())
 }
 
-/// Takes away what a single file marks with `!reset`.
+/// Removes the remaining values tagged `!reset`.
 pub(crate) fn drop_resets(node: &mut Node) {
     match &mut node.value {
         Value::Scalar(_) => {}
@@ -116,17 +115,17 @@ pub(crate) fn drop_resets(node: &mut Node) {
 type Identity = fn(&Node) -> Option<String>;
 
 enum Strategy {
-    /// By the kind of value; of a list, items with the same identity are one.
+    /// The default: mappings merge by key, and list items with the same identity are replaced.
     List(Identity),
     Replace,
     Pairs(&'static [char]),
-    /// Names of services, whose conditions Compose wants written out in a mapping.
+    /// `depends_on`, whose list form is expanded to a mapping with explicit conditions.
     Dependencies,
-    /// A single value is a list of one.
+    /// Like `List`, but a single value counts as a one-item list.
     Items(Identity),
-    /// A text is the context.
+    /// `build`, where a string is the context.
     Build,
-    /// Names with addresses, of which a name may have several.
+    /// `extra_hosts`, where one name may have several addresses.
     Hosts,
 }
 
@@ -146,18 +145,18 @@ fn strategy(path: &[String]) -> Strategy {
         | ["volumes" | "networks", _, "labels"] => Strategy::Pairs(&['=']),
         ["services", _, "networks"] => Strategy::Pairs(&[]),
         ["services", _, "depends_on"] => Strategy::Dependencies,
-        ["services", _, "dns" | "dns_search" | "label_file"] => Strategy::Items(whole_text),
+        ["services", _, "dns" | "dns_search" | "label_file"] => Strategy::Items(scalar_text),
         ["services", _, "env_file"] => Strategy::Items(env_file_path),
         ["services", _, "tmpfs"] => Strategy::Items(tmpfs_target),
         ["services", _, "extra_hosts"] | ["services", _, "build", "extra_hosts"] => Strategy::Hosts,
         ["services", _, "build"] => Strategy::Build,
         ["services", _, "volumes"] => Strategy::List(mount_target),
-        ["services", _, "ports"] => Strategy::List(published),
-        _ => Strategy::List(whole_text),
+        ["services", _, "ports"] => Strategy::List(port_identity),
+        _ => Strategy::List(scalar_text),
     }
 }
 
-/// `[A=1, B]` as `{A: 1, B: null}`; a list with anything but texts stays what it is.
+/// Converts `[A=1, B]` to `{A: 1, B: null}`. A list with non-scalar items is returned unchanged.
 fn pairs_as_mapping(value: Value, separators: &[char]) -> Value {
     let Value::Sequence(items) = value else {
         return value;
@@ -169,7 +168,7 @@ fn pairs_as_mapping(value: Value, separators: &[char]) -> Value {
         };
         let (key, value) = match scalar.text.split_once(separators) {
             Some((key, value)) if !separators.is_empty() => (key, Node::text(item.at, value, false)),
-            _ => (scalar.text.as_str(), Node::text(item.at, NOTHING, true)),
+            _ => (scalar.text.as_str(), Node::text(item.at, NULL_TEXT, true)),
         };
         entries.push(Entry {
             key: key.to_owned(),
@@ -177,7 +176,7 @@ fn pairs_as_mapping(value: Value, separators: &[char]) -> Value {
             value,
         });
     }
-    // Of two with the same key the last one counts.
+    // The last duplicate key wins.
     let mut seen = BTreeSet::new();
     entries.reverse();
     entries.retain(|entry| seen.insert(entry.key.clone()));
@@ -185,7 +184,7 @@ fn pairs_as_mapping(value: Value, separators: &[char]) -> Value {
     Value::Mapping(entries)
 }
 
-/// `a` of a list as `a: {condition: service_started}`.
+/// Expands the list item `a` to `a: {condition: service_started}`.
 fn with_condition(mut entry: Entry) -> Entry {
     if entry.value.is_null() && entry.value.directive == Directive::Merge {
         let condition = Entry {
@@ -198,7 +197,7 @@ fn with_condition(mut entry: Entry) -> Entry {
     entry
 }
 
-/// `build: path` as `build: {context: path}`.
+/// Expands `build: path` to `build: {context: path}`.
 fn with_context(node: Node) -> Value {
     match &node.value {
         Value::Scalar(_) if !node.is_null() => {
@@ -217,7 +216,7 @@ fn one_or_list(node: Node) -> Vec<Node> {
     }
 }
 
-/// `{a: [1, 2], b: 3}` as `[a=1, a=2, b=3]`.
+/// Converts `{a: [1, 2], b: 3}` to `[a=1, a=2, b=3]`.
 fn host_lines(node: Node) -> Vec<Node> {
     let Value::Mapping(entries) = node.value else {
         return one_or_list(node);
@@ -225,9 +224,9 @@ fn host_lines(node: Node) -> Vec<Node> {
     let mut lines = Vec::with_capacity(entries.len());
     for entry in entries {
         for address in one_or_list(entry.value) {
-            lines.push(match whole_text(&address) {
+            lines.push(match scalar_text(&address) {
                 Some(text) => Node::text(address.at, format!("{}={text}", entry.key), false),
-                // No address: the reader of the list says so.
+                // Keep an invalid address, so that the reader reports it.
                 None => address,
             });
         }
@@ -235,19 +234,19 @@ fn host_lines(node: Node) -> Vec<Node> {
     lines
 }
 
-/// The items of `over` after those of `base`; one with the same identity takes the older one's place.
-fn replace_same(mut base: Vec<Node>, over: Vec<Node>, identity: Identity) -> Vec<Node> {
-    let mut places: BTreeMap<String, usize> = BTreeMap::new();
-    for (place, name) in base
+/// Appends `over` to `base`. An item with the same identity as an earlier one replaces it in place.
+fn merge_items(mut base: Vec<Node>, over: Vec<Node>, identity: Identity) -> Vec<Node> {
+    let mut indexes: BTreeMap<String, usize> = BTreeMap::new();
+    for (index, name) in base
         .iter()
         .enumerate()
-        .filter_map(|(place, item)| Some((place, identity(item)?)))
+        .filter_map(|(index, item)| Some((index, identity(item)?)))
     {
-        places.entry(name).or_insert(place);
+        indexes.entry(name).or_insert(index);
     }
     for item in over {
-        let place = identity(&item).map_or(base.len(), |name| *places.entry(name).or_insert(base.len()));
-        match base.get_mut(place) {
+        let index = identity(&item).map_or(base.len(), |name| *indexes.entry(name).or_insert(base.len()));
+        match base.get_mut(index) {
             Some(old) => *old = item,
             None => base.push(item),
         }
@@ -255,29 +254,29 @@ fn replace_same(mut base: Vec<Node>, over: Vec<Node>, identity: Identity) -> Vec
     base
 }
 
-fn whole_text(node: &Node) -> Option<String> {
+fn scalar_text(node: &Node) -> Option<String> {
     match &node.value {
         Value::Scalar(scalar) => Some(scalar.text.clone()),
         Value::Sequence(_) | Value::Mapping(_) => None,
     }
 }
 
-/// `NAME:ADDRESS` is written with an equals sign as well.
+/// Normalizes `NAME:ADDRESS` and `NAME=ADDRESS` to the same identity.
 fn host_identity(node: &Node) -> Option<String> {
-    let text = whole_text(node)?;
+    let text = scalar_text(node)?;
     let (name, address) = text.split_once(['=', ':'])?;
     Some(format!("{name}={address}"))
 }
 
 fn env_file_path(node: &Node) -> Option<String> {
     match &node.value {
-        Value::Mapping(_) => whole_text(node.get("path")?),
-        Value::Scalar(_) | Value::Sequence(_) => whole_text(node),
+        Value::Mapping(_) => scalar_text(node.get("path")?),
+        Value::Scalar(_) | Value::Sequence(_) => scalar_text(node),
     }
 }
 
 fn tmpfs_target(node: &Node) -> Option<String> {
-    let text = whole_text(node)?;
+    let text = scalar_text(node)?;
     Some(text.split(':').next()?.to_owned())
 }
 
@@ -288,16 +287,16 @@ fn mount_target(node: &Node) -> Option<String> {
             let first = parts.next()?;
             Some(parts.next().unwrap_or(first).to_owned())
         }
-        Value::Mapping(_) => whole_text(node.get("target")?),
+        Value::Mapping(_) => scalar_text(node.get("target")?),
         Value::Sequence(_) => None,
     }
 }
 
-fn published(node: &Node) -> Option<String> {
+fn port_identity(node: &Node) -> Option<String> {
     match &node.value {
         Value::Scalar(scalar) => Some(scalar.text.clone()),
         Value::Mapping(_) => {
-            let part = |key: &str| node.get(key).and_then(whole_text).unwrap_or_default();
+            let part = |key: &str| node.get(key).and_then(scalar_text).unwrap_or_default();
             Some(format!(
                 "{}:{}:{}/{}",
                 part("host_ip"),

@@ -1,7 +1,7 @@
-//! The file's top-level `networks`: the stack's own, other people's, and Docker's predefined ones.
+//! Reads the top-level `networks`: the stack's own, external ones, and Docker's predefined ones.
 //!
-//! A service names a network by its key here. One that no service names is not made, as with Docker. The
-//! network `default` is always declared, since a service that names none joins it.
+//! Services refer to a network by its key here. As in Docker, an unused network is not created. `default` is
+//! always declared, because a service without `networks` joins it.
 
 use crate::{
     keys::{self, Rule},
@@ -20,10 +20,10 @@ use std::{
 
 const ADDRESS: &str = "an address such as 10.5.0.1";
 
-/// What a service joins that names no network.
+/// The network that a service joins if it lists none.
 pub(crate) const DEFAULT: &str = "default";
 
-/// Docker's networks that exist without being made.
+/// Docker's built-in networks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Predefined {
     Host,
@@ -32,7 +32,7 @@ pub(crate) enum Predefined {
 }
 
 impl Predefined {
-    pub(crate) fn named(name: &str) -> Option<Self> {
+    pub(crate) fn from_name(name: &str) -> Option<Self> {
         match name {
             "host" => Some(Self::Host),
             "none" => Some(Self::None),
@@ -42,16 +42,16 @@ impl Predefined {
     }
 }
 
-/// What a key of `networks` stands for.
+/// An entry of the top-level `networks`.
 #[derive(Clone, Debug)]
-pub(crate) enum Declared {
+pub(crate) enum DeclaredNetwork {
     Network(Box<StackNetwork>),
     Predefined(Predefined),
 }
 
-impl Declared {
-    /// What the file says of it, if it is the stack's own.
-    pub(crate) fn own(&self) -> Option<&NetworkSpec> {
+impl DeclaredNetwork {
+    /// Returns the spec if the stack creates this network.
+    pub(crate) fn owned_spec(&self) -> Option<&NetworkSpec> {
         match self {
             Self::Network(network) => match &**network {
                 StackNetwork::Own(spec) => Some(spec),
@@ -61,27 +61,30 @@ impl Declared {
         }
     }
 
-    /// Is it known to have no way out?
+    /// Returns whether the network is known to be internal.
     pub(crate) fn is_internal(&self) -> bool {
-        self.own().is_some_and(|spec| spec.internal)
+        self.owned_spec().is_some_and(|spec| spec.internal)
     }
 }
 
-/// Reads the top-level `networks`; `default` is always among what it gives.
-pub(crate) fn declared(reader: &mut Reader<'_>, field: Option<&Field<'_>>) -> BTreeMap<String, Declared> {
+/// Reads the top-level `networks`. The result always contains `default`.
+pub(crate) fn read_networks(
+    reader: &mut Reader<'_>,
+    field: Option<&Field<'_>>,
+) -> BTreeMap<String, DeclaredNetwork> {
     let mut networks = BTreeMap::new();
-    for (name, inner) in field.map(|field| reader.named(field)).unwrap_or_default() {
+    for (name, inner) in field.map(|field| reader.named_entries(field)).unwrap_or_default() {
         let network = read(reader, name, &inner);
         networks.insert(name.to_owned(), network);
     }
     networks
         .entry(DEFAULT.to_owned())
-        .or_insert_with(|| Declared::Network(Box::new(StackNetwork::Own(own()))));
+        .or_insert_with(|| DeclaredNetwork::Network(Box::new(StackNetwork::Own(own()))));
     networks
 }
 
-/// A network without any key: members have IPv6 addresses, which Docker gives only when asked; names are answered with
-/// them only when asked, as there.
+/// Returns the spec of a network without keys. Unlike in Docker, members get IPv6 addresses by default; as in
+/// Docker, DNS returns them only if IPv6 is enabled explicitly.
 fn own() -> NetworkSpec {
     NetworkSpec {
         ipv6: true,
@@ -90,28 +93,28 @@ fn own() -> NetworkSpec {
     }
 }
 
-/// Those of the declared networks that a service joins.
-pub(crate) fn joined(
-    declared: BTreeMap<String, Declared>,
+/// Returns the declared networks that at least one service joins.
+pub(crate) fn used_networks(
+    declared: BTreeMap<String, DeclaredNetwork>,
     stack: &StackSpec,
 ) -> BTreeMap<String, StackNetwork> {
-    let places = stack.services.values().flat_map(|service| &service.task.networks);
-    let names: BTreeSet<&String> = places.map(|place| &place.network).collect();
+    let attachments = stack.services.values().flat_map(|service| &service.task.networks);
+    let names: BTreeSet<&String> = attachments.map(|attachment| &attachment.network).collect();
     let networks = declared.into_iter().filter_map(|(name, network)| match network {
-        Declared::Network(network) if names.contains(&name) => Some((name, *network)),
-        Declared::Network(_) | Declared::Predefined(_) => None,
+        DeclaredNetwork::Network(network) if names.contains(&name) => Some((name, *network)),
+        DeclaredNetwork::Network(_) | DeclaredNetwork::Predefined(_) => None,
     });
     networks.collect()
 }
 
-fn read(reader: &mut Reader<'_>, name: &str, field: &Field<'_>) -> Declared {
+fn read(reader: &mut Reader<'_>, name: &str, field: &Field<'_>) -> DeclaredNetwork {
     let mut spec = own();
     let mut external = None;
     let (mut ipv4, mut ipv6, mut ipv6_option) = (None, None, None);
-    let mut shaping: Vec<&str> = Vec::new();
+    let mut config_keys: Vec<&str> = Vec::new();
     for (key, value) in reader.entries(field, keys::NETWORK) {
-        if !matches!(key, "name" | "external") && !value.node.asks_nothing() {
-            shaping.push(key);
+        if !matches!(key, "name" | "external") && !value.node.is_empty_or_false() {
+            config_keys.push(key);
         }
         match key {
             "name" => spec.name = reader.text(&value).unwrap_or_default(),
@@ -119,38 +122,39 @@ fn read(reader: &mut Reader<'_>, name: &str, field: &Field<'_>) -> Declared {
             "driver" => spec.driver = driver(reader, &value),
             "driver_opts" => {
                 spec.options = driver_options(reader, &value);
-                ipv6_option = families(reader, &mut spec, &value);
+                ipv6_option = read_family_options(reader, &mut spec, &value);
             }
             "internal" => spec.internal = reader.boolean(&value).unwrap_or_default(),
             "attachable" => spec.attachable = reader.boolean(&value).unwrap_or_default(),
             "enable_ipv4" => ipv4 = reader.boolean(&value),
-            "enable_ipv6" => ipv6 = reader.boolean(&value).map(|wanted| (wanted, value)),
+            "enable_ipv6" => ipv6 = reader.boolean(&value).map(|enabled| (enabled, value)),
             "ipam" => ipam(reader, &value, &mut spec),
             // labels
             _ => spec.labels = reader.plain_pairs(&value),
         }
     }
-    // As in Docker, the keys win over the options of the driver.
-    spec.without_ipv4 = ipv4.map_or(spec.without_ipv4, |wanted| !wanted);
+    // As in Docker, the keys override the driver options.
+    spec.without_ipv4 = ipv4.map_or(spec.without_ipv4, |enabled| !enabled);
     let ipv6 = ipv6.or(ipv6_option);
     let with_v6 = spec.subnets.iter().any(|subnet| subnet.addr().is_ipv6());
     spec.ipv6_names = Some(with_v6 || spec.without_ipv4);
-    // On a link of the hosts a range of the cluster's means nothing to the others there.
+    // On a host LAN (macvlan, ipvlan), other machines cannot use a range that the cluster allocated.
     spec.ipv6 = with_v6 || spec.without_ipv4 || !spec.driver.is_on_wire();
-    if let Some((wanted, value)) = ipv6 {
-        spec.ipv6 = wanted;
-        spec.ipv6_names = Some(wanted);
-        if !wanted && with_v6 {
+    if let Some((enabled, value)) = ipv6 {
+        spec.ipv6 = enabled;
+        spec.ipv6_names = Some(enabled);
+        if !enabled && with_v6 {
             reader.note(&value, "the network's IPv6 subnets are not used, as with Docker");
             remove_ipv6(&mut spec);
         }
     }
-    let Some(real) = external else {
-        return Declared::Network(Box::new(StackNetwork::Own(spec)));
+    let Some(external_name) = external else {
+        return DeclaredNetwork::Network(Box::new(StackNetwork::Own(spec)));
     };
-    if let [first, ..] = shaping.as_slice() {
-        let message = format!("an external network is used as it is; {first} has no meaning beside external");
-        // Docker ignores them all. Without `internal` the services could be less isolated than the file says.
+    if let [first, ..] = config_keys.as_slice() {
+        let message = format!("an external network is used as it is; {first} has no effect with external");
+        // Docker ignores all these keys, but ignoring `internal` could leave services less isolated than the
+        // file specifies.
         if spec.internal {
             reader.error(
                 field,
@@ -160,11 +164,13 @@ fn read(reader: &mut Reader<'_>, name: &str, field: &Field<'_>) -> Declared {
             reader.note(field, message);
         }
     }
-    let real = [real, spec.name].into_iter().find(|name| !name.is_empty());
-    let real = real.unwrap_or_else(|| name.to_owned());
-    match Predefined::named(&real) {
-        Some(predefined) => Declared::Predefined(predefined),
-        None => Declared::Network(Box::new(StackNetwork::External(real))),
+    let external_name = [external_name, spec.name]
+        .into_iter()
+        .find(|name| !name.is_empty());
+    let external_name = external_name.unwrap_or_else(|| name.to_owned());
+    match Predefined::from_name(&external_name) {
+        Some(predefined) => DeclaredNetwork::Predefined(predefined),
+        None => DeclaredNetwork::Network(Box::new(StackNetwork::External(external_name))),
     }
 }
 
@@ -175,7 +181,8 @@ fn remove_ipv6(spec: &mut NetworkSpec) {
     spec.aux_addresses.retain(|address, _| address.is_ipv4());
 }
 
-/// The name that `external` itself gives, empty for none; `None` if the network is not external.
+/// Reads `external`. Returns `None` if the network is not external, otherwise its `external.name` or an empty
+/// string.
 fn read_external(reader: &mut Reader<'_>, field: &Field<'_>) -> Option<String> {
     if !field.is_mapping() {
         return reader.boolean(field)?.then(String::new);
@@ -192,7 +199,7 @@ fn driver(reader: &mut Reader<'_>, field: &Field<'_>) -> NetworkDriver {
         Some(name @ ("host" | "none")) => {
             reader.error(
                 field,
-                format!("not supported: write network_mode: {name} at the service instead"),
+                format!("not supported: set network_mode: {name} on the service instead"),
             );
             NetworkDriver::Overlay
         }
@@ -208,13 +215,13 @@ fn driver(reader: &mut Reader<'_>, field: &Field<'_>) -> NetworkDriver {
     }
 }
 
-/// The options that are carried out; each other one is reported, also where its value is false.
+/// Returns the supported driver options and reports all others, even if their value is false.
 fn driver_options(reader: &mut Reader<'_>, field: &Field<'_>) -> BTreeMap<String, String> {
     let mut options = BTreeMap::new();
-    for (name, inner) in reader.named(field) {
+    for (name, inner) in reader.named_entries(field) {
         let rule = keys::rule(keys::NETWORK_OPTIONS, name);
         match rule {
-            Some(Rule::Done) => {
+            Some(Rule::Supported) => {
                 let value = if inner.node.is_null() {
                     Some(String::new())
                 } else {
@@ -223,17 +230,17 @@ fn driver_options(reader: &mut Reader<'_>, field: &Field<'_>) -> BTreeMap<String
                 options.extend(value.map(|value| (name.to_owned(), value)));
             }
             Some(_) if is_default_option(name, &inner) => {}
-            Some(Rule::Noted(reason)) => reader.note(&inner, format!("no effect: {reason}")),
-            Some(Rule::Ignored(reason)) => reader.warn(&inner, format!("not carried out: {reason}")),
-            Some(Rule::Refused(reason)) => reader.error(&inner, format!("not supported: {reason}")),
+            Some(Rule::NoEffect(reason)) => reader.note(&inner, format!("no effect: {reason}")),
+            Some(Rule::Ignored(reason)) => reader.warn(&inner, format!("ignored: {reason}")),
+            Some(Rule::Unsupported(reason)) => reader.error(&inner, format!("not supported: {reason}")),
             None => {
                 let known = keys::NETWORK_OPTIONS.iter().map(|(name, _)| *name);
                 match nearest(name, known) {
-                    Some(meant) => reader.error(
+                    Some(suggestion) => reader.error(
                         &inner,
-                        format!("unknown option of a network's driver; did you mean {meant}?"),
+                        format!("unknown network driver option; did you mean {suggestion}?"),
                     ),
-                    None => reader.warn(&inner, "not carried out: unknown option of a network's driver"),
+                    None => reader.warn(&inner, "ignored: unknown network driver option"),
                 }
             }
         }
@@ -241,13 +248,14 @@ fn driver_options(reader: &mut Reader<'_>, field: &Field<'_>) -> BTreeMap<String
     options
 }
 
-/// Docker's other spelling of `enable_ipv4` and `enable_ipv6`.
-fn families<'a>(
+/// Reads the driver options that are equivalent to `enable_ipv4` and `enable_ipv6`. Applies the former and
+/// returns the latter.
+fn read_family_options<'a>(
     reader: &mut Reader<'_>,
     spec: &mut NetworkSpec,
     field: &Field<'a>,
 ) -> Option<(bool, Field<'a>)> {
-    let mut said = |option: &str| match spec.options.remove(option)?.as_str() {
+    let mut take_flag = |option: &str| match spec.options.remove(option)?.as_str() {
         "true" | "1" => Some(true),
         "false" | "0" => Some(false),
         other => {
@@ -258,14 +266,14 @@ fn families<'a>(
             None
         }
     };
-    let ipv6 = said("com.docker.network.enable_ipv6");
-    if let Some(wanted) = said("com.docker.network.enable_ipv4") {
-        spec.without_ipv4 = !wanted;
+    let ipv6 = take_flag("com.docker.network.enable_ipv6");
+    if let Some(enabled) = take_flag("com.docker.network.enable_ipv4") {
+        spec.without_ipv4 = !enabled;
     }
     Some((ipv6?, field.clone()))
 }
 
-/// Does an option of Docker's bridge spell out its default, which is how every network behaves?
+/// Returns whether a bridge option is set to its default, which matches how all Shoal networks behave.
 fn is_default_option(name: &str, field: &Field<'_>) -> bool {
     let (Some(name), Value::Scalar(value)) =
         (name.strip_prefix("com.docker.network.bridge."), &field.node.value)
@@ -287,7 +295,7 @@ fn ipam(reader: &mut Reader<'_>, field: &Field<'_>, spec: &mut NetworkSpec) {
             if reader.text(&inner).is_some_and(|driver| driver != "default") {
                 reader.error(
                     &inner,
-                    "not supported: addresses are given by the cluster (driver default)",
+                    "not supported: the cluster allocates addresses (driver default)",
                 );
             }
             continue;
@@ -298,7 +306,7 @@ fn ipam(reader: &mut Reader<'_>, field: &Field<'_>, spec: &mut NetworkSpec) {
     }
 }
 
-/// One entry of `ipam.config`.
+/// Reads one entry of `ipam.config`.
 fn read_range(reader: &mut Reader<'_>, item: &Field<'_>, spec: &mut NetworkSpec) {
     let entries = reader.entries(item, keys::IPAM_CONFIG);
     let subnet = entries.iter().find(|(key, _)| *key == "subnet");
@@ -306,7 +314,7 @@ fn read_range(reader: &mut Reader<'_>, item: &Field<'_>, spec: &mut NetworkSpec)
     spec.subnets.extend(subnet);
     for (key, field) in entries.iter().filter(|(key, _)| *key != "subnet") {
         if subnet.is_none() {
-            reader.warn(field, "not carried out: the entry names no subnet");
+            reader.warn(field, "ignored: the entry has no subnet");
             continue;
         }
         match *key {
@@ -314,7 +322,7 @@ fn read_range(reader: &mut Reader<'_>, item: &Field<'_>, spec: &mut NetworkSpec)
             "gateway" => spec.gateways.extend(reader.parsed::<IpAddr>(field, ADDRESS)),
             // aux_addresses
             _ => {
-                for (name, address) in reader.named(field) {
+                for (name, address) in reader.named_entries(field) {
                     let address = reader.parsed::<IpAddr>(&address, ADDRESS);
                     let named = address.map(|address| (address, name.to_owned()));
                     spec.aux_addresses.extend(named);

@@ -1,23 +1,23 @@
-//! Numbers without quotes where a text is wanted: `PORT: 0x50`, `SIZE: 1_000`, `MASK: 022`.
+//! Normalizes unquoted numbers that are used as strings: `PORT: 0x50`, `SIZE: 1_000`, `MASK: 022`.
 //!
-//! Docker's tools read them as YAML does and hand the program the number's own digits: `80`, `1000`, `18`. A program has the
-//! same text here, so that a file means what it meant there.
+//! Docker's tools parse these as YAML numbers and pass on their decimal form: `80`, `1000`, `18`. Shoal does
+//! the same, so that a file keeps its meaning.
 
-/// The text that Docker makes of a number; `None` if `text` is none.
-pub(crate) fn as_docker_writes(text: &str) -> Option<String> {
+/// Returns the string that Docker produces for a number, or `None` if `text` is not a number.
+pub(crate) fn normalize_number(text: &str) -> Option<String> {
     if !text.starts_with(|c: char| c.is_ascii_digit() || "+-.".contains(c)) {
         return None;
     }
     let bare = text.replace('_', "");
-    integer(&bare).map(|number| number.to_string()).or_else(|| {
+    parse_integer(&bare).map(|number| number.to_string()).or_else(|| {
         let in_decimal = bare.chars().all(|c| c.is_ascii_digit() || "+-.eE".contains(c));
         let number = bare.parse::<f64>().ok().filter(|number| number.is_finite());
-        number.filter(|_| in_decimal).map(shortest)
+        number.filter(|_| in_decimal).map(format_float)
     })
 }
 
-/// With the prefixes of YAML 1.2 and of 1.1, where a leading zero alone means octal.
-fn integer(text: &str) -> Option<i128> {
+/// Parses an integer with the prefixes of YAML 1.2 and 1.1. A leading zero means octal.
+fn parse_integer(text: &str) -> Option<i128> {
     let (sign, digits) = match text.strip_prefix('-') {
         Some(digits) => (-1, digits),
         None => (1, text.strip_prefix('+').unwrap_or(text)),
@@ -29,7 +29,7 @@ fn integer(text: &str) -> Option<i128> {
         (!rest.is_empty()).then_some((rest, *radix))
     });
     let (digits, radix) = prefixed.unwrap_or((&lower, 10));
-    // A second sign is none.
+    // Reject a second sign.
     if !digits.starts_with(|c: char| c.is_ascii_alphanumeric()) {
         return None;
     }
@@ -39,8 +39,8 @@ fn integer(text: &str) -> Option<i128> {
         .then_some(number)
 }
 
-/// The fewest digits that tell the number from others, with an exponent from a million on and below a ten-thousandth.
-fn shortest(number: f64) -> String {
+/// Formats a float with the fewest digits that round-trip, using an exponent from 1e6 upwards and below 1e-4.
+fn format_float(number: f64) -> String {
     let scientific = format!("{number:e}");
     let (digits, exponent) = scientific.split_once('e').unwrap_or((&scientific, "0"));
     match exponent.parse::<i32>() {
@@ -54,11 +54,11 @@ fn shortest(number: f64) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::as_docker_writes;
+    use super::normalize_number;
 
-    /// What `docker compose config` 2.40 shows for each.
+    /// Expected values are from `docker compose config` 2.40.
     #[test]
-    fn numbers_read_as_docker_reads_them() {
+    fn numbers_match_docker() {
         let numbers = [
             ("1", "1"),
             ("+5", "5"),
@@ -89,7 +89,7 @@ mod tests {
             ("0.00001", "1e-05"),
         ];
         for (written, read) in numbers {
-            assert_eq!(as_docker_writes(written).as_deref(), Some(read), "{written}");
+            assert_eq!(normalize_number(written).as_deref(), Some(read), "{written}");
         }
         for text in [
             "",
@@ -109,7 +109,7 @@ mod tests {
             "nan",
             "1e999",
         ] {
-            assert_eq!(as_docker_writes(text), None, "{text}");
+            assert_eq!(normalize_number(text), None, "{text}");
         }
     }
 }

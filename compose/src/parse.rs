@@ -1,57 +1,58 @@
-//! YAML text to the located tree: anchors, aliases and merge keys resolved, everything bounded.
+//! Parses YAML into a tree with source locations, resolving anchors, aliases and merge keys.
 //!
-//! The parser's events are folded with an explicit stack, so depth is a number and not the thread's
-//! stack. An alias is a copy, counted against [`MAX_NODES`] before it is made: a file that multiplies
-//! itself ("billion laughs") ends in an error, not in memory.
+//! Events are folded with an explicit stack, so nesting cannot overflow the thread's stack. An alias is
+//! counted against [`MAX_NODES`] before it is copied, so a "billion laughs" file causes an error instead of
+//! exhausting memory.
 
 mod indentation;
 mod input;
 
-use crate::tree::{At, Directive, Entry, NOTHING, Node, Scalar, Value};
+use crate::tree::{Directive, Entry, Location, NULL_TEXT, Node, Scalar, Value};
 use saphyr_parser::{Event, Marker, Parser, ScalarStyle, Tag};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Largest file read: real Compose files are a few KiB, the largest seen a few hundred.
+/// Maximum file size. Real Compose files are a few KiB, and the largest seen a few hundred.
 pub const MAX_FILE_BYTES: usize = 1 << 20;
-/// Deepest nesting; the specification needs 10.
+/// Maximum nesting depth. The specification needs 10.
 pub const MAX_DEPTH: usize = 64;
-/// Most values of one file, aliases counted as often as they are used.
+/// Maximum number of values per file, with aliases expanded.
 pub const MAX_NODES: usize = 100_000;
-/// Most bytes of text of one file, aliases counted as often as they are used.
+/// Maximum bytes of text per file, with aliases expanded.
 pub const MAX_ALIASED_BYTES: usize = 8 << 20;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ParseError {
-    pub(crate) at: At,
+    pub(crate) at: Location,
     pub(crate) message: String,
 }
 
-/// The file's one document; an empty file is an empty mapping.
+/// Parses a file with a single document. An empty file yields an empty mapping.
 pub(crate) fn parse(file: u16, text: &str) -> Result<Node, ParseError> {
     if text.len() > MAX_FILE_BYTES {
         let message = format!(
             "the file has {} bytes, at most {MAX_FILE_BYTES} are read",
             text.len()
         );
-        let whole = At {
+        let location = Location {
             file,
-            ..At::default()
+            ..Location::default()
         };
-        return Err(fail_at(whole, message));
+        return Err(fail_at(location, message));
     }
     read(text, Builder::new(file, Vec::new())).or_else(|error| {
-        let widened = indentation::widen(text);
-        let again = widened.map(|(text, moved)| read(&text, Builder::new(file, moved)));
-        match again {
+        let widened = indentation::pad_continuations(text);
+        let retried = widened.map(|(text, padding)| read(&text, Builder::new(file, padding)));
+        match retried {
             Some(Ok(tree)) => Ok(tree),
-            Some(Err(_)) | None => Err(copied(text, &error).unwrap_or(error)),
+            Some(Err(_)) | None => Err(paste_error(text, &error).unwrap_or(error)),
         }
     })
 }
 
-/// What text has that was copied from a page or a chat, where that is why it is not YAML.
-fn copied(text: &str, error: &ParseError) -> Option<ParseError> {
-    let at = |line: usize, column: usize| At {
+/// Returns a clearer error if parsing failed because of copy-and-paste artifacts: a code fence or a no-break
+/// space.
+fn paste_error(text: &str, error: &ParseError) -> Option<ParseError> {
+    let at = |line: usize, column: usize| Location {
         file: error.at.file,
         line: u32::try_from(line).unwrap_or(u32::MAX),
         column: u32::try_from(column).unwrap_or(u32::MAX),
@@ -59,17 +60,18 @@ fn copied(text: &str, error: &ParseError) -> Option<ParseError> {
     if text.trim_start().starts_with("```") {
         return Some(fail_at(
             at(1, 1),
-            "this is Markdown's code fence; take away that line and the last one",
+            "this is Markdown's code fence; remove this line and the closing one",
         ));
     }
-    // The parser notices in the next line at times.
+    // The parser sometimes reports the error one line late.
     let last = usize::try_from(error.at.line).unwrap_or(usize::MAX);
     let lines = text.lines().enumerate().skip(last.saturating_sub(2)).take(2);
     lines
         .map(|(index, line)| (index + 1, line))
         .find_map(|(number, line)| {
             let column = line.chars().position(|c| c == '\u{a0}')? + 1;
-            let message = "this is a no-break space, as in text copied from a page; type an ordinary one";
+            let message = "this is a no-break space, probably copied from a web page; replace it with an ordinary \
+                 space";
             Some(fail_at(at(number, column), message))
         })
 }
@@ -79,11 +81,11 @@ fn read(text: &str, mut builder: Builder) -> Result<Node, ParseError> {
     while let Some(event) = parser.next_event() {
         let (event, span) = event.map_err(|error| ParseError {
             at: builder.at(error.marker()),
-            message: format!("this is not YAML: {}", error.info()),
+            message: format!("invalid YAML: {}", error.info()),
         })?;
-        builder.take(event, &span.start)?;
+        builder.handle_event(event, &span.start)?;
     }
-    let start = At {
+    let start = Location {
         file: builder.file,
         line: 1,
         column: 1,
@@ -91,74 +93,77 @@ fn read(text: &str, mut builder: Builder) -> Result<Node, ParseError> {
     Ok(builder.root.unwrap_or_else(|| Node::mapping(start, Vec::new())))
 }
 
-fn fail_at(at: At, message: impl Into<String>) -> ParseError {
+fn fail_at(at: Location, message: impl Into<String>) -> ParseError {
     ParseError {
         at,
         message: message.into(),
     }
 }
 
-/// A value under construction.
-enum Open {
+/// A collection that is still being parsed.
+enum OpenCollection {
     Sequence {
-        at: At,
+        at: Location,
         anchor: usize,
         directive: Directive,
         items: Vec<Node>,
     },
     Mapping {
-        at: At,
+        at: Location,
         anchor: usize,
         directive: Directive,
         entries: Vec<Entry>,
-        key: Option<(String, At, bool)>,
+        key: Option<(String, Location, bool)>,
         seen: BTreeMap<String, u32>,
         merges: Vec<Node>,
     },
 }
 
-/// What a tree takes: bounded before it is copied.
+/// The size of a tree, which is checked before the tree is copied.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Cost {
+pub(crate) struct TreeSize {
     pub(crate) nodes: usize,
     pub(crate) bytes: usize,
 }
 
 struct Builder {
     file: u16,
-    /// By how many columns each line was moved.
-    moved: Vec<u32>,
-    stack: Vec<Open>,
-    anchors: BTreeMap<usize, (Node, Cost)>,
-    spent: Cost,
+    /// Columns of padding added to each line by `indentation`.
+    padding: Vec<u32>,
+    stack: Vec<OpenCollection>,
+    anchors: BTreeMap<usize, (Node, TreeSize)>,
+    total_size: TreeSize,
     documents: usize,
     root: Option<Node>,
 }
 
 impl Builder {
-    fn new(file: u16, moved: Vec<u32>) -> Self {
+    fn new(file: u16, padding: Vec<u32>) -> Self {
         Self {
             file,
-            moved,
+            padding,
             stack: Vec::new(),
             anchors: BTreeMap::new(),
-            spent: Cost::default(),
+            total_size: TreeSize::default(),
             documents: 0,
             root: None,
         }
     }
 
-    fn at(&self, marker: &Marker) -> At {
-        let moved = marker.line().checked_sub(1).and_then(|line| self.moved.get(line));
+    fn at(&self, marker: &Marker) -> Location {
+        let padding = marker
+            .line()
+            .checked_sub(1)
+            .and_then(|line| self.padding.get(line));
         let column = u32::try_from(marker.col() + 1).unwrap_or(u32::MAX);
-        At {
+        Location {
             file: self.file,
             line: u32::try_from(marker.line()).unwrap_or(u32::MAX),
-            column: column.saturating_sub(moved.copied().unwrap_or(0)).max(1),
+            column: column.saturating_sub(padding.copied().unwrap_or(0)).max(1),
         }
     }
 
-    fn take(&mut self, event: Event<'_>, start: &Marker) -> Result<(), ParseError> {
+    fn handle_event(&mut self, event: Event<'_>, start: &Marker) -> Result<(), ParseError> {
         let at = self.at(start);
         match event {
             Event::Nothing | Event::StreamStart | Event::StreamEnd | Event::DocumentEnd => Ok(()),
@@ -167,7 +172,7 @@ impl Builder {
                 if self.documents > 1 {
                     return Err(fail_at(
                         at,
-                        "a second document begins here; put it in a file of its own",
+                        "a second YAML document begins here; move it to its own file",
                     ));
                 }
                 Ok(())
@@ -178,7 +183,7 @@ impl Builder {
                 let directive = directive(tag.as_deref(), at)?;
                 self.open(
                     at,
-                    Open::Sequence {
+                    OpenCollection::Sequence {
                         at,
                         anchor,
                         directive,
@@ -188,7 +193,7 @@ impl Builder {
             }
             Event::MappingStart(anchor, tag) => {
                 let directive = directive(tag.as_deref(), at)?;
-                let open = Open::Mapping {
+                let open = OpenCollection::Mapping {
                     at,
                     anchor,
                     directive,
@@ -203,8 +208,8 @@ impl Builder {
         }
     }
 
-    fn open(&mut self, at: At, open: Open) -> Result<(), ParseError> {
-        self.refuse_as_key(at)?;
+    fn open(&mut self, at: Location, open: OpenCollection) -> Result<(), ParseError> {
+        self.check_not_key(at)?;
         if self.stack.len() >= MAX_DEPTH {
             return Err(fail_at(at, format!("nested deeper than {MAX_DEPTH} levels")));
         }
@@ -212,22 +217,22 @@ impl Builder {
         Ok(())
     }
 
-    /// A list or mapping stands where a mapping's key is due.
-    fn refuse_as_key(&self, at: At) -> Result<(), ParseError> {
+    /// Fails if a list or mapping appears in key position.
+    fn check_not_key(&self, at: Location) -> Result<(), ParseError> {
         match self.stack.last() {
-            Some(Open::Mapping { key: None, .. }) => {
+            Some(OpenCollection::Mapping { key: None, .. }) => {
                 Err(fail_at(at, "expected a key, found a list or a mapping"))
             }
             _ => Ok(()),
         }
     }
 
-    fn close(&mut self, at: At) -> Result<(), ParseError> {
+    fn close(&mut self, at: Location) -> Result<(), ParseError> {
         let Some(open) = self.stack.pop() else {
-            return Err(fail_at(at, "this is not YAML: an end without a beginning"));
+            return Err(fail_at(at, "invalid YAML: unexpected end of a list or a mapping"));
         };
         let (node, anchor) = match open {
-            Open::Sequence {
+            OpenCollection::Sequence {
                 at,
                 anchor,
                 directive,
@@ -236,7 +241,7 @@ impl Builder {
                 let value = Value::Sequence(items);
                 (Node { at, directive, value }, anchor)
             }
-            Open::Mapping {
+            OpenCollection::Mapping {
                 at,
                 anchor,
                 directive,
@@ -248,7 +253,7 @@ impl Builder {
                 (Node { at, directive, value }, anchor)
             }
         };
-        self.value(node, anchor)
+        self.finish_value(node, anchor)
     }
 
     fn scalar(
@@ -257,17 +262,17 @@ impl Builder {
         style: ScalarStyle,
         anchor: usize,
         tag: Option<&Tag>,
-        at: At,
+        at: Location,
     ) -> Result<(), ParseError> {
         let plain = style == ScalarStyle::Plain && tag.is_none_or(|tag| tag.suffix != "str");
         let directive = directive(tag, at)?;
         let text = text.to_owned();
-        if let Some(Open::Mapping { key: key @ None, .. }) = self.stack.last_mut() {
+        if let Some(OpenCollection::Mapping { key: key @ None, .. }) = self.stack.last_mut() {
             *key = Some((text, at, plain));
             return Ok(());
         }
         let text = if plain && text.is_empty() {
-            NOTHING.to_owned()
+            NULL_TEXT.to_owned()
         } else {
             text
         };
@@ -276,46 +281,50 @@ impl Builder {
             plain,
             was_relative: false,
         });
-        self.value(Node { at, directive, value }, anchor)
+        self.finish_value(Node { at, directive, value }, anchor)
     }
 
-    fn alias(&mut self, anchor: usize, at: At) -> Result<(), ParseError> {
-        self.refuse_as_key(at)?;
-        // The copy is made only after it was paid for.
-        let Some(cost) = self.anchors.get(&anchor).map(|(_, cost)| *cost) else {
-            return Err(fail_at(at, "this alias names an anchor that is not complete yet"));
+    fn alias(&mut self, anchor: usize, at: Location) -> Result<(), ParseError> {
+        self.check_not_key(at)?;
+        // Check the size limit before copying.
+        let Some(size) = self.anchors.get(&anchor).map(|(_, size)| *size) else {
+            return Err(fail_at(
+                at,
+                "this alias refers to an anchor that is not complete yet",
+            ));
         };
-        self.spend(cost, at)?;
+        self.charge(size, at)?;
         let Some(node) = self.anchors.get(&anchor).map(|(node, _)| node.clone()) else {
             return Ok(());
         };
-        if depth_of(&node) + self.stack.len() > MAX_DEPTH {
+        if tree_depth(&node) + self.stack.len() > MAX_DEPTH {
             return Err(fail_at(at, format!("nested deeper than {MAX_DEPTH} levels")));
         }
         self.insert(node)
     }
 
-    /// A value is complete: pay for it, remember it under its anchor, put it where it belongs.
-    fn value(&mut self, node: Node, anchor: usize) -> Result<(), ParseError> {
+    /// Finishes a value: counts its size, stores it under its anchor, and adds it to its parent.
+    fn finish_value(&mut self, node: Node, anchor: usize) -> Result<(), ParseError> {
         let bytes = match &node.value {
             Value::Scalar(scalar) => scalar.text.len(),
             Value::Sequence(_) | Value::Mapping(_) => 0,
         };
-        self.spend(Cost { nodes: 1, bytes }, node.at)?;
+        self.charge(TreeSize { nodes: 1, bytes }, node.at)?;
         if anchor > 0 {
-            let cost = cost_of(&node);
-            self.spend(cost, node.at)?;
-            self.anchors.insert(anchor, (node.clone(), cost));
+            let size = tree_size(&node);
+            self.charge(size, node.at)?;
+            self.anchors.insert(anchor, (node.clone(), size));
         }
         self.insert(node)
     }
 
-    fn spend(&mut self, cost: Cost, at: At) -> Result<(), ParseError> {
-        self.spent.nodes = self.spent.nodes.saturating_add(cost.nodes);
-        self.spent.bytes = self.spent.bytes.saturating_add(cost.bytes);
-        if self.spent.nodes > MAX_NODES || self.spent.bytes > MAX_ALIASED_BYTES {
+    fn charge(&mut self, size: TreeSize, at: Location) -> Result<(), ParseError> {
+        self.total_size.nodes = self.total_size.nodes.saturating_add(size.nodes);
+        self.total_size.bytes = self.total_size.bytes.saturating_add(size.bytes);
+        if self.total_size.nodes > MAX_NODES || self.total_size.bytes > MAX_ALIASED_BYTES {
             let message = format!(
-                "with its aliases written out the file has more than {MAX_NODES} values or {MAX_ALIASED_BYTES} bytes"
+                "with its aliases expanded, the file has more than {MAX_NODES} values or \
+                 {MAX_ALIASED_BYTES} bytes"
             );
             return Err(fail_at(at, message));
         }
@@ -325,8 +334,8 @@ impl Builder {
     fn insert(&mut self, node: Node) -> Result<(), ParseError> {
         match self.stack.last_mut() {
             None => self.root = Some(node),
-            Some(Open::Sequence { items, .. }) => items.push(node),
-            Some(Open::Mapping {
+            Some(OpenCollection::Sequence { items, .. }) => items.push(node),
+            Some(OpenCollection::Mapping {
                 entries,
                 key,
                 seen,
@@ -341,7 +350,7 @@ impl Builder {
                     return Ok(());
                 }
                 if let Some(first) = seen.insert(name.clone(), at.line) {
-                    let message = format!("the key {name:?} stands twice, first in line {first}");
+                    let message = format!("duplicate key {name:?}, first defined on line {first}");
                     return Err(fail_at(at, message));
                 }
                 entries.push(Entry {
@@ -355,7 +364,7 @@ impl Builder {
     }
 }
 
-fn directive(tag: Option<&Tag>, at: At) -> Result<Directive, ParseError> {
+fn directive(tag: Option<&Tag>, at: Location) -> Result<Directive, ParseError> {
     let Some(tag) = tag else {
         return Ok(Directive::Merge);
     };
@@ -364,13 +373,13 @@ fn directive(tag: Option<&Tag>, at: At) -> Result<Directive, ParseError> {
         ("!", "override") => Ok(Directive::Override),
         _ if tag.is_yaml_core_schema() => Ok(Directive::Merge),
         (handle, suffix) => {
-            let message = format!("unknown tag {handle}{suffix}; Compose knows !reset and !override");
+            let message = format!("unknown tag {handle}{suffix}; expected !reset or !override");
             Err(fail_at(at, message))
         }
     }
 }
 
-/// Adds what `<<` names to a mapping: its own keys win, then earlier sources over later ones.
+/// Applies `<<` merge keys. The mapping's own keys win, then earlier sources over later ones.
 fn merge_keys(mut entries: Vec<Entry>, merges: Vec<Node>) -> Result<Vec<Entry>, ParseError> {
     if merges.is_empty() {
         return Ok(entries);
@@ -402,26 +411,26 @@ fn merge_keys(mut entries: Vec<Entry>, merges: Vec<Node>) -> Result<Vec<Entry>, 
     Ok(entries)
 }
 
-pub(crate) fn cost_of(node: &Node) -> Cost {
-    let mut cost = Cost { nodes: 1, bytes: 0 };
+pub(crate) fn tree_size(node: &Node) -> TreeSize {
+    let mut size = TreeSize { nodes: 1, bytes: 0 };
     let mut add = |child: &Node| {
-        let inner = cost_of(child);
-        cost.nodes += inner.nodes;
-        cost.bytes += inner.bytes;
+        let inner = tree_size(child);
+        size.nodes += inner.nodes;
+        size.bytes += inner.bytes;
     };
     match &node.value {
-        Value::Scalar(scalar) => cost.bytes += scalar.text.len(),
+        Value::Scalar(scalar) => size.bytes += scalar.text.len(),
         Value::Sequence(items) => items.iter().for_each(&mut add),
         Value::Mapping(entries) => entries.iter().for_each(|entry| add(&entry.value)),
     }
-    cost
+    size
 }
 
-fn depth_of(node: &Node) -> usize {
+fn tree_depth(node: &Node) -> usize {
     let deepest = match &node.value {
         Value::Scalar(_) => return 0,
-        Value::Sequence(items) => items.iter().map(depth_of).max(),
-        Value::Mapping(entries) => entries.iter().map(|entry| depth_of(&entry.value)).max(),
+        Value::Sequence(items) => items.iter().map(tree_depth).max(),
+        Value::Mapping(entries) => entries.iter().map(|entry| tree_depth(&entry.value)).max(),
     };
     1 + deepest.unwrap_or(0)
 }

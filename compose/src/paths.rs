@@ -1,19 +1,20 @@
-//! Paths of the file: absolute ones from relative ones, and which texts of a tree are paths.
+//! Resolves relative paths, and knows which values in a Compose file are paths.
 //!
-//! Pure text: nothing is asked whether it exists. A file that is included or extended from another folder gets its relative
-//! paths written out, so that the rest of the reader knows one folder only.
+//! Purely lexical: the file system is never accessed. Relative paths in a file that is included or extended
+//! from another directory are made absolute, so that the reader needs only one base directory.
 
 use crate::{
-    service::is_address,
+    service::is_remote_context,
     tree::{Node, Value},
 };
 
-/// An absolute path without `.` and `..`, from `folder`, or from `home` where it begins with `~`.
-pub(crate) fn absolute(path: &str, folder: &str, home: &str) -> String {
+/// Returns the normalized absolute form of `path`, resolved against `dir`, or against `home` if it starts
+/// with `~`.
+pub(crate) fn absolute(path: &str, dir: &str, home: &str) -> String {
     let joined = match path.strip_prefix('~') {
         Some(rest) if rest.is_empty() || rest.starts_with('/') => format!("{home}{rest}"),
         _ if path.starts_with('/') => path.to_owned(),
-        _ => format!("{folder}/{path}"),
+        _ => format!("{dir}/{path}"),
     };
     let mut parts: Vec<&str> = Vec::new();
     for part in joined.split('/') {
@@ -28,16 +29,16 @@ pub(crate) fn absolute(path: &str, folder: &str, home: &str) -> String {
     format!("/{}", parts.join("/"))
 }
 
-/// The folder that a file is in.
-pub(crate) fn folder_of(path: &str) -> &str {
+/// Returns the directory that contains `path`.
+pub(crate) fn parent_dir(path: &str) -> &str {
     match path.rsplit_once('/') {
         Some(("", _)) => "/",
-        Some((folder, _)) => folder,
+        Some((dir, _)) => dir,
         None => ".",
     }
 }
 
-/// Is this source of a mount a path, and not the name of a volume?
+/// Returns whether a mount source is a path rather than a volume name.
 pub(crate) fn is_path(source: &str) -> bool {
     source.starts_with(['/', '.', '~'])
 }
@@ -48,76 +49,76 @@ pub(crate) fn is_relative_bind(mount: &Node) -> bool {
     matches!(&source.value, Value::Scalar(scalar) if scalar.was_relative || !scalar.text.starts_with(['/', '~']))
 }
 
-/// Writes out the relative paths of a whole file that stands in `folder`.
-pub(crate) fn rebase(root: &mut Node, folder: &str) {
+/// Makes all relative paths of a file in `dir` absolute.
+pub(crate) fn rebase(root: &mut Node, dir: &str) {
     for (name, node) in children(root, "services") {
         if !name.starts_with("x-") {
-            rebase_service(node, folder);
+            rebase_service(node, dir);
         }
     }
     for kind in ["secrets", "configs"] {
         for (_, node) in children(root, kind) {
-            at_key(node, "file", |file| rebase_text(file, folder));
+            update_key(node, "file", |file| rebase_text(file, dir));
         }
     }
     for (_, volume) in children(root, "volumes") {
         let options = volume.get("driver_opts");
         let option = |name: &str| options.and_then(|options| options.get(name));
         if option("o").is_some_and(|o| matches!(&o.value, Value::Scalar(o) if o.text.contains("bind"))) {
-            at_key(volume, "driver_opts", |options| {
-                at_key(options, "device", |device| rebase_text(device, folder));
+            update_key(volume, "driver_opts", |options| {
+                update_key(options, "device", |device| rebase_text(device, dir));
             });
         }
     }
 }
 
-/// Writes out the relative paths of one service.
-pub(crate) fn rebase_service(service: &mut Node, folder: &str) {
+/// Makes the relative paths of one service absolute.
+pub(crate) fn rebase_service(service: &mut Node, dir: &str) {
     for key in ["env_file", "label_file"] {
-        at_key(service, key, |files| {
-            each(files, |file| match &file.value {
-                Value::Mapping(_) => at_key(file, "path", |path| rebase_text(path, folder)),
-                Value::Scalar(_) | Value::Sequence(_) => rebase_text(file, folder),
+        update_key(service, key, |files| {
+            for_each_item(files, |file| match &file.value {
+                Value::Mapping(_) => update_key(file, "path", |path| rebase_text(path, dir)),
+                Value::Scalar(_) | Value::Sequence(_) => rebase_text(file, dir),
             });
         });
     }
-    at_key(service, "build", |build| match &build.value {
-        Value::Mapping(_) => at_key(build, "context", |context| rebase_context(context, folder)),
-        Value::Scalar(_) | Value::Sequence(_) => rebase_context(build, folder),
+    update_key(service, "build", |build| match &build.value {
+        Value::Mapping(_) => update_key(build, "context", |context| rebase_context(context, dir)),
+        Value::Scalar(_) | Value::Sequence(_) => rebase_context(build, dir),
     });
-    at_key(service, "extends", |extends| {
-        at_key(extends, "file", |file| rebase_text(file, folder));
+    update_key(service, "extends", |extends| {
+        update_key(extends, "file", |file| rebase_text(file, dir));
     });
-    at_key(service, "volumes", |volumes| {
-        each(volumes, |mount| rebase_mount(mount, folder));
+    update_key(service, "volumes", |volumes| {
+        for_each_item(volumes, |mount| rebase_mount(mount, dir));
     });
-    at_key(service, "security_opt", |options| {
-        each(options, |option| rebase_seccomp(option, folder));
+    update_key(service, "security_opt", |options| {
+        for_each_item(options, |option| rebase_seccomp(option, dir));
     });
 }
 
-fn rebase_seccomp(option: &mut Node, folder: &str) {
+fn rebase_seccomp(option: &mut Node, dir: &str) {
     if let Value::Scalar(scalar) = &mut option.value
         && let Some(("seccomp", path)) = scalar.text.split_once(['=', ':'])
         && !matches!(path, "" | "unconfined" | "builtin")
         && !path.starts_with(['/', '~'])
     {
-        scalar.text = format!("seccomp={}", absolute(path, folder, ""));
+        scalar.text = format!("seccomp={}", absolute(path, dir, ""));
     }
 }
 
-fn rebase_context(context: &mut Node, folder: &str) {
-    if !matches!(&context.value, Value::Scalar(scalar) if is_address(&scalar.text)) {
-        rebase_text(context, folder);
+fn rebase_context(context: &mut Node, dir: &str) {
+    if !matches!(&context.value, Value::Scalar(scalar) if is_remote_context(&scalar.text)) {
+        rebase_text(context, dir);
     }
 }
 
-fn rebase_mount(mount: &mut Node, folder: &str) {
+fn rebase_mount(mount: &mut Node, dir: &str) {
     if let Value::Scalar(scalar) = &mut mount.value {
         if let Some((source, rest)) = scalar.text.split_once(':')
             && source.starts_with('.')
         {
-            scalar.text = format!("{}:{rest}", absolute(source, folder, ""));
+            scalar.text = format!("{}:{rest}", absolute(source, dir, ""));
             scalar.was_relative = true;
         }
         return;
@@ -126,23 +127,23 @@ fn rebase_mount(mount: &mut Node, folder: &str) {
         .get("type")
         .is_some_and(|kind| matches!(&kind.value, Value::Scalar(kind) if kind.text == "bind"));
     if is_bind {
-        at_key(mount, "source", |source| {
+        update_key(mount, "source", |source| {
             if let Value::Scalar(scalar) = &mut source.value {
                 scalar.was_relative |= !scalar.text.starts_with(['/', '~']);
             }
-            rebase_text(source, folder);
+            rebase_text(source, dir);
         });
     }
 }
 
-fn rebase_text(node: &mut Node, folder: &str) {
+fn rebase_text(node: &mut Node, dir: &str) {
     if node.is_null() {
         return;
     }
     if let Value::Scalar(scalar) = &mut node.value
         && !scalar.text.starts_with(['/', '~'])
     {
-        scalar.text = absolute(&scalar.text, folder, "");
+        scalar.text = absolute(&scalar.text, dir, "");
     }
 }
 
@@ -162,7 +163,7 @@ fn children<'a>(root: &'a mut Node, key: &str) -> Vec<(&'a str, &'a mut Node)> {
     }
 }
 
-fn at_key(node: &mut Node, key: &str, change: impl FnOnce(&mut Node)) {
+fn update_key(node: &mut Node, key: &str, change: impl FnOnce(&mut Node)) {
     if let Value::Mapping(entries) = &mut node.value
         && let Some(entry) = entries.iter_mut().find(|entry| entry.key == key)
     {
@@ -170,8 +171,8 @@ fn at_key(node: &mut Node, key: &str, change: impl FnOnce(&mut Node)) {
     }
 }
 
-/// One value, or each of a list.
-fn each(node: &mut Node, mut change: impl FnMut(&mut Node)) {
+/// Applies `change` to a single value, or to each item of a list.
+fn for_each_item(node: &mut Node, mut change: impl FnMut(&mut Node)) {
     match &mut node.value {
         Value::Sequence(items) => items.iter_mut().for_each(change),
         Value::Scalar(_) | Value::Mapping(_) => change(node),
@@ -183,7 +184,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn paths_are_written_out() {
+    fn resolves_paths() {
         for (path, expect) in [
             ("a", "/p/a"),
             ("./a/../b", "/p/b"),
@@ -196,7 +197,7 @@ mod tests {
         ] {
             assert_eq!(absolute(path, "/p", "/home/me"), expect, "{path}");
         }
-        assert_eq!(folder_of("/a/b.yaml"), "/a");
-        assert_eq!(folder_of("/b.yaml"), "/");
+        assert_eq!(parent_dir("/a/b.yaml"), "/a");
+        assert_eq!(parent_dir("/b.yaml"), "/");
     }
 }

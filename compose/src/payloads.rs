@@ -1,11 +1,11 @@
-//! The file's top-level `secrets` and `configs`, with their contents.
+//! Reads the top-level `secrets` and `configs` and their contents.
 //!
-//! Contents are read once it is known which of them a service uses: a file that is missing for one that nobody uses stops
-//! nothing, as with Compose.
+//! Contents are loaded only for those that a service uses. As in Compose, a missing file is not an error for
+//! an unused one.
 
 use crate::{
     keys::{self, Keys},
-    load::{Files, unreadable},
+    load::{Files, file_error_message},
     paths,
     reader::{Field, Reader},
 };
@@ -13,22 +13,22 @@ use shoal_core::model::{Content, PayloadKind, PayloadSpec, StackPayload, StackSp
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A declared secret or config.
-pub(crate) struct Declared<'a> {
+pub(crate) struct DeclaredPayload<'a> {
     spec: PayloadSpec,
     source: Source<'a>,
     field: Field<'a>,
 }
 
 enum Source<'a> {
-    /// Nothing usable; there is a message.
-    Faulty,
+    /// The source is invalid, which has already been reported.
+    Invalid,
     External,
     File(String, Field<'a>),
     Variable(String, Field<'a>),
     Text(String),
 }
 
-/// Where a build's secret comes from.
+/// The source of a build secret.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SecretSource {
     /// An absolute path.
@@ -37,15 +37,15 @@ pub enum SecretSource {
     Value(Content),
 }
 
-/// Both kinds, by their names within the file.
+/// Secrets and configs, by their keys in the file.
 #[derive(Default)]
 pub(crate) struct Payloads<'a> {
-    secrets: BTreeMap<String, Declared<'a>>,
-    configs: BTreeMap<String, Declared<'a>>,
+    secrets: BTreeMap<String, DeclaredPayload<'a>>,
+    configs: BTreeMap<String, DeclaredPayload<'a>>,
 }
 
-/// Where contents come from.
-pub(crate) struct Sources<'s> {
+/// The variables and files from which contents are loaded.
+pub(crate) struct ContentSources<'s> {
     pub(crate) environment: &'s BTreeMap<String, String>,
     pub(crate) project_dir: &'s str,
     pub(crate) files: &'s mut dyn Files,
@@ -58,8 +58,8 @@ impl<'a> Payloads<'a> {
         configs: Option<&Field<'a>>,
     ) -> Self {
         Self {
-            secrets: declared(reader, secrets, (PayloadKind::Secret, keys::SECRET)),
-            configs: declared(reader, configs, (PayloadKind::Config, keys::CONFIG)),
+            secrets: read_all(reader, secrets, (PayloadKind::Secret, keys::SECRET)),
+            configs: read_all(reader, configs, (PayloadKind::Config, keys::CONFIG)),
         }
     }
 
@@ -77,7 +77,8 @@ impl<'a> Payloads<'a> {
         }
     }
 
-    /// Where a declared secret comes from, for a build. One of the cluster is given to services only.
+    /// Returns the source of a declared secret for a build. Returns `None` for an external secret, which only
+    /// services can use.
     pub(crate) fn secret_source(
         &self,
         name: &str,
@@ -92,12 +93,17 @@ impl<'a> Payloads<'a> {
                 let value = environment.get(variable)?.clone();
                 Some(SecretSource::Value(value.into_bytes().into()))
             }
-            Source::Faulty | Source::External | Source::Text(_) => None,
+            Source::Invalid | Source::External | Source::Text(_) => None,
         }
     }
 
-    /// Puts those that services use into the stack, with their contents.
-    pub(crate) fn settle(self, reader: &mut Reader<'_>, stack: &mut StackSpec, mut sources: Sources<'_>) {
+    /// Loads the secrets and configs that services use, and adds them to the stack.
+    pub(crate) fn resolve(
+        self,
+        reader: &mut Reader<'_>,
+        stack: &mut StackSpec,
+        mut sources: ContentSources<'_>,
+    ) {
         let containers = stack.services.values().map(|service| &service.task.container);
         let uses = containers.flat_map(|container| &container.payloads);
         let used: BTreeSet<(PayloadKind, String)> = uses
@@ -118,12 +124,12 @@ impl<'a> Payloads<'a> {
     }
 }
 
-fn declared<'a>(
+fn read_all<'a>(
     reader: &mut Reader<'_>,
     field: Option<&Field<'a>>,
     (kind, keys): (PayloadKind, Keys),
-) -> BTreeMap<String, Declared<'a>> {
-    let named = field.map(|field| reader.named(field)).unwrap_or_default();
+) -> BTreeMap<String, DeclaredPayload<'a>> {
+    let named = field.map(|field| reader.named_entries(field)).unwrap_or_default();
     let mut all = BTreeMap::new();
     for (name, inner) in named {
         let declared = read(reader, inner, (kind, keys));
@@ -132,7 +138,11 @@ fn declared<'a>(
     all
 }
 
-fn read<'a>(reader: &mut Reader<'_>, field: Field<'a>, (kind, keys): (PayloadKind, Keys)) -> Declared<'a> {
+fn read<'a>(
+    reader: &mut Reader<'_>,
+    field: Field<'a>,
+    (kind, keys): (PayloadKind, Keys),
+) -> DeclaredPayload<'a> {
     let mut spec = PayloadSpec {
         kind,
         name: String::new(),
@@ -153,9 +163,9 @@ fn read<'a>(reader: &mut Reader<'_>, field: Field<'a>, (kind, keys): (PayloadKin
             }
             "external" => external = reader.boolean(&value).unwrap_or_default(),
             "template_driver" => {
-                spec.template = reader.word(&value, &[("golang", true)]).unwrap_or_default();
+                spec.template = reader.keyword(&value, &[("golang", true)]).unwrap_or_default();
             }
-            // An empty config is a config.
+            // Empty content is valid for a config.
             "content" => sources.extend(reader.text(&value).map(Source::Text)),
             _ => {
                 let text = reader.text(&value).filter(|text| !text.is_empty());
@@ -166,7 +176,7 @@ fn read<'a>(reader: &mut Reader<'_>, field: Field<'a>, (kind, keys): (PayloadKin
             }
         }
     }
-    let ways = if kind == PayloadKind::Config {
+    let source_keys = if kind == PayloadKind::Config {
         "file, environment, content or external"
     } else {
         "file, environment or external"
@@ -175,16 +185,16 @@ fn read<'a>(reader: &mut Reader<'_>, field: Field<'a>, (kind, keys): (PayloadKin
         (true, 0) => Source::External,
         (false, 1) => sources.remove(0),
         (_, found) => {
-            let fault = if found == 0 { "none" } else { "several" };
-            reader.error(&field, format!("expected one of {ways}, found {fault}"));
-            Source::Faulty
+            let count = if found == 0 { "none" } else { "several" };
+            reader.error(&field, format!("expected one of {source_keys}, found {count}"));
+            Source::Invalid
         }
     };
-    Declared { spec, source, field }
+    DeclaredPayload { spec, source, field }
 }
 
-impl Declared<'_> {
-    fn load(self, reader: &mut Reader<'_>, name: &str, sources: &mut Sources<'_>) -> StackPayload {
+impl DeclaredPayload<'_> {
+    fn load(self, reader: &mut Reader<'_>, name: &str, sources: &mut ContentSources<'_>) -> StackPayload {
         if matches!(self.source, Source::External) {
             let stored = if self.spec.name.is_empty() {
                 name.to_owned()
@@ -193,7 +203,7 @@ impl Declared<'_> {
             };
             return StackPayload::External(stored);
         }
-        let content = content(reader, self.source, sources);
+        let content = load_content(reader, self.source, sources);
         if self.spec.kind == PayloadKind::Secret && content.as_ref().is_some_and(Vec::is_empty) {
             reader.error(&self.field, "a secret cannot be empty");
         }
@@ -204,10 +214,14 @@ impl Declared<'_> {
     }
 }
 
-/// `None` where there is none to be had; then there is a message.
-fn content(reader: &mut Reader<'_>, source: Source<'_>, sources: &mut Sources<'_>) -> Option<Vec<u8>> {
+/// Loads the content. Returns `None` if it is unavailable, which is then reported.
+fn load_content(
+    reader: &mut Reader<'_>,
+    source: Source<'_>,
+    sources: &mut ContentSources<'_>,
+) -> Option<Vec<u8>> {
     match source {
-        Source::Faulty | Source::External => None,
+        Source::Invalid | Source::External => None,
         Source::Text(text) => Some(text.into_bytes()),
         Source::Variable(variable, field) => {
             let value = sources.environment.get(&variable);
@@ -220,7 +234,7 @@ fn content(reader: &mut Reader<'_>, source: Source<'_>, sources: &mut Sources<'_
             let home = sources.environment.get("HOME").map_or("/", String::as_str);
             let path = paths::absolute(&path, sources.project_dir, home);
             let read = sources.files.read(&path);
-            read.map_err(|error| reader.error(&field, unreadable("file", &path, &error)))
+            read.map_err(|error| reader.error(&field, file_error_message("file", &path, &error)))
                 .ok()
         }
     }

@@ -1,13 +1,13 @@
-//! Typed reading of the tree: what is found where something else is expected becomes a message.
+//! Reads typed values from the tree and reports type mismatches.
 //!
-//! A `Field` is a node with its path. Every reading function returns what it could make of it, so that
-//! one run reports everything that is wrong, not only the first thing.
+//! A `Field` is a node with its key path. Functions report an error and return what they can, so that one run
+//! finds all errors rather than only the first.
 
 use crate::{
     keys::{Keys, Rule, rule},
-    numbers::as_docker_writes,
+    numbers::normalize_number,
     report::Report,
-    tree::{At, Entry, Node, Value},
+    tree::{Entry, Location, Node, Value},
 };
 use shoal_core::{
     model::{Bytes, CpuNanos},
@@ -19,8 +19,8 @@ use std::{collections::BTreeMap, str::FromStr, time::Duration};
 pub(crate) struct Field<'a> {
     pub(crate) node: &'a Node,
     pub(crate) path: String,
-    /// Where messages point: at a single value itself, at the key of a list or mapping.
-    at: At,
+    /// Location for diagnostics: the value if it is a scalar, otherwise its key.
+    at: Location,
 }
 
 impl<'a> Field<'a> {
@@ -32,7 +32,7 @@ impl<'a> Field<'a> {
         }
     }
 
-    fn under(&self, entry: &'a Entry) -> Self {
+    fn child(&self, entry: &'a Entry) -> Self {
         let path = if self.path.is_empty() {
             entry.key.clone()
         } else {
@@ -59,7 +59,7 @@ impl<'a> Field<'a> {
     }
 }
 
-/// Reads fields and keeps the report.
+/// Reads fields and records diagnostics.
 #[derive(Debug)]
 pub(crate) struct Reader<'r> {
     pub(crate) report: &'r mut Report,
@@ -78,36 +78,35 @@ impl Reader<'_> {
         self.report.note(field.at, &field.path, message);
     }
 
-    fn expected<T>(&mut self, field: &Field<'_>, what: &str) -> Option<T> {
+    fn expected<T>(&mut self, field: &Field<'_>, expectation: &str) -> Option<T> {
         let found = match &field.node.value {
             Value::Scalar(scalar) if !field.node.is_null() => {
                 format!("{:?}", scalar.text.chars().take(60).collect::<String>())
             }
             _ => field.node.kind().to_owned(),
         };
-        self.error(field, format!("expected {what}, found {found}"));
+        self.error(field, format!("expected {expectation}, found {found}"));
         None
     }
 
-    /// The entries of a mapping that are carried out; the others are reported. Null is empty.
+    /// Returns a mapping's supported entries and reports the others. Null counts as empty.
     pub(crate) fn entries<'a>(&mut self, field: &Field<'a>, keys: Keys) -> Vec<(&'a str, Field<'a>)> {
-        let mut known = Vec::new();
+        let mut supported = Vec::new();
         for entry in self.mapping(field) {
-            let inner = field.under(entry);
-            // The key's own place is what the user looks for.
+            let inner = field.child(entry);
+            // Point diagnostics at the key rather than its value.
             let at = entry.at;
             match rule(keys, &entry.key) {
-                Some(Rule::Done) if entry.value.is_null() || is_unset(entry) => {}
-                Some(Rule::Done) => known.push((entry.key.as_str(), inner)),
-                Some(_) if entry.value.asks_nothing() => {}
-                Some(Rule::Noted(reason)) => {
+                Some(Rule::Supported) if entry.value.is_null() || is_unset(entry) => {}
+                Some(Rule::Supported) => supported.push((entry.key.as_str(), inner)),
+                Some(_) if entry.value.is_empty_or_false() => {}
+                Some(Rule::NoEffect(reason)) => {
                     self.report.note(at, &inner.path, format!("no effect: {reason}"));
                 }
                 Some(Rule::Ignored(reason)) => {
-                    self.report
-                        .warn(at, &inner.path, format!("not carried out: {reason}"));
+                    self.report.warn(at, &inner.path, format!("ignored: {reason}"));
                 }
-                Some(Rule::Refused(reason)) => {
+                Some(Rule::Unsupported(reason)) => {
                     self.report
                         .error(at, &inner.path, format!("not supported: {reason}"));
                 }
@@ -120,15 +119,15 @@ impl Reader<'_> {
                 }
             }
         }
-        known
+        supported
     }
 
-    /// The entries of a mapping whose keys are names.
-    pub(crate) fn named<'a>(&mut self, field: &Field<'a>) -> Vec<(&'a str, Field<'a>)> {
+    /// Returns the entries of a mapping whose keys are user-chosen names, skipping `x-` extensions.
+    pub(crate) fn named_entries<'a>(&mut self, field: &Field<'a>) -> Vec<(&'a str, Field<'a>)> {
         self.mapping(field)
             .iter()
             .filter(|entry| !entry.key.starts_with("x-"))
-            .map(|entry| (entry.key.as_str(), field.under(entry)))
+            .map(|entry| (entry.key.as_str(), field.child(entry)))
             .collect()
     }
 
@@ -143,7 +142,7 @@ impl Reader<'_> {
         }
     }
 
-    /// The items of a list. Null is empty.
+    /// Returns the items of a list. Null counts as empty.
     pub(crate) fn list<'a>(&mut self, field: &Field<'a>) -> Vec<Field<'a>> {
         match &field.node.value {
             Value::Sequence(items) => {
@@ -158,7 +157,7 @@ impl Reader<'_> {
         }
     }
 
-    /// One value or a list of them.
+    /// Returns a single value or the items of a list.
     pub(crate) fn one_or_list<'a>(&mut self, field: &Field<'a>) -> Vec<Field<'a>> {
         match &field.node.value {
             Value::Scalar(_) if !field.node.is_null() => vec![field.clone()],
@@ -171,7 +170,7 @@ impl Reader<'_> {
             Value::Scalar(scalar) if !field.node.is_null() && !scalar.text.contains('\0') => {
                 Some(scalar.text.clone())
             }
-            _ => self.expected(field, "a text"),
+            _ => self.expected(field, "a string"),
         }
     }
 
@@ -191,35 +190,35 @@ impl Reader<'_> {
         }
     }
 
-    pub(crate) fn parsed<T: FromStr>(&mut self, field: &Field<'_>, what: &str) -> Option<T> {
+    pub(crate) fn parsed<T: FromStr>(&mut self, field: &Field<'_>, expectation: &str) -> Option<T> {
         match &field.node.value {
             Value::Scalar(scalar) => match scalar.text.trim().parse() {
                 Ok(value) => Some(value),
-                Err(_) => self.expected(field, what),
+                Err(_) => self.expected(field, expectation),
             },
-            Value::Sequence(_) | Value::Mapping(_) => self.expected(field, what),
+            Value::Sequence(_) | Value::Mapping(_) => self.expected(field, expectation),
         }
     }
 
-    /// One of a closed list of words.
-    pub(crate) fn word<T: Copy>(&mut self, field: &Field<'_>, words: &[(&str, T)]) -> Option<T> {
+    /// Reads one of a fixed set of keywords.
+    pub(crate) fn keyword<T: Copy>(&mut self, field: &Field<'_>, choices: &[(&str, T)]) -> Option<T> {
         if let Value::Scalar(scalar) = &field.node.value
-            && let Some((_, value)) = words.iter().find(|(word, _)| *word == scalar.text)
+            && let Some((_, value)) = choices.iter().find(|(word, _)| *word == scalar.text)
         {
             return Some(*value);
         }
-        let all: Vec<_> = words.iter().map(|(word, _)| *word).collect();
+        let all: Vec<_> = choices.iter().map(|(word, _)| *word).collect();
         self.expected(field, &format!("one of {}", all.join(", ")))
     }
 
     pub(crate) fn duration(&mut self, field: &Field<'_>) -> Option<Duration> {
-        const WHAT: &str = "a duration such as 90s, 1m30s or 500ms";
+        const EXPECTED: &str = "a duration such as 90s, 1m30s or 500ms";
         match &field.node.value {
             Value::Scalar(scalar) => match parse_duration(&scalar.text) {
                 Some(duration) => Some(duration),
-                None => self.expected(field, WHAT),
+                None => self.expected(field, EXPECTED),
             },
-            Value::Sequence(_) | Value::Mapping(_) => self.expected(field, WHAT),
+            Value::Sequence(_) | Value::Mapping(_) => self.expected(field, EXPECTED),
         }
     }
 
@@ -227,28 +226,28 @@ impl Reader<'_> {
         self.parsed(field, "a size such as 512k, 64m or 1g")
     }
 
-    /// A number of processors (`0.5`); zero means no bound.
+    /// Reads a number of CPUs, such as `0.5`. Zero means unlimited.
     pub(crate) fn cpus(&mut self, field: &Field<'_>) -> Option<CpuNanos> {
-        const WHAT: &str = "a number of cpus such as 0.5 or 2";
+        const EXPECTED: &str = "a number of cpus such as 0.5 or 2";
         match &field.node.value {
             Value::Scalar(scalar) => match scaled(scalar.text.trim(), 1_000_000_000).map(CpuNanos) {
                 Some(cpus) => Some(cpus),
-                None => self.expected(field, WHAT),
+                None => self.expected(field, EXPECTED),
             },
-            Value::Sequence(_) | Value::Mapping(_) => self.expected(field, WHAT),
+            Value::Sequence(_) | Value::Mapping(_) => self.expected(field, EXPECTED),
         }
     }
 
-    /// `KEY: value` or a list of `KEY=value`; `None` for a key without a value.
+    /// Reads a `KEY: value` mapping or a `KEY=value` list. A key without a value maps to `None`.
     pub(crate) fn pairs(&mut self, field: &Field<'_>) -> BTreeMap<String, Option<String>> {
         let mut pairs = BTreeMap::new();
         if field.is_mapping() {
             for entry in self.mapping(field) {
-                let inner = field.under(entry);
+                let inner = field.child(entry);
                 if entry.value.is_null() {
                     pairs.insert(entry.key.clone(), None);
                 } else if let Some(text) = self.text(&inner) {
-                    pairs.insert(entry.key.clone(), Some(self.written_out(&inner, text)));
+                    pairs.insert(entry.key.clone(), Some(self.normalize_plain(&inner, text)));
                 }
             }
             return pairs;
@@ -270,15 +269,15 @@ impl Reader<'_> {
         pairs
     }
 
-    /// A value without quotes as Docker hands it on: `True` is the value `true`, 0x10 the number 16, and programs see texts.
-    fn written_out(&mut self, field: &Field<'_>, text: String) -> String {
+    /// Normalizes an unquoted value as Docker does: `True` becomes `true`, and `0x10` becomes `16`.
+    fn normalize_plain(&mut self, field: &Field<'_>, text: String) -> String {
         if !matches!(&field.node.value, Value::Scalar(scalar) if scalar.plain) {
             return text;
         }
         if matches!(text.as_str(), "True" | "TRUE" | "False" | "FALSE") {
             return text.to_ascii_lowercase();
         }
-        let Some(number) = as_docker_writes(&text).filter(|number| *number != text) else {
+        let Some(number) = normalize_number(&text).filter(|number| *number != text) else {
             return text;
         };
         let message = format!(
@@ -288,7 +287,7 @@ impl Reader<'_> {
         number
     }
 
-    /// Pairs where a key without a value has the empty one.
+    /// Like [`Self::pairs`], but a key without a value maps to the empty string.
     pub(crate) fn plain_pairs(&mut self, field: &Field<'_>) -> BTreeMap<String, String> {
         let pairs = self.pairs(field).into_iter();
         pairs
@@ -297,7 +296,7 @@ impl Reader<'_> {
     }
 }
 
-/// An empty text is no host name, user or size; to the other keys it is something.
+/// Returns whether the value is an empty string that means "unset", which it does for all but a few keys.
 fn is_unset(entry: &Entry) -> bool {
     let is_empty = matches!(&entry.value.value, Value::Scalar(scalar) if scalar.text.is_empty());
     is_empty && !matches!(entry.key.as_str(), "command" | "content" | "entrypoint" | "image")

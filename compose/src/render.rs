@@ -1,11 +1,12 @@
-//! The merged, interpolated tree as YAML again: what `stack config` shows.
+//! Renders the merged, interpolated tree as YAML, for `stack config`.
 //!
-//! Block style, two spaces, keys in the order of the file; a text that YAML would read as something else
-//! is quoted, and a dollar sign is doubled, so that what is shown can be deployed. Extensions (`x-…`) and merge keys are written out and gone, as in `docker stack config`.
+//! Uses block style with two-space indentation and keeps the key order. Ambiguous strings are quoted and
+//! dollar signs doubled, so that the output can be deployed. As in `docker stack config`, merge keys are
+//! expanded and top-level extensions (`x-…`) are omitted.
 
 use crate::tree::{Node, Value};
 
-/// `interpolated` says that dollar signs in the tree are meant as they stand.
+/// Renders the tree. If `interpolated`, dollar signs are literal and get escaped.
 pub(crate) fn render(root: &Node, interpolated: bool) -> String {
     let mut out = String::new();
     if let Value::Mapping(entries) = &root.value {
@@ -26,21 +27,21 @@ fn write_mapping(out: &mut String, node: &Node, indent: usize) {
         .filter(|entry| !(indent == 0 && entry.key.starts_with("x-")))
     {
         pad(out, indent);
-        out.push_str(&quoted(&entry.key, false));
+        out.push_str(&format_scalar(&entry.key, false));
         out.push(':');
         write_value(out, &entry.value, indent);
     }
 }
 
-/// What follows a `key:` or a `-`, with its line ends.
+/// Writes the value after a `key:` or `-`, including its final newline.
 fn write_value(out: &mut String, node: &Node, indent: usize) {
     match &node.value {
-        // What a variable that is not set leaves: Compose wants a text where one is due.
+        // An unset variable leaves an empty scalar. Quote it, because Compose requires a string here.
         Value::Scalar(scalar) if scalar.text.is_empty() => out.push_str(" \"\"\n"),
-        // Nothing, by whichever of its names: quoted, `~` would be a text.
+        // Write any spelling of null as an empty value: a quoted `~` would be a string.
         Value::Scalar(_) if node.is_null() => out.push('\n'),
         Value::Scalar(scalar) => {
-            let text = quoted(&scalar.text, scalar.plain);
+            let text = format_scalar(&scalar.text, scalar.plain);
             if !text.is_empty() {
                 out.push(' ');
                 out.push_str(&text);
@@ -67,7 +68,7 @@ fn write_item(out: &mut String, item: &Node, indent: usize) {
     out.push('-');
     match &item.value {
         Value::Mapping(entries) if !entries.is_empty() => {
-            // The first key stands on the dash's line.
+            // The first key goes on the same line as the dash.
             let mut block = String::new();
             write_mapping(&mut block, item, indent + 2);
             out.push(' ');
@@ -81,8 +82,8 @@ fn pad(out: &mut String, indent: usize) {
     out.extend(std::iter::repeat_n(' ', indent));
 }
 
-/// A text as a YAML scalar; a plain one keeps its meaning by staying bare.
-fn quoted(text: &str, plain: bool) -> String {
+/// Formats `text` as a YAML scalar. A plain scalar stays unquoted where possible, to keep its type.
+fn format_scalar(text: &str, plain: bool) -> String {
     let bare = !text.is_empty()
         && text
             .chars()
@@ -92,30 +93,30 @@ fn quoted(text: &str, plain: bool) -> String {
         && !text.ends_with(':')
         && text
             .starts_with(|c: char| c.is_ascii_alphanumeric() || c == '_' || c == '/' || c == '.' || c == '$');
-    if plain && (bare || text.is_empty()) || bare && !means_something_else(text) {
+    if plain && (bare || text.is_empty()) || bare && !is_ambiguous(text) {
         return text.to_owned();
     }
     let mut out = String::with_capacity(text.len() + 2);
     out.push('"');
-    for found in text.chars() {
-        match found {
+    for ch in text.chars() {
+        match ch {
             '"' => out.push_str("\\\""),
             '\\' => out.push_str("\\\\"),
             '\n' => out.push_str("\\n"),
             '\t' => out.push_str("\\t"),
             '\r' => out.push_str("\\r"),
-            found if found.is_control() || matches!(found, '\u{2028}' | '\u{2029}' | '\u{feff}') => {
-                out.push_str(&format!("\\U{:08x}", u32::from(found)));
+            ch if ch.is_control() || matches!(ch, '\u{2028}' | '\u{2029}' | '\u{feff}') => {
+                out.push_str(&format!("\\U{:08x}", u32::from(ch)));
             }
-            found => out.push(found),
+            ch => out.push(ch),
         }
     }
     out.push('"');
     out
 }
 
-/// Would YAML read this text as a number, a boolean, null or a time?
-fn means_something_else(text: &str) -> bool {
+/// Returns whether YAML would read `text` as a number, boolean, null or timestamp.
+fn is_ambiguous(text: &str) -> bool {
     let lower = text.to_ascii_lowercase();
     matches!(
         lower.as_str(),

@@ -1,36 +1,35 @@
-//! What the reader has to say: errors, warnings and notes, each with its file, line, key and reason.
+//! Collects diagnostics: errors, warnings and notes, each with its file, line and key.
 //!
-//! A `Report` is filled while a file is read and handed to the caller sorted and without repetitions
-//! (an alias makes the same line speak more than once).
+//! The final list is sorted and deduplicated, since an alias can trigger the same diagnostic several times.
 
-use crate::tree::At;
+use crate::tree::Location;
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt,
 };
 
-/// How grave a message is.
+/// The severity of a diagnostic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Severity {
-    /// The stack is not what the file asks for and cannot be deployed.
+    /// The stack cannot be deployed as written.
     Error,
-    /// Something the file asks for is not carried out; the rest is.
+    /// A setting is ignored, and the rest is applied.
     Warning,
-    /// Nothing is left out that Docker would carry out, but the result may surprise.
+    /// The behaviour matches Docker's but may be surprising.
     Note,
 }
 
-/// One message about one place in one file.
+/// A message about a location in a file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Diagnostic {
     pub severity: Severity,
-    /// The file's name as the caller gave it.
+    /// The file name as the caller passed it.
     pub file: String,
-    /// Counted from 1; 0 when the message is about the file as a whole.
+    /// 1-based line, or 0 for the file as a whole.
     pub line: u32,
-    /// Counted from 1; 0 when the message is about the file as a whole.
+    /// 1-based column, or 0 for the file as a whole.
     pub column: u32,
-    /// The key (`services.web.build`), empty for what is no key.
+    /// The key path, such as `services.web.build`. Empty if there is none.
     pub path: String,
     pub message: String,
 }
@@ -53,20 +52,20 @@ impl fmt::Display for Diagnostic {
     }
 }
 
-/// More messages than this help nobody; the rest is counted in a last one.
+/// Limit on messages; errors may use twice as many. The rest are only counted.
 const MAX_MESSAGES: usize = 200;
 
-/// Errors and warnings after which no similar names are suggested.
+/// Number of errors and warnings after which "did you mean" hints are skipped.
 const MAX_HINTS: usize = 32;
 
-/// A message before the others of its kind are known.
+/// A diagnostic before deduplication.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Message {
-    at: At,
+    at: Location,
     severity: Severity,
     path: String,
     text: String,
-    /// What it is about: a key or a variable, which many lines may name.
+    /// The key or variable concerned. Identical messages about one subject are merged.
     subject: String,
 }
 
@@ -74,49 +73,54 @@ struct Message {
 pub(crate) struct Report {
     files: Vec<String>,
     messages: Vec<Message>,
-    left_out: usize,
-    /// Errors and warnings so far.
+    omitted: usize,
+    /// Number of errors and warnings so far.
     problems: usize,
     errors: bool,
-    /// Keys whose value lacks a variable: what else is wrong with it comes of that.
-    unfilled: BTreeSet<String>,
+    /// Keys whose interpolation failed. Further errors there are consequences, and are suppressed.
+    failed_paths: BTreeSet<String>,
 }
 
 impl Report {
-    /// Gives a file its number.
+    /// Registers a file and returns its index.
     pub(crate) fn add_file(&mut self, name: &str) -> u16 {
         self.files.push(name.to_owned());
         u16::try_from(self.files.len() - 1).unwrap_or(u16::MAX)
     }
 
-    pub(crate) fn error(&mut self, at: At, path: &str, message: impl Into<String>) {
+    pub(crate) fn error(&mut self, at: Location, path: &str, message: impl Into<String>) {
         self.errors = true;
-        if !self.unfilled.contains(path) {
-            self.push(at, Severity::Error, (path, key_of(path)), message.into());
+        if !self.failed_paths.contains(path) {
+            self.push(at, Severity::Error, (path, last_key(path)), message.into());
         }
     }
 
-    /// An error that leaves the value without its variables.
-    pub(crate) fn unfilled(&mut self, at: At, path: &str, message: impl Into<String>) {
+    /// Reports an interpolation error and suppresses further errors at `path`.
+    pub(crate) fn interpolation_error(&mut self, at: Location, path: &str, message: impl Into<String>) {
         self.errors = true;
-        self.push(at, Severity::Error, (path, key_of(path)), message.into());
-        self.unfilled.insert(path.to_owned());
+        self.push(at, Severity::Error, (path, last_key(path)), message.into());
+        self.failed_paths.insert(path.to_owned());
     }
 
-    pub(crate) fn warn(&mut self, at: At, path: &str, message: impl Into<String>) {
-        self.push(at, Severity::Warning, (path, key_of(path)), message.into());
+    pub(crate) fn warn(&mut self, at: Location, path: &str, message: impl Into<String>) {
+        self.push(at, Severity::Warning, (path, last_key(path)), message.into());
     }
 
-    pub(crate) fn note(&mut self, at: At, path: &str, message: impl Into<String>) {
-        self.push(at, Severity::Note, (path, key_of(path)), message.into());
+    pub(crate) fn note(&mut self, at: Location, path: &str, message: impl Into<String>) {
+        self.push(at, Severity::Note, (path, last_key(path)), message.into());
     }
 
-    /// A warning about `subject`, whichever key it is found at.
-    pub(crate) fn warn_about(&mut self, at: At, (path, subject): (&str, &str), message: impl Into<String>) {
+    /// Reports a warning that is deduplicated by `subject` instead of by key.
+    pub(crate) fn warn_about(
+        &mut self,
+        at: Location,
+        (path, subject): (&str, &str),
+        message: impl Into<String>,
+    ) {
         self.push(at, Severity::Warning, (path, subject), message.into());
     }
 
-    /// Is there an error at this key or within it?
+    /// Returns whether there is an error at or below `path`.
     pub(crate) fn has_error_within(&self, path: &str) -> bool {
         let within = |other: &str| {
             let rest = other.strip_prefix(path);
@@ -126,7 +130,7 @@ impl Report {
         messages.any(|message| message.severity == Severity::Error && within(&message.path))
     }
 
-    /// Returns whether further messages are not worth a costly hint.
+    /// Returns whether there are so many problems that costly hints should be skipped.
     pub(crate) fn has_many_problems(&self) -> bool {
         self.problems >= MAX_HINTS
     }
@@ -135,13 +139,13 @@ impl Report {
         self.errors
     }
 
-    fn push(&mut self, at: At, severity: Severity, (path, subject): (&str, &str), text: String) {
+    fn push(&mut self, at: Location, severity: Severity, (path, subject): (&str, &str), text: String) {
         self.problems += usize::from(severity != Severity::Note);
-        // Errors are kept before warnings: what stops the deploy must be seen.
+        // Errors get a higher limit, so that warnings cannot crowd them out.
         if self.messages.len() >= MAX_MESSAGES && severity != Severity::Error
             || self.messages.len() >= 2 * MAX_MESSAGES
         {
-            self.left_out += 1;
+            self.omitted += 1;
             return;
         }
         self.messages.push(Message {
@@ -153,7 +157,7 @@ impl Report {
         });
     }
 
-    /// The messages by file and line, each thing said once; with `strict`, warnings are errors.
+    /// Returns the deduplicated diagnostics, sorted by file and line. With `strict`, warnings become errors.
     pub(crate) fn finish(mut self, strict: bool) -> Vec<Diagnostic> {
         self.messages.sort();
         let mut lines: BTreeMap<_, (usize, Vec<u32>)> = BTreeMap::new();
@@ -165,10 +169,10 @@ impl Report {
                 message.subject,
                 message.text.clone(),
             );
-            let (first, further) = lines.entry(kind).or_insert_with(|| (out.len(), Vec::new()));
+            let (first, other_lines) = lines.entry(kind).or_insert_with(|| (out.len(), Vec::new()));
             if let Some(first) = out.get(*first) {
-                if first.line != message.at.line && further.last() != Some(&message.at.line) {
-                    further.push(message.at.line);
+                if first.line != message.at.line && other_lines.last() != Some(&message.at.line) {
+                    other_lines.push(message.at.line);
                 }
                 continue;
             }
@@ -186,35 +190,35 @@ impl Report {
                 message: message.text,
             });
         }
-        for (first, further) in lines.into_values() {
+        for (first, other_lines) in lines.into_values() {
             if let Some(first) = out.get_mut(first) {
-                first.message.push_str(&also(&further));
+                first.message.push_str(&other_lines_suffix(&other_lines));
             }
         }
-        if self.left_out > 0 {
+        if self.omitted > 0 {
             out.push(Diagnostic {
                 severity: Severity::Warning,
                 file: self.files.first().cloned().unwrap_or_default(),
                 line: 0,
                 column: 0,
                 path: String::new(),
-                message: format!("{} further messages are left out", self.left_out),
+                message: format!("{} more messages are left out", self.omitted),
             });
         }
         out
     }
 }
 
-/// The last key of a path, without the number of a list's item.
-fn key_of(path: &str) -> &str {
+/// Returns the last key of a path, without any list index.
+fn last_key(path: &str) -> &str {
     let key = path.rsplit('.').next().unwrap_or_default();
     key.split('[').next().unwrap_or_default()
 }
 
-/// Lines that are named beside the first one.
+/// Maximum number of additional lines listed in a merged diagnostic.
 const MAX_LINES: usize = 8;
 
-fn also(lines: &[u32]) -> String {
+fn other_lines_suffix(lines: &[u32]) -> String {
     let shown: Vec<String> = lines.iter().take(MAX_LINES).map(u32::to_string).collect();
     match lines.len() {
         0 => String::new(),

@@ -1,7 +1,7 @@
-//! One service of the file to one `ServiceSpec`.
+//! Converts one Compose service to a `ServiceSpec`.
 //!
-//! The keys are read into a `Draft`, a domain a file below `service/`; what depends on more than one key
-//! (limits given twice, networks and ports) is settled in `finish`.
+//! The submodules each read a group of keys into a `Draft`. `finish` then resolves settings that depend on
+//! several keys, such as limits, networks and ports.
 
 mod block_io;
 mod build;
@@ -9,12 +9,12 @@ mod confinement;
 pub(crate) mod dependencies;
 mod deploy;
 mod devices;
+mod dns;
 mod environment;
 mod health;
 mod hooks;
 mod limits;
 mod mounts;
-mod names;
 mod network;
 mod payloads;
 mod platform;
@@ -26,17 +26,17 @@ mod tmpfs;
 use crate::{
     keys,
     load::{Files, is_service_name},
-    networks::Declared,
+    networks::DeclaredNetwork,
     payloads::Payloads,
     reader::{Field, Reader},
     volumes::Volume,
 };
-pub(crate) use build::is_address;
+pub(crate) use build::is_remote_context;
 pub use build::{Build, BuildSecret};
 use deploy::{Deploy, DeployMode};
 use environment::Environment;
-use limits::Amounts;
-use network::Network;
+use limits::ResourceSettings;
+use network::NetworkKeys;
 use shoal_core::{
     model::{Addresses, ContainerSpec, Labels, Mode, RestartCondition, RestartPolicy, ServiceSpec, TaskSpec},
     written::nearest,
@@ -45,43 +45,43 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 pub use tmpfs::parse_tmpfs;
 
-/// What a service is read with.
+/// The context in which a service is read.
 pub(crate) struct Scope<'a> {
     pub(crate) environment: &'a BTreeMap<String, String>,
     pub(crate) project_dir: &'a str,
     pub(crate) stack: &'a str,
-    pub(crate) networks: &'a BTreeMap<String, Declared>,
+    pub(crate) networks: &'a BTreeMap<String, DeclaredNetwork>,
     pub(crate) volumes: &'a BTreeMap<String, Volume>,
     pub(crate) payloads: &'a Payloads<'a>,
-    /// The file's services by their `container_name`.
+    /// Maps each `container_name` to its service.
     pub(crate) containers: &'a BTreeMap<String, String>,
     pub(crate) profiles: &'a BTreeSet<String>,
     pub(crate) files: &'a mut dyn Files,
-    /// What comes of `build`, by service.
+    /// Collects the build settings by service.
     pub(crate) builds: &'a mut BTreeMap<String, Build>,
     /// Collects the sources of binds that were written as relative paths.
     pub(crate) project_binds: &'a RefCell<BTreeSet<String>>,
 }
 
-/// What the keys of a service said.
+/// The values read from a service's keys so far.
 #[derive(Default)]
 struct Draft<'a> {
     container: ContainerSpec,
     deploy: Deploy<'a>,
     environment: Environment<'a>,
-    network: Network<'a>,
-    amounts: Amounts<'a>,
+    network: NetworkKeys<'a>,
+    amounts: ResourceSettings<'a>,
     restart: Option<(RestartPolicy, Field<'a>)>,
     scale: Option<(u32, Field<'a>)>,
     build: Option<Field<'a>>,
     runtime: Option<Field<'a>>,
-    /// Placement constraints that stand for `platform`.
+    /// Placement constraints derived from `platform`.
     platform: Vec<String>,
     label_files: Option<Field<'a>>,
     labels: Labels,
 }
 
-/// The service's spec; `None` if no active profile names it or it cannot be read (then there is a message).
+/// Reads a service. Returns `None` if it is in no active profile, or if it is invalid, which is reported.
 pub(crate) fn read(
     reader: &mut Reader<'_>,
     name: &str,
@@ -99,28 +99,28 @@ pub(crate) fn read(
         reader.error(field, format!("expected a mapping, found {}", field.node.kind()));
         return None;
     }
-    if !active(reader, field, scope) {
+    if !is_active(reader, field, scope) {
         return None;
     }
     let mut draft = Draft::default();
     for (key, inner) in reader.entries(field, keys::SERVICE) {
-        let taken = program::take(reader, &mut draft, key, &inner)
-            || limits::take(reader, &mut draft, key, &inner)
-            || draft.network.take(key, &inner)
-            || confinement::take(reader, &mut draft.container, key, (&inner, &mut *scope))
-            || names::take(reader, &mut draft.container, key, &inner)
-            || draft.environment.take(key, &inner)
-            || hooks::take(reader, &mut draft.container, key, (&inner, scope))
-            || mounts::take(reader, &mut draft.container, key, (&inner, scope))
-            || payloads::take(reader, &mut draft.container, key, (&inner, scope));
-        if !taken {
-            take_rest(reader, &mut draft, key, &inner);
+        let handled = program::read_key(reader, &mut draft, key, &inner)
+            || limits::read_key(reader, &mut draft, key, &inner)
+            || draft.network.read_key(key, &inner)
+            || confinement::read_key(reader, &mut draft.container, key, (&inner, &mut *scope))
+            || dns::read_key(reader, &mut draft.container, key, &inner)
+            || draft.environment.read_key(key, &inner)
+            || hooks::read_key(reader, &mut draft.container, key, (&inner, scope))
+            || mounts::read_key(reader, &mut draft.container, key, (&inner, scope))
+            || payloads::read_key(reader, &mut draft.container, key, (&inner, scope));
+        if !handled {
+            read_other_key(reader, &mut draft, key, &inner);
         }
     }
     finish(reader, draft, (name, field), scope)
 }
 
-fn active(reader: &mut Reader<'_>, field: &Field<'_>, scope: &Scope<'_>) -> bool {
+fn is_active(reader: &mut Reader<'_>, field: &Field<'_>, scope: &Scope<'_>) -> bool {
     let Some(profiles) = field.node.get("profiles") else {
         return true;
     };
@@ -131,7 +131,7 @@ fn active(reader: &mut Reader<'_>, field: &Field<'_>, scope: &Scope<'_>) -> bool
         || profiles.iter().any(|name| scope.profiles.contains(name))
 }
 
-fn take_rest<'a>(reader: &mut Reader<'_>, draft: &mut Draft<'a>, key: &str, field: &Field<'a>) {
+fn read_other_key<'a>(reader: &mut Reader<'_>, draft: &mut Draft<'a>, key: &str, field: &Field<'a>) {
     match key {
         "blkio_config" => draft.container.block_io = block_io::read(reader, field),
         "build" => draft.build = Some(field.clone()),
@@ -150,9 +150,9 @@ fn take_rest<'a>(reader: &mut Reader<'_>, draft: &mut Draft<'a>, key: &str, fiel
                 .parsed(field, "a number of replicas")
                 .map(|scale| (scale, field.clone()));
         }
-        // `profiles` was read before anything else, `extends` before the files were merged; `depends_on`, `links`,
-        // `pull_policy` and `volumes_from` are settled once all services are known. In a network every port is reached by
-        // its members, so that `expose` asks for what there is.
+        // `profiles` and `extends` were handled earlier. `depends_on`, `links`, `pull_policy` and
+        // `volumes_from` are resolved after all services are read. `expose` needs no action, because all
+        // ports are reachable within a network.
         _ => {}
     }
 }
@@ -163,15 +163,15 @@ fn finish(
     (name, field): (&str, &Field<'_>),
     scope: &mut Scope<'_>,
 ) -> Option<ServiceSpec> {
-    image(reader, &mut draft, (name, field), scope);
+    resolve_image(reader, &mut draft, (name, field), scope);
     let container = &mut draft.container;
     container.env = draft.environment.finish(reader, scope);
     container.labels = environment::label_files(reader, draft.label_files.as_ref(), scope);
     container.labels.append(&mut draft.labels);
-    let mut network = draft.network.settle(reader, scope);
+    let mut network = draft.network.resolve(reader, scope);
     container.network = network.mode;
     container.network_service = network.shared;
-    let (limits, reservations) = limits::settle(reader, &draft.amounts, &draft.deploy.amounts);
+    let (limits, reservations) = limits::resolve(reader, &draft.amounts, &draft.deploy.amounts);
     container.limits = limits;
     container.memory_swap = limits::swap(reader, draft.amounts.swap.as_ref(), limits.memory);
     container
@@ -180,23 +180,23 @@ fn finish(
     if let Some(runtime) = &draft.runtime {
         devices::runtime(reader, runtime, container);
     }
-    let mode = mode(reader, &draft.deploy, draft.scale.as_ref());
+    let mode = resolve_mode(reader, &draft.deploy, draft.scale.as_ref());
     if mode.is_global() {
-        // One task on each node satisfies every maximum.
+        // One task per node satisfies any maximum.
         draft.deploy.placement.max_replicas_per_node = 0;
     }
     if let Some(field) = network
-        .chosen
+        .static_address
         .filter(|_| mode.replicas().is_none_or(|count| count > 1))
     {
         reader.warn(
             &field,
-            "not carried out: an address can have one task, and the service has several",
+            "ignored: a static address needs a single task, but the service can have several",
         );
-        let places = network.networks.iter_mut();
-        places.for_each(|place| place.addresses = Addresses::default());
+        let attachments = network.networks.iter_mut();
+        attachments.for_each(|attachment| attachment.addresses = Addresses::default());
     }
-    let restart = restart(reader, (draft.deploy.restart, draft.restart), mode);
+    let restart = resolve_restart(reader, (draft.deploy.restart, draft.restart), mode);
     draft.deploy.placement.constraints.extend(draft.platform);
     Some(ServiceSpec {
         name: format!("{}_{name}", scope.stack),
@@ -215,15 +215,15 @@ fn finish(
         endpoint_mode: draft.deploy.endpoint_mode,
         update: draft.deploy.update,
         rollback: draft.deploy.rollback,
-        // Settled once all services are read.
+        // Filled in after all services are read.
         depends_on: Vec::new(),
         own: None,
     })
 }
 
-/// An image without a name has that which `docker compose build` gives it. Where both `image` and `build` are given, Docker
-/// looks for the image first, and builds only one that nobody has.
-fn image(
+/// Resolves `image` and `build`. Without `image`, the name is the one that `docker compose build` uses. With
+/// both, the image is built only if it cannot be found, as in Docker.
+fn resolve_image(
     reader: &mut Reader<'_>,
     draft: &mut Draft<'_>,
     (name, field): (&str, &Field<'_>),
@@ -244,17 +244,17 @@ fn image(
             .iter()
             .all(|key| field.node.get(key).is_none())
     {
-        // An `image:` that is there and empty was already reported, and so were these.
-        reader.error(field, "the service names no image");
+        // An empty `image`, a failed `extends` and `provider` have already been reported.
+        reader.error(field, "the service has no image");
     }
 }
 
-fn mode(reader: &mut Reader<'_>, deploy: &Deploy<'_>, scale: Option<&(u32, Field<'_>)>) -> Mode {
+fn resolve_mode(reader: &mut Reader<'_>, deploy: &Deploy<'_>, scale: Option<&(u32, Field<'_>)>) -> Mode {
     let replicas = match (&deploy.replicas, scale) {
         (Some((replicas, _)), Some((scale, field))) if replicas != scale => {
             reader.error(
                 field,
-                format!("deploy.replicas says {replicas}, scale says {scale}"),
+                format!("deploy.replicas is {replicas}, but scale is {scale}"),
             );
             None
         }
@@ -274,17 +274,17 @@ fn mode(reader: &mut Reader<'_>, deploy: &Deploy<'_>, scale: Option<&(u32, Field
     if let (true, Some((_, field))) = (mode.is_global(), replicas) {
         reader.error(
             field,
-            "a global service has one task on every node; it takes no number of replicas",
+            "a global service runs one task on every node, so replicas cannot be set",
         );
     }
     mode
 }
 
-/// A restart policy, and where it stands.
+/// A restart policy and its location.
 type GivenPolicy<'a> = Option<(RestartPolicy, Field<'a>)>;
 
-/// The policy of `deploy`, else that of `restart`.
-fn restart(
+/// Returns `deploy.restart_policy` if it is set, otherwise `restart`.
+fn resolve_restart(
     reader: &mut Reader<'_>,
     (deploy, compose): (GivenPolicy<'_>, GivenPolicy<'_>),
     mode: Mode,
@@ -300,12 +300,12 @@ fn restart(
     policy
 }
 
-/// Is there something in the text that the managers fill in for each task?
-pub(crate) fn has_placeholder(text: &str) -> bool {
+/// Returns whether `text` contains a template, which the managers expand for each task.
+pub(crate) fn has_template(text: &str) -> bool {
     text.split_once("{{").is_some_and(|(_, rest)| rest.contains("}}"))
 }
 
-/// Indexes the services of the file, including those that no active profile names.
+/// Indexes the file's services by name, including those in inactive profiles.
 pub(crate) fn by_name<'a>(services: &[(&str, Field<'a>)]) -> BTreeMap<String, &'a crate::tree::Node> {
     let nodes = services
         .iter()
@@ -313,8 +313,9 @@ pub(crate) fn by_name<'a>(services: &[(&str, Field<'a>)]) -> BTreeMap<String, &'
     nodes.collect()
 }
 
-/// "Did you mean" for the names a file declares itself. Each hint compares all of them, so only the first messages get one.
-pub(crate) fn meant<'a>(
+/// Returns a "did you mean" hint from the `declared` names. Only the first few diagnostics get one, because
+/// each hint compares all names.
+pub(crate) fn did_you_mean<'a>(
     reader: &Reader<'_>,
     name: &str,
     declared: impl IntoIterator<Item = &'a String>,

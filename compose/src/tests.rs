@@ -1,7 +1,7 @@
-//! Golden files, and what must hold for any input: no panic, a bounded answer.
+//! Golden tests, and property tests that no input causes a panic or unbounded output.
 //!
-//! `golden/NAME.yaml` is read (on top of `NAME.base.yaml` where there is one) and compared with
-//! `golden/NAME.expect`. `SHOAL_BLESS=1 cargo test -p shoal-compose` writes the expectations anew.
+//! `golden/NAME.yaml` is loaded, on top of `NAME.base.yaml` if it exists, and compared with
+//! `golden/NAME.expect`. Regenerate the expectations with `SHOAL_BLESS=1 cargo test -p shoal-compose`.
 
 mod large;
 
@@ -11,9 +11,9 @@ use serde_json::Value;
 use shoal_core::model::{RestartCondition, StackNetwork};
 use std::{collections::BTreeMap, fmt::Write as _, fs, path::PathBuf};
 
-struct Map(BTreeMap<&'static str, &'static str>);
+struct FakeFiles(BTreeMap<&'static str, &'static str>);
 
-impl Files for Map {
+impl Files for FakeFiles {
     fn read(&mut self, path: &str) -> Result<Vec<u8>, FileError> {
         match self.0.get(path) {
             Some(text) => Ok(text.as_bytes().to_vec()),
@@ -32,8 +32,8 @@ const COMMON: &str = "services:
 ";
 const DEEPER: &str = "services: {base: {image: deeper, command: [a], volumes: ['./deep:/deep']}}";
 
-fn files() -> Map {
-    Map(BTreeMap::from([
+fn files() -> FakeFiles {
+    FakeFiles(BTreeMap::from([
         ("/project/.env", "FROM_DOTENV=dot\nFROM_CALLER=lost\n"),
         ("/project/a.env", "A=a\nB=\"b ${FROM_DOTENV}\"\n"),
         ("/project/raw.env", "R=\"raw\" $X\n"),
@@ -105,7 +105,7 @@ fn load_golden(name: &str) -> Loaded {
     load(&options(name, texts), &mut files())
 }
 
-/// Takes away what stands at its default, so that a golden file shows what the Compose file said.
+/// Removes null, false and empty values, so that a golden file shows only what the Compose file set.
 fn prune(value: Value) -> Option<Value> {
     match value {
         Value::Null | Value::Bool(false) => None,
@@ -182,20 +182,20 @@ impl Files for Disk {
 }
 
 #[test]
-fn examples_are_read_without_a_word() {
+fn examples_load_without_diagnostics() {
     let examples = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../compose-examples");
     let mut read = 0;
     for entry in fs::read_dir(examples).unwrap() {
-        let folder = entry.unwrap().path();
-        let Ok(bytes) = fs::read(folder.join("compose.yaml")) else {
+        let dir = entry.unwrap().path();
+        let Ok(bytes) = fs::read(dir.join("compose.yaml")) else {
             continue;
         };
         let options = Options {
             files: vec![SourceFile {
-                name: folder.display().to_string(),
+                name: dir.display().to_string(),
                 bytes,
             }],
-            project_dir: folder.to_str().unwrap().to_owned(),
+            project_dir: dir.to_str().unwrap().to_owned(),
             ..Options::default()
         };
         let loaded = load(&options, &mut Disk);
@@ -212,7 +212,7 @@ fn load_text(text: &str) -> Loaded {
 }
 
 #[test]
-fn what_is_shown_reads_back_as_the_same() {
+fn rendered_yaml_round_trips() {
     for name in [
         "full",
         "v3",
@@ -253,7 +253,8 @@ fn strict_makes_warnings_errors() {
     let strict = load(&strict, &mut files());
     assert!(strict.stack.is_none());
     let messages: Vec<_> = strict.diagnostics.iter().map(Diagnostic::to_string).collect();
-    let expect = "compose.yaml:1:28: error: services.web.cgroup_parent: not carried out: every container has a cgroup of its own under the node's";
+    let expect = "compose.yaml:1:28: error: services.web.cgroup_parent: ignored: every container gets its own \
+         cgroup under the node's";
     assert_eq!(messages, [expect]);
 }
 
@@ -290,7 +291,7 @@ fn log_options_without_effect_get_a_note_and_pass_strict() {
 }
 
 #[test]
-fn restart_conditions_have_the_words_of_restart_too() {
+fn restart_policy_accepts_restart_values() {
     for (word, expect) in [
         ("no", RestartCondition::None),
         ("'no'", RestartCondition::None),
@@ -312,14 +313,14 @@ fn restart_conditions_have_the_words_of_restart_too() {
 }
 
 #[test]
-fn driver_options_choose_address_families_unless_the_keys_do() {
+fn driver_options_set_address_families_unless_keys_do() {
     let with_network = |keys: &str| {
         let keys = keys.replace("OPTION_", "com.docker.network.enable_");
         load_text(&format!(
             "services: {{web: {{image: a}}}}\nnetworks: {{default: {{{keys}}}}}"
         ))
     };
-    // IPv4 addresses, IPv6 addresses, and IPv6 addresses in answers for names.
+    // Expected: (has IPv4, has IPv6, DNS returns IPv6).
     for (keys, expect) in [
         ("driver: overlay", (true, true, false)),
         ("driver_opts: {OPTION_ipv6: 'true'}", (true, true, true)),
@@ -379,7 +380,7 @@ fn utf_16_is_read_in_both_byte_orders() {
 }
 
 #[test]
-fn files_are_shown_with_their_variables() {
+fn skip_interpolation_keeps_variables() {
     let text = "services: {web: {image: \"a:$TAG\", ports: [\"${PORT}:80\"], mem_limit: $MEMORY}}";
     let options = Options {
         skip_interpolation: true,
@@ -391,16 +392,16 @@ fn files_are_shown_with_their_variables() {
 }
 
 #[test]
-fn the_stacks_name_is_known_to_the_files() {
+fn project_name_variable_is_set() {
     let image = "services: {web: {image: \"i:$COMPOSE_PROJECT_NAME\", network_mode: host}}\n";
-    let check = |given: Option<&str>, otherwise: Option<&str>, names: &[&str], expect: &str| {
+    let check = |given: Option<&str>, default_name: Option<&str>, names: &[&str], expect: &str| {
         let texts = names.iter().enumerate().map(|(index, name)| {
             let text = format!("{name}{}", if index == 0 { image } else { "" });
             (format!("{index}.yaml"), text)
         });
         let options = Options {
             name: given.map(str::to_owned),
-            name_otherwise: otherwise.map(str::to_owned),
+            default_name: default_name.map(str::to_owned),
             ..options("any", texts.collect())
         };
         let loaded = load(&options, &mut files());
@@ -408,7 +409,7 @@ fn the_stacks_name_is_known_to_the_files() {
             Some(stack) => format!("{} {}", stack.name, stack.services["web"].task.container.image),
             None => loaded.diagnostics[0].message.clone(),
         };
-        assert_eq!(shown, expect, "{given:?} {otherwise:?} {names:?}");
+        assert_eq!(shown, expect, "{given:?} {default_name:?} {names:?}");
     };
     check(None, None, &["name: shop\n"], "shop i:shop");
     check(None, Some("stack"), &["name: shop\n"], "shop i:shop");
@@ -441,7 +442,7 @@ fn profiles_and_env_files_are_chosen_by_the_caller() {
             env_files: env_files.map(own),
             ..options("any", texts.clone())
         };
-        let mut files = Map(BTreeMap::from([("tags.env", "TAG=t\n")]));
+        let mut files = FakeFiles(BTreeMap::from([("tags.env", "TAG=t\n")]));
         load(&options, &mut files)
     };
     let names = |loaded: Loaded| {
@@ -451,7 +452,7 @@ fn profiles_and_env_files_are_chosen_by_the_caller() {
     };
     assert_eq!(names(with(&[], None)).unwrap(), ["a"]);
     assert_eq!(names(with(&["p"], Some(&["tags.env"]))).unwrap(), ["a", "b"]);
-    assert_eq!(names(with(&["*"], None)), None, "an empty image is refused");
+    assert_eq!(names(with(&["*"], None)), None, "an empty image must be rejected");
     let missing = with(&[], Some(&["none.env"]));
     assert_eq!(
         missing.diagnostics[0].to_string(),
@@ -460,7 +461,7 @@ fn profiles_and_env_files_are_chosen_by_the_caller() {
 }
 
 #[test]
-fn bounds_are_kept() {
+fn enforces_input_limits() {
     for (text, expect) in [
         ("[".repeat(100), "nested deeper than 64 levels"),
         (
@@ -481,7 +482,7 @@ fn bounds_are_kept() {
         ),
         (
             format!("a: &a {}\nb: [{}]", "y".repeat(1 << 19), "*a,".repeat(100)),
-            "with its aliases written out",
+            "with its aliases expanded",
         ),
     ] {
         let loaded = load_text(&text);
@@ -492,7 +493,7 @@ fn bounds_are_kept() {
 }
 
 #[test]
-fn few_messages_are_given_for_many_mistakes() {
+fn limits_number_of_diagnostics() {
     let services: String = (0..1000)
         .map(|n| format!("  s{n}: {{image: x, platform: p, imgae: y}}\n"))
         .collect();
@@ -501,7 +502,7 @@ fn few_messages_are_given_for_many_mistakes() {
     assert!(loaded.diagnostics.last().unwrap().message.contains("left out"));
 }
 
-/// A character or two of a good file changed, a piece taken out or doubled.
+/// Generates a golden file with a few random insertions, deletions or duplications.
 fn mutated() -> impl Strategy<Value = String> {
     let good = [
         "full",

@@ -1,32 +1,32 @@
-//! The located value tree that a file becomes: every node knows its file, line and column.
+//! The value tree of a Compose file, in which every node has its file, line and column.
 //!
-//! Made by `parse`, changed by `interpolate` and `merge`, read by `reader`. Scalars keep their text; their type is decided by
-//! who reads them.
+//! Built by `parse`, modified by `interpolate` and `merge`, and read by `reader`. Scalars are stored as text
+//! and typed when they are read.
 
 use std::collections::BTreeMap;
 
-/// Where something stands: the file's number in the report, line and column counted from 1.
+/// A source location: the file's index in the report, and a 1-based line and column.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct At {
+pub(crate) struct Location {
     pub(crate) file: u16,
     pub(crate) line: u32,
     pub(crate) column: u32,
 }
 
-/// What a tag asks of the merge with earlier files.
+/// A tag that controls merging with earlier files.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Directive {
     #[default]
     Merge,
-    /// `!reset`: the key goes back to its default.
+    /// `!reset`: resets the key to its default.
     Reset,
-    /// `!override`: the value replaces, and is not merged.
+    /// `!override`: replaces the value instead of merging it.
     Override,
 }
 
 #[derive(Clone, Debug)]
 pub(crate) struct Node {
-    pub(crate) at: At,
+    pub(crate) at: Location,
     pub(crate) directive: Directive,
     pub(crate) value: Value,
 }
@@ -38,27 +38,28 @@ pub(crate) enum Value {
     Mapping(Vec<Entry>),
 }
 
-/// The text of a key without a value; a variable that is not set leaves an empty one.
-pub(crate) const NOTHING: &str = "~";
+/// Text stored for a key without a value, to distinguish it from the empty text that an unset variable
+/// leaves.
+pub(crate) const NULL_TEXT: &str = "~";
 
 #[derive(Clone, Debug)]
 pub(crate) struct Scalar {
     pub(crate) text: String,
-    /// Written without quotes, so that `null`, `true` and numbers mean what they say.
+    /// Whether the scalar is unquoted, so that `null`, `true` and numbers are not strings.
     pub(crate) plain: bool,
-    /// The source of a bind that was written as a relative path, and made absolute for an include or `extends`.
+    /// Whether this bind source was relative before `include` or `extends` made it absolute.
     pub(crate) was_relative: bool,
 }
 
 #[derive(Clone, Debug)]
 pub(crate) struct Entry {
     pub(crate) key: String,
-    pub(crate) at: At,
+    pub(crate) at: Location,
     pub(crate) value: Node,
 }
 
 impl Node {
-    pub(crate) fn text(at: At, text: impl Into<String>, plain: bool) -> Self {
+    pub(crate) fn text(at: Location, text: impl Into<String>, plain: bool) -> Self {
         let scalar = Scalar {
             text: text.into(),
             plain,
@@ -71,7 +72,7 @@ impl Node {
         }
     }
 
-    pub(crate) fn mapping(at: At, entries: Vec<Entry>) -> Self {
+    pub(crate) fn mapping(at: Location, entries: Vec<Entry>) -> Self {
         Self {
             at,
             directive: Directive::Merge,
@@ -83,8 +84,8 @@ impl Node {
         matches!(&self.value, Value::Scalar(scalar) if scalar.plain && is_null_word(&scalar.text))
     }
 
-    /// Null, `false`, or a container without content: a key with such a value asks for nothing.
-    pub(crate) fn asks_nothing(&self) -> bool {
+    /// Returns whether the value is null, `false` or an empty collection, so that its key requests nothing.
+    pub(crate) fn is_empty_or_false(&self) -> bool {
         match &self.value {
             Value::Scalar(scalar) => {
                 scalar.plain && (is_null_word(&scalar.text) || scalar.text.eq_ignore_ascii_case("false"))
@@ -104,7 +105,7 @@ impl Node {
         }
     }
 
-    /// The kind, in the words of an error message.
+    /// Describes the node's type for an error message.
     pub(crate) fn kind(&self) -> &'static str {
         match &self.value {
             Value::Scalar(_) if self.is_null() => "nothing",
@@ -115,8 +116,8 @@ impl Node {
     }
 }
 
-/// The entries of the mapping under a key.
-pub(crate) fn entries_of<'a>(node: &'a mut Node, key: &str) -> Option<&'a mut Vec<Entry>> {
+/// Returns the entries of the mapping at `key`.
+pub(crate) fn entries_mut<'a>(node: &'a mut Node, key: &str) -> Option<&'a mut Vec<Entry>> {
     let Value::Mapping(entries) = &mut node.value else {
         return None;
     };
@@ -127,7 +128,7 @@ pub(crate) fn entries_of<'a>(node: &'a mut Node, key: &str) -> Option<&'a mut Ve
     }
 }
 
-/// Takes a key out of a mapping.
+/// Removes `key` from a mapping and returns its value.
 pub(crate) fn take_entry(node: &mut Node, key: &str) -> Option<Node> {
     let Value::Mapping(entries) = &mut node.value else {
         return None;
@@ -136,21 +137,22 @@ pub(crate) fn take_entry(node: &mut Node, key: &str) -> Option<Node> {
     Some(entries.remove(index).value)
 }
 
-/// Do two trees say the same, wherever they stand?
-pub(crate) fn same(a: &Node, b: &Node) -> bool {
+/// Returns whether two trees are equal, ignoring locations and key order.
+pub(crate) fn same_content(a: &Node, b: &Node) -> bool {
     match (&a.value, &b.value) {
         (Value::Scalar(a_text), Value::Scalar(b_text)) => {
             a.is_null() == b.is_null() && (a.is_null() || a_text.text == b_text.text)
         }
         (Value::Sequence(a), Value::Sequence(b)) => {
-            a.len() == b.len() && a.iter().zip(b).all(|(a, b)| same(a, b))
+            a.len() == b.len() && a.iter().zip(b).all(|(a, b)| same_content(a, b))
         }
         (Value::Mapping(a), Value::Mapping(b)) => {
             let others: BTreeMap<&str, &Entry> = b.iter().map(|entry| (entry.key.as_str(), entry)).collect();
             let other = |key: &str| others.get(key);
             a.len() == b.len()
-                && a.iter()
-                    .all(|entry| other(&entry.key).is_some_and(|found| same(&entry.value, &found.value)))
+                && a.iter().all(|entry| {
+                    other(&entry.key).is_some_and(|found| same_content(&entry.value, &found.value))
+                })
         }
         _ => false,
     }

@@ -1,12 +1,12 @@
-//! The file's top-level `volumes`: what they are called in the cluster, and what they are made with.
+//! Reads the top-level `volumes`: their names in the cluster, drivers and labels.
 //!
-//! A volume is a node's own and made there on first use, so that every mount carries how. Its name is `<stack>_<name>`
-//! unless the file gives one.
+//! Volumes are local to a node and created on first use, so every mount carries the settings to create one.
+//! The name defaults to `<stack>_<name>`.
 
 use crate::{
     keys, paths,
     reader::{Field, Reader},
-    service::has_placeholder,
+    service::has_template,
 };
 use shoal_core::model::{Labels, VolumeDriver};
 use std::collections::BTreeMap;
@@ -14,20 +14,20 @@ use std::collections::BTreeMap;
 /// A declared volume.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Volume {
-    /// Its name in the cluster.
+    /// The volume's name in the cluster.
     pub(crate) name: String,
     pub(crate) driver: VolumeDriver,
     pub(crate) labels: Labels,
 }
 
-/// Reads the top-level `volumes`; relative folders of the host begin in `project_dir`.
+/// Reads the top-level `volumes`. Relative host directories are resolved against `project_dir`.
 pub(crate) fn volumes(
     reader: &mut Reader<'_>,
     field: &Field<'_>,
     (stack, project_dir): (&str, &str),
 ) -> BTreeMap<String, Volume> {
     let mut volumes = BTreeMap::new();
-    for (name, inner) in reader.named(field) {
+    for (name, inner) in reader.named_entries(field) {
         let mut volume = Volume::default();
         let mut external = false;
         for (key, value) in reader.entries(&inner, keys::VOLUME) {
@@ -49,17 +49,18 @@ pub(crate) fn volumes(
                 }
             }
         }
-        bound_folder(&mut volume.driver, project_dir);
+        resolve_bind_device(&mut volume.driver, project_dir);
         if external {
             if volume.driver != VolumeDriver::default() {
                 reader.error(
                     &inner,
-                    "an external volume is used as it is; driver and driver_opts have no meaning beside external",
+                    "an external volume is used as it is; driver and driver_opts cannot be set with \
+                     external",
                 );
             }
             reader.note(
                 &inner,
-                "external: as in Swarm, it is made empty on a node that does not have it",
+                "external: as in Swarm, an empty volume is created on a node that does not have it",
             );
         }
         if volume.name.is_empty() {
@@ -70,18 +71,15 @@ pub(crate) fn volumes(
             };
         }
         if !is_volume_name(&volume.name) {
-            reader.error(
-                &inner,
-                format!("{:?} cannot be the name of a volume", volume.name),
-            );
+            reader.error(&inner, format!("{:?} is not a valid volume name", volume.name));
         }
         volumes.insert(name.to_owned(), volume);
     }
     volumes
 }
 
-/// `o: bind` with a relative `device` means a folder beside the file, as with Compose.
-fn bound_folder(driver: &mut VolumeDriver, project_dir: &str) {
+/// Resolves the relative `device` of an `o: bind` volume against the project directory, as Compose does.
+fn resolve_bind_device(driver: &mut VolumeDriver, project_dir: &str) {
     let options = driver.options.get("o");
     let is_bind = options.is_some_and(|options| {
         options
@@ -95,7 +93,7 @@ fn bound_folder(driver: &mut VolumeDriver, project_dir: &str) {
 
 fn is_volume_name(name: &str) -> bool {
     let allowed = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
-    has_placeholder(name)
+    has_template(name)
         || name.len() <= 255
             && name.starts_with(|c: char| c.is_ascii_alphanumeric())
             && name.chars().all(allowed)

@@ -41,7 +41,7 @@ pub struct Plan {
     pub changes: Vec<Change>,
     /// The budget ended before the work did: call again.
     pub more: bool,
-    /// The reports of these `PlannerInput::Reports` are in this plan or need no change: their workers may
+    /// The reports of these `PlannerInput::ReportReader` are in this plan or need no change: their workers may
     /// be answered once everything in flight up to this plan is durable.
     pub reports_taken: Vec<u64>,
     /// How many nodes are silent of how many, where evictions are paused for it.

@@ -1,54 +1,52 @@
-//! What a step does to files, for the builder to carry out.
-//!
-//! Plain values: everything in them is expanded, joined and checked.
+//! The build steps that the builder executes. All values are expanded and validated.
 
 use crate::{mode::ModeChange, mount::Mount, plan::Source, repository::Repository};
 
-/// One instruction, ready to be carried out.
+/// One evaluated instruction.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Step {
     pub line: u32,
-    /// As it stands in the file.
+    /// The instruction as written in the Dockerfile.
     pub text: String,
-    /// For the image's history.
+    /// The entry for the image's history.
     pub created_by: String,
     pub action: Action,
 }
 
-/// What a step does to files.
+/// The effect of a step on the file system.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// Nothing: only settings changed.
+    /// No effect: the step only changes settings.
     Configure,
     MakeDirectory(MakeDirectory),
     Copy(Copy),
     Run(Run),
 }
 
-/// WORKDIR: a directory that may exist.
+/// A WORKDIR step, which creates its directory if missing.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MakeDirectory {
-    /// Absolute and clean.
+    /// Absolute, normalised path.
     pub path: String,
-    /// Its owner, as USER has it.
+    /// Owner of a new directory: the current USER.
     pub user: String,
 }
 
-/// COPY or ADD.
+/// A COPY or ADD step.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Copy {
-    /// ADD: archives are unpacked.
+    /// Whether this is ADD, which unpacks archives.
     pub add: bool,
     pub from: Source,
-    /// Patterns of paths from the root of `from`, without a slash in front; empty for the root itself.
+    /// Path patterns relative to the root of `from`. An empty one is the root itself.
     pub sources: Vec<String>,
     pub urls: Vec<String>,
-    /// What the file behind the URL must have: `sha256:…`.
+    /// Expected digest of the URL's content: `sha256:…`.
     pub checksum: Option<String>,
     pub repositories: Vec<Repository>,
-    /// Files that stand in the Dockerfile.
+    /// Inline files from here-documents.
     pub files: Vec<AddedFile>,
-    /// Absolute and clean; a slash at its end says that it is a directory.
+    /// Absolute, normalised path. A trailing slash marks a directory.
     pub target: String,
     /// `user[:group]`, names or numbers; empty for root.
     pub chown: String,
@@ -56,42 +54,43 @@ pub struct Copy {
     pub options: CopyOptions,
 }
 
-/// Which files of its sources a COPY or ADD takes, and how much of their paths.
+/// The `--exclude`, `--parents` and `--unpack` options of COPY and ADD.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CopyOptions {
-    /// Lines of an ignore file, from the directory that is copied, or the one of a file.
+    /// Patterns in `.dockerignore` syntax, relative to the copied directory or to the parent of a copied
+    /// file.
     pub exclude: Vec<String>,
-    /// Of each source, how many of its leading directories the target does not get; absent where it gets none.
+    /// With `--parents`, the number of leading directories to strip from each source.
     pub parents: Option<Vec<usize>>,
-    /// ADD: whether archives are unpacked. Absent: those that were not fetched.
+    /// Whether ADD unpacks archives. By default, only those that were not downloaded.
     pub unpack: Option<bool>,
 }
 
-/// A file whose content stands in the Dockerfile.
+/// A file defined by a here-document.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AddedFile {
     pub name: String,
     pub content: String,
 }
 
-/// RUN.
+/// A RUN step.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Run {
     pub arguments: Vec<String>,
-    /// Shown to the program as an executable file of the directory [`Script::DIRECTORY`].
+    /// A script to mount as an executable file in [`Script::DIRECTORY`].
     pub script: Option<Script>,
-    /// Names and values, sorted.
+    /// Environment variables, sorted by name.
     pub environment: Vec<(String, String)>,
-    /// Further variables, which no image and no cache key depends on.
+    /// Proxy variables, which are excluded from the image and the cache key.
     pub proxies: Vec<(String, String)>,
     /// `user[:group]`; empty for root.
     pub user: String,
-    /// Absolute.
+    /// Absolute working directory.
     pub directory: String,
     pub mounts: Vec<Mount>,
-    /// `none`, `host`, or empty for a network that reaches out.
+    /// `none`, `host`, or empty for the default network with egress.
     pub network: String,
-    /// Further names with their addresses. The file says nothing of them: they are the builder's to add.
+    /// Additional (host name, address) entries. Set by the builder, not by the Dockerfile.
     pub hosts: Vec<(String, String)>,
 }
 

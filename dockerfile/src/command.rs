@@ -1,16 +1,16 @@
-//! One statement to one instruction: its flags, its arguments, and what is wrong with them.
+//! Parses one statement into an instruction with its flags and arguments.
 //!
-//! Flags that exist and are not carried out become the instruction's refusal, so that a stage which no build needs
-//! may have them.
+//! A valid but unsupported flag is recorded in the instruction instead of failing the parse, so that it is
+//! harmless in a stage that is not built.
 
 use crate::{
-    error::{Problem, shown},
+    error::{Problem, quote},
     expand::Variables,
-    heredoc::heredoc,
+    heredoc::parse_heredoc,
     instruction::{Command, CopySpec, Instruction, MountSpec, RunSpec},
     lines::Statement,
     settings::HealthCheck,
-    words::{first_word, flags, is_blank, json_list, plain_words, quoted_words},
+    words::{first_word, is_blank, json_list, plain_words, quoted_words, split_flags},
 };
 use shoal_core::written::{nearest, parse_duration};
 use std::time::Duration;
@@ -36,17 +36,17 @@ const INSTRUCTIONS: [&str; 18] = [
     "WORKDIR",
 ];
 
-/// An instruction, and why it is not carried out if it is not.
-pub(crate) type Read = (Instruction, Option<String>);
+/// An instruction, and the error to report if it is evaluated but unsupported.
+pub(crate) type ParsedInstruction = (Instruction, Option<String>);
 
 /// The flags of one instruction.
 pub(crate) struct Flags {
-    word: String,
+    keyword: String,
     given: Vec<(String, Option<String>)>,
 }
 
 impl Flags {
-    pub(crate) fn new(word: &str, given: Vec<String>, known: &[&str]) -> Result<Self, Problem> {
+    pub(crate) fn new(keyword: &str, given: Vec<String>, known: &[&str]) -> Result<Self, Problem> {
         let given = given.into_iter().map(|flag| {
             let flag = flag.trim_start_matches("--");
             let (name, value) = flag
@@ -56,34 +56,36 @@ impl Flags {
                 return Ok((name.to_owned(), value.map(str::to_owned)));
             }
             let expected = match nearest(name, known.iter().copied()) {
-                Some(meant) => format!("did you mean --{meant}?"),
+                Some(suggestion) => format!("did you mean --{suggestion}?"),
                 None if known.is_empty() => "it has none".to_owned(),
-                None => format!("known are --{}", known.join(", --")),
+                None => format!("expected one of --{}", known.join(", --")),
             };
-            Err(format!("{word} has no flag --{name}; {expected}"))
+            Err(format!("{keyword} has no flag --{name}; {expected}"))
         });
         Ok(Self {
-            word: word.to_owned(),
+            keyword: keyword.to_owned(),
             given: given.collect::<Result<_, _>>()?,
         })
     }
 
     fn all(&self, name: &str) -> Result<Vec<String>, Problem> {
-        let own = self.given.iter().filter(|(known, _)| known == name);
-        let missing = || format!("--{name} of {} has no value; write --{name}=…", self.word);
-        own.map(|(_, value)| value.clone().ok_or_else(missing)).collect()
+        let matching = self.given.iter().filter(|(known, _)| known == name);
+        let missing = || format!("--{name} of {} has no value; write --{name}=…", self.keyword);
+        matching
+            .map(|(_, value)| value.clone().ok_or_else(missing))
+            .collect()
     }
 
     pub(crate) fn one(&self, name: &str) -> Result<Option<String>, Problem> {
         let mut all = self.all(name)?;
         if all.len() > 1 {
-            return Err(format!("{} has --{name} twice; remove one", self.word));
+            return Err(format!("{} has --{name} twice; remove one", self.keyword));
         }
         Ok(all.pop())
     }
 
-    /// A flag that is on where it stands alone.
-    fn truth(&self, name: &str) -> Result<Option<bool>, Problem> {
+    /// Parses a boolean flag, which is true without a value.
+    fn boolean(&self, name: &str) -> Result<Option<bool>, Problem> {
         let Some((_, value)) = self.given.iter().find(|(known, _)| known == name) else {
             return Ok(None);
         };
@@ -92,41 +94,44 @@ impl Flags {
             Some("false" | "0") => Ok(Some(false)),
             Some(other) => Err(format!(
                 "--{name} of {} is true or false, found {}",
-                self.word,
-                shown(other)
+                self.keyword,
+                quote(other)
             )),
         }
     }
 
-    /// The first of these flags that is given and not turned off.
-    fn refused(&self, names: &[&str]) -> Option<String> {
+    /// Returns an error message for the first of `names` that is present and not `false`.
+    fn unsupported(&self, names: &[&str]) -> Option<String> {
         let on = |value: &Option<String>| value.as_deref() != Some("false");
         let mut given = self.given.iter();
         let (name, _) = given.find(|(name, value)| names.contains(&name.as_str()) && on(value))?;
         Some(format!(
             "{} --{name} is not supported; write this step without it",
-            self.word
+            self.keyword
         ))
     }
 }
 
-/// Reads what is neither FROM nor unknown.
-pub(crate) fn instruction(statement: &Statement, escape: char) -> Result<Read, Problem> {
-    let (word, rest) = first_word(&statement.text);
-    let word = word.to_ascii_uppercase();
-    if !INSTRUCTIONS.contains(&word.as_str()) {
-        let meant = nearest(&word, INSTRUCTIONS);
-        let meant = meant.map_or_else(
-            || "an instruction begins each line, or the line before it ends in a backslash".to_owned(),
-            |meant| format!("did you mean {meant}?"),
+/// Parses any instruction other than FROM.
+pub(crate) fn parse_instruction(statement: &Statement, escape: char) -> Result<ParsedInstruction, Problem> {
+    let (keyword, rest) = first_word(&statement.text);
+    let keyword = keyword.to_ascii_uppercase();
+    if !INSTRUCTIONS.contains(&keyword.as_str()) {
+        let suggestion = nearest(&keyword, INSTRUCTIONS);
+        let suggestion = suggestion.map_or_else(
+            || {
+                "each line must begin with an instruction, unless the previous one ends in a backslash"
+                    .to_owned()
+            },
+            |suggestion| format!("did you mean {suggestion}?"),
         );
-        return Err(format!("{} is no instruction; {meant}", shown(&word)));
+        return Err(format!("{} is not an instruction; {suggestion}", quote(&keyword)));
     }
-    if word == "ONBUILD" {
-        return Ok((on_build(statement, rest, escape)?, None));
+    if keyword == "ONBUILD" {
+        return Ok((parse_on_build(statement, rest, escape)?, None));
     }
-    let (given, arguments) = flags(rest);
-    let known: &[&str] = match word.as_str() {
+    let (given, arguments) = split_flags(rest);
+    let known: &[&str] = match keyword.as_str() {
         "ADD" => &[
             "chown",
             "chmod",
@@ -141,25 +146,25 @@ pub(crate) fn instruction(statement: &Statement, escape: char) -> Result<Read, P
         "HEALTHCHECK" => &["interval", "timeout", "start-period", "start-interval", "retries"],
         _ => &[],
     };
-    let flags = Flags::new(&word, given, known)?;
-    if arguments.is_empty() && !matches!(word.as_str(), "CMD" | "ENTRYPOINT" | "RUN") {
+    let flags = Flags::new(&keyword, given, known)?;
+    if arguments.is_empty() && !matches!(keyword.as_str(), "CMD" | "ENTRYPOINT" | "RUN") {
         return Err(format!(
-            "{word} has no arguments; write them after it, or remove the line"
+            "{keyword} has no arguments; write them after it, or remove the line"
         ));
     }
     let whole = || arguments.trim_end().to_owned();
     Ok((
-        match word.as_str() {
-            "ADD" | "COPY" => return copy(&flags, arguments, statement),
-            "RUN" => return run(&flags, arguments, statement),
-            "ARG" => Instruction::Arg(arguments_of_build(arguments, escape)?),
-            "ENV" => Instruction::Env(pairs(&word, arguments, escape)?),
-            "LABEL" => Instruction::Label(pairs(&word, arguments, escape)?),
-            "CMD" => Instruction::Cmd(command(arguments)?),
-            "ENTRYPOINT" => Instruction::Entrypoint(command(arguments)?),
+        match keyword.as_str() {
+            "ADD" | "COPY" => return parse_copy(&flags, arguments, statement),
+            "RUN" => return parse_run(&flags, arguments, statement),
+            "ARG" => Instruction::Arg(parse_args(arguments, escape)?),
+            "ENV" => Instruction::Env(parse_pairs(&keyword, arguments, escape)?),
+            "LABEL" => Instruction::Label(parse_pairs(&keyword, arguments, escape)?),
+            "CMD" => Instruction::Cmd(parse_command(arguments)?),
+            "ENTRYPOINT" => Instruction::Entrypoint(parse_command(arguments)?),
             "EXPOSE" => Instruction::Expose(plain_words(arguments)),
-            "VOLUME" => Instruction::Volume(volumes(arguments)?),
-            "HEALTHCHECK" => Instruction::HealthCheck(health_check(&flags, arguments)?),
+            "VOLUME" => Instruction::Volume(parse_volumes(arguments)?),
+            "HEALTHCHECK" => Instruction::HealthCheck(parse_health_check(&flags, arguments)?),
             "SHELL" => match json_list(arguments)? {
                 Some(shell) if !shell.is_empty() => Instruction::Shell(shell),
                 _ => return Err("SHELL is a JSON list, for example [\"/bin/bash\", \"-c\"]".to_owned()),
@@ -168,38 +173,41 @@ pub(crate) fn instruction(statement: &Statement, escape: char) -> Result<Read, P
             "STOPSIGNAL" => Instruction::StopSignal(whole()),
             "USER" => Instruction::User(whole()),
             "WORKDIR" => Instruction::WorkDir(whole()),
-            other => return Err(format!("{other} stands where another instruction is expected")),
+            other => return Err(format!("unexpected {other}; expected another instruction")),
         },
         None,
     ))
 }
 
-fn command(text: &str) -> Result<Command, Problem> {
+fn parse_command(text: &str) -> Result<Command, Problem> {
     Ok(match json_list(text)? {
         Some(list) => Command::Exec(list),
         None => Command::Shell(text.trim_end().to_owned()),
     })
 }
 
-fn list(text: &str) -> Result<Vec<String>, Problem> {
+fn parse_list(text: &str) -> Result<Vec<String>, Problem> {
     Ok(json_list(text)?.unwrap_or_else(|| plain_words(text)))
 }
 
-fn volumes(text: &str) -> Result<Vec<String>, Problem> {
-    let volumes: Vec<String> = list(text)?.iter().map(|path| path.trim().to_owned()).collect();
+fn parse_volumes(text: &str) -> Result<Vec<String>, Problem> {
+    let volumes: Vec<String> = parse_list(text)?
+        .iter()
+        .map(|path| path.trim().to_owned())
+        .collect();
     if volumes.is_empty() || volumes.iter().any(String::is_empty) {
         return Err("VOLUME has an empty path; write a directory of the container".to_owned());
     }
     Ok(volumes)
 }
 
-/// `name=value …`, or the older `name value` with everything up to the end of the line.
-fn pairs(word: &str, text: &str, escape: char) -> Result<Vec<(String, String)>, Problem> {
+/// Parses `name=value …`, or the legacy form `name value`, whose value is the rest of the line.
+fn parse_pairs(keyword: &str, text: &str, escape: char) -> Result<Vec<(String, String)>, Problem> {
     let words = quoted_words(text, escape);
     let named = |name: &str, value: &str| {
         if name.is_empty() {
             return Err(format!(
-                "{word} has a value without a name; write {word} name=value"
+                "{keyword} has a value without a name; write {keyword} name=value"
             ));
         }
         Ok((name.to_owned(), value.to_owned()))
@@ -207,20 +215,20 @@ fn pairs(word: &str, text: &str, escape: char) -> Result<Vec<(String, String)>, 
     if !words.first().is_some_and(|first| first.contains('=')) {
         let (name, value) = text
             .split_once(is_blank)
-            .ok_or_else(|| format!("{word} {text} has no value; write {word} {text}=value"))?;
+            .ok_or_else(|| format!("{keyword} {text} has no value; write {keyword} {text}=value"))?;
         return Ok(vec![named(name, value.trim_start_matches(is_blank))?]);
     }
     let pair = |pair: &&str| match pair.split_once('=') {
         Some((name, value)) => named(name, value),
         None => Err(format!(
-            "expected name=value in {word}, found {}; a value with blanks stands in quotes",
-            shown(pair)
+            "expected name=value in {keyword}, found {}; quote a value that contains spaces",
+            quote(pair)
         )),
     };
     words.iter().map(pair).collect()
 }
 
-fn arguments_of_build(text: &str, escape: char) -> Result<Vec<(String, Option<String>)>, Problem> {
+fn parse_args(text: &str, escape: char) -> Result<Vec<(String, Option<String>)>, Problem> {
     let words = quoted_words(text, escape).into_iter();
     words
         .map(|word| match word.split_once('=') {
@@ -231,17 +239,17 @@ fn arguments_of_build(text: &str, escape: char) -> Result<Vec<(String, Option<St
         .collect()
 }
 
-fn copy(flags: &Flags, arguments: &str, statement: &Statement) -> Result<Read, Problem> {
-    let add = flags.word == "ADD";
-    let mut paths = list(arguments)?;
+fn parse_copy(flags: &Flags, arguments: &str, statement: &Statement) -> Result<ParsedInstruction, Problem> {
+    let add = flags.keyword == "ADD";
+    let mut paths = parse_list(arguments)?;
     let target = paths.pop().filter(|_target| !paths.is_empty());
     let Some(target) = target else {
-        let word = &flags.word;
+        let keyword = &flags.keyword;
         return Err(format!(
-            "{word} needs a source and a target; write {word} source target"
+            "{keyword} needs a source and a target; write {keyword} source target"
         ));
     };
-    if heredoc(&target).is_some() {
+    if parse_heredoc(&target).is_some() {
         return Err("a here-document is a source, and a target follows it".to_owned());
     }
     let from = if add { None } else { flags.one("from")? };
@@ -251,7 +259,7 @@ fn copy(flags: &Flags, arguments: &str, statement: &Statement) -> Result<Read, P
     let mut contents = Vec::new();
     if !statement.heredocs.is_empty() {
         paths.retain(|path| {
-            let named = heredoc(path).map(|found| found.name);
+            let named = parse_heredoc(path).map(|found| found.name);
             let found = statement
                 .heredocs
                 .iter()
@@ -267,9 +275,9 @@ fn copy(flags: &Flags, arguments: &str, statement: &Statement) -> Result<Read, P
         chmod: flags.one("chmod")?.unwrap_or_default(),
         checksum: flags.one("checksum")?.unwrap_or_default(),
         exclude: flags.all("exclude")?,
-        parents: flags.truth("parents")?.unwrap_or(false),
-        unpack: flags.truth("unpack")?,
-        keep_git_dir: flags.truth("keep-git-dir")?.unwrap_or(false),
+        parents: flags.boolean("parents")?.unwrap_or(false),
+        unpack: flags.boolean("unpack")?,
+        keep_git_dir: flags.boolean("keep-git-dir")?.unwrap_or(false),
         sources: paths,
         contents,
         target,
@@ -277,8 +285,8 @@ fn copy(flags: &Flags, arguments: &str, statement: &Statement) -> Result<Read, P
     Ok((Instruction::Copy(copy), None))
 }
 
-fn run(flags: &Flags, arguments: &str, statement: &Statement) -> Result<Read, Problem> {
-    let command = command(arguments)?;
+fn parse_run(flags: &Flags, arguments: &str, statement: &Statement) -> Result<ParsedInstruction, Problem> {
+    let command = parse_command(arguments)?;
     if matches!(&command, Command::Exec(list) if list.is_empty()) || arguments.is_empty() {
         return Err("RUN has no command; write one, or remove the line".to_owned());
     }
@@ -289,12 +297,12 @@ fn run(flags: &Flags, arguments: &str, statement: &Statement) -> Result<Read, Pr
     {
         return Err(format!(
             "--network of RUN is default, none or host, found {}",
-            shown(other)
+            quote(other)
         ));
     }
     let security = flags.one("security")?.filter(|security| security != "sandbox");
-    let refusal = security.and_then(|_other| flags.refused(&["security"]));
-    let refusal = refusal.or_else(|| flags.refused(&["device"]));
+    let unsupported = security.and_then(|_other| flags.unsupported(&["security"]));
+    let unsupported = unsupported.or_else(|| flags.unsupported(&["device"]));
     let run = RunSpec {
         command,
         heredocs: statement.heredocs.clone(),
@@ -305,14 +313,14 @@ fn run(flags: &Flags, arguments: &str, statement: &Statement) -> Result<Read, Pr
             .collect::<Result<_, _>>()?,
         network,
     };
-    Ok((Instruction::Run(run), refusal))
+    Ok((Instruction::Run(run), unsupported))
 }
 
-fn health_check(flags: &Flags, arguments: &str) -> Result<HealthCheck, Problem> {
-    let (word, rest) = first_word(arguments);
-    let test = match (word.to_ascii_uppercase().as_str(), rest) {
+fn parse_health_check(flags: &Flags, arguments: &str) -> Result<HealthCheck, Problem> {
+    let (keyword, rest) = first_word(arguments);
+    let test = match (keyword.to_ascii_uppercase().as_str(), rest) {
         ("NONE", "") => vec!["NONE".to_owned()],
-        ("CMD", rest) if !rest.is_empty() => match command(rest)? {
+        ("CMD", rest) if !rest.is_empty() => match parse_command(rest)? {
             Command::Exec(list) if list.is_empty() => return Err("HEALTHCHECK CMD has no command".to_owned()),
             Command::Exec(list) => std::iter::once("CMD".to_owned()).chain(list).collect(),
             Command::Shell(line) => vec!["CMD-SHELL".to_owned(), line],
@@ -328,13 +336,13 @@ fn health_check(flags: &Flags, arguments: &str) -> Result<HealthCheck, Problem> 
         let bad = || {
             format!(
                 "--{name} of HEALTHCHECK is for example 30s or 1m30s, found {}",
-                shown(&text)
+                quote(&text)
             )
         };
         Ok(Some(found.ok_or_else(bad)?).filter(|found| !found.is_zero()))
     };
     let retries = flags.one("retries")?.map(|text| {
-        let bad = |_bad| format!("--retries of HEALTHCHECK is a number, found {}", shown(&text));
+        let bad = |_bad| format!("--retries of HEALTHCHECK is a number, found {}", quote(&text));
         text.parse::<u32>().map_err(bad)
     });
     Ok(HealthCheck {
@@ -347,22 +355,22 @@ fn health_check(flags: &Flags, arguments: &str) -> Result<HealthCheck, Problem> 
     })
 }
 
-/// Keeps the instruction as text, for builds from the image; it is read now so that mistakes show here.
-fn on_build(statement: &Statement, rest: &str, escape: char) -> Result<Instruction, Problem> {
-    let (word, _) = first_word(rest);
+/// Validates the trigger instruction now, so that errors surface in this build, and stores it as text.
+fn parse_on_build(statement: &Statement, rest: &str, escape: char) -> Result<Instruction, Problem> {
+    let (keyword, _) = first_word(rest);
     if ["ONBUILD", "FROM", "MAINTAINER"]
         .iter()
-        .any(|not| word.eq_ignore_ascii_case(not))
+        .any(|not| keyword.eq_ignore_ascii_case(not))
     {
         return Err(format!(
-            "ONBUILD {word} is not possible; write another instruction after ONBUILD"
+            "ONBUILD {keyword} is not possible; write another instruction after ONBUILD"
         ));
     }
     let inner = Statement {
         text: rest.to_owned(),
         ..statement.clone()
     };
-    instruction(&inner, escape)?;
+    parse_instruction(&inner, escape)?;
     let mut text = rest.to_owned();
     for heredoc in &statement.heredocs {
         text.push_str(&format!("\n{}{}", heredoc.content, heredoc.name));
@@ -370,14 +378,14 @@ fn on_build(statement: &Statement, rest: &str, escape: char) -> Result<Instructi
     Ok(Instruction::OnBuild(text))
 }
 
-/// Ports such as `80`, `53/udp` or `8000-8010`, as an image's configuration names them.
-pub(crate) fn ports(word: &str) -> Result<Vec<String>, Problem> {
-    /// Longer ranges are a mistake rather than a wish.
+/// Expands `80`, `53/udp` or `8000-8010` to the `port/protocol` entries of an image configuration.
+pub(crate) fn parse_ports(word: &str) -> Result<Vec<String>, Problem> {
+    /// Maximum width of a port range. A wider one is most likely a mistake.
     const MAX_RANGE: u16 = 1000;
     let bad = || {
         format!(
             "{} is not a port: expected for example 80, 53/udp or 8000-8010",
-            shown(word)
+            quote(word)
         )
     };
     let (numbers, protocol) = word.split_once('/').unwrap_or((word, "tcp"));
@@ -385,7 +393,7 @@ pub(crate) fn ports(word: &str) -> Result<Vec<String>, Problem> {
     if !matches!(protocol.as_str(), "tcp" | "udp" | "sctp") {
         return Err(bad());
     }
-    // Docker takes `host:container` here and keeps the container's part.
+    // Docker accepts `host:container` here and keeps the container port.
     let numbers = numbers.rsplit(':').next().unwrap_or(numbers);
     let (first, last) = numbers.split_once('-').unwrap_or((numbers, numbers));
     let parse = |text: &str| text.parse::<u16>().ok().filter(|port| *port > 0).ok_or_else(bad);
@@ -396,8 +404,8 @@ pub(crate) fn ports(word: &str) -> Result<Vec<String>, Problem> {
     Ok((first..=last).map(|port| format!("{port}/{protocol}")).collect())
 }
 
-/// Names that builds get without ARG when they are given: proxies, which no image keeps.
-pub(crate) fn proxies(build_arguments: &Variables) -> impl Iterator<Item = (&String, &String)> {
+/// Returns the proxy build arguments, which apply without ARG and are not stored in the image.
+pub(crate) fn proxy_arguments(build_arguments: &Variables) -> impl Iterator<Item = (&String, &String)> {
     let known = ["http_proxy", "https_proxy", "ftp_proxy", "no_proxy", "all_proxy"];
     build_arguments
         .iter()

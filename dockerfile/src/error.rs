@@ -1,17 +1,17 @@
-//! What is wrong with a Dockerfile, and where.
+//! Errors in Dockerfiles and ignore files.
 //!
-//! Inner functions say only what is wrong; the line is added by whoever knows it.
+//! Inner functions return only a message. The caller that knows the line adds it.
 
 use std::fmt;
 
-/// A mistake in a Dockerfile or an ignore file.
+/// An error in a Dockerfile or an ignore file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Error {
-    /// The file's name as the caller gave it.
+    /// The file name given by the caller.
     pub file: String,
-    /// Counted from 1; 0 when the file as a whole is meant.
+    /// The 1-based line, or 0 for the whole file.
     pub line: u32,
-    /// What was expected, what was found, and what to do.
+    /// The problem and how to fix it.
     pub message: String,
 }
 
@@ -26,11 +26,11 @@ impl fmt::Display for Error {
 
 impl std::error::Error for Error {}
 
-/// What is wrong, without its place.
+/// An error message without a location.
 pub(crate) type Problem = String;
 
-/// Adds the place to a problem.
-pub(crate) fn at(file: &str, line: u32) -> impl Fn(Problem) -> Error {
+/// Returns a closure that adds the file and line to a message.
+pub(crate) fn at_line(file: &str, line: u32) -> impl Fn(Problem) -> Error {
     move |message| Error {
         file: file.to_owned(),
         line,
@@ -38,8 +38,8 @@ pub(crate) fn at(file: &str, line: u32) -> impl Fn(Problem) -> Error {
     }
 }
 
-/// A piece of the file for a message, cut to a readable length.
-pub(crate) fn shown(text: &str) -> String {
+/// Quotes `text` for an error message, truncating it if it is long.
+pub(crate) fn quote(text: &str) -> String {
     const MAX_CHARS: usize = 80;
     let mut cut: String = text.chars().take(MAX_CHARS).collect();
     if cut.len() < text.len() {

@@ -1,19 +1,19 @@
-//! The steps of one stage, in order, with all variables expanded.
+//! Evaluates the instructions of one stage into steps, expanding variables.
 //!
-//! Settings of the image are changed here; what changes files comes out as an action for the builder. Steps are made one
-//! at a time, so that a long file takes no more memory than a short one.
+//! Image settings are updated here; file system changes are returned as actions for the builder. Steps are
+//! produced lazily to keep memory use flat.
 
 use crate::{
     action::{Action, AddedFile, Copy, CopyOptions, MakeDirectory, Run, Script, Step},
-    command::{ports, proxies},
-    error::{Error, Problem, at, shown},
+    command::{parse_ports, proxy_arguments},
+    error::{Error, Problem, at_line, quote},
     expand::Expander,
-    heredoc::heredoc,
-    ignore::Ignore,
-    instruction::{Command, CopySpec, Instruction, Numbered, RunSpec},
+    heredoc::parse_heredoc,
+    ignore::IgnorePatterns,
+    instruction::{Command, CopySpec, Instruction, LocatedInstruction, RunSpec},
     mode::ModeChange,
     mount,
-    parse::trigger,
+    parse::parse_trigger,
     path,
     plan::{Plan, Source},
     repository::{Repository, without_login},
@@ -21,19 +21,19 @@ use crate::{
 };
 use std::collections::{BTreeSet, VecDeque};
 
-/// All variables together: what Linux gives a program, less its arguments.
+/// Maximum total size of all variables: Linux's limit for a process, minus room for its arguments.
 const MAX_ENVIRONMENT_BYTES: usize = 1 << 20;
 
-/// The steps of a stage. After the last, [`Evaluation::finish`] gives the settings of its image.
+/// An iterator over the steps of a stage. Afterwards, [`Evaluation::finish`] returns the image settings.
 #[derive(Clone, Debug)]
 pub struct Evaluation<'p> {
     plan: &'p Plan,
     stage: usize,
     settings: StageSettings,
-    /// What the base image asks of its builds; it comes first.
-    triggers: VecDeque<Numbered>,
+    /// The base image's ONBUILD triggers, which run first.
+    triggers: VecDeque<LocatedInstruction>,
     next: usize,
-    /// Whether this stage set CMD: ENTRYPOINT removes one of the base image only.
+    /// Whether this stage has set CMD. ENTRYPOINT only clears an inherited one.
     has_cmd: bool,
     failed: bool,
 }
@@ -56,9 +56,9 @@ impl Iterator for Evaluation<'_> {
                     .get(self.next - 1)?
             }
         };
-        let done = self.step(step).map_err(at(&plan.dockerfile.file, step.line));
-        self.failed = done.is_err();
-        Some(done)
+        let result = self.step(step).map_err(at_line(&plan.dockerfile.file, step.line));
+        self.failed = result.is_err();
+        Some(result)
     }
 }
 
@@ -67,14 +67,19 @@ impl<'p> Evaluation<'p> {
         let line = plan.line(stage);
         let on_build = std::mem::take(&mut settings.image.on_build);
         let triggers = on_build.into_iter().map(|text| {
-            let (instruction, refusal) = trigger(&text)
-                .map_err(|problem| format!("the base image asks for {}: {problem}", shown(&text)))
-                .map_err(at(&plan.dockerfile.file, line))?;
-            Ok(Numbered {
+            let (instruction, unsupported) = parse_trigger(&text)
+                .map_err(|problem| {
+                    format!(
+                        "invalid ONBUILD trigger {} in the base image: {problem}",
+                        quote(&text)
+                    )
+                })
+                .map_err(at_line(&plan.dockerfile.file, line))?;
+            Ok(LocatedInstruction {
                 line,
                 text,
                 instruction,
-                refusal,
+                unsupported,
             })
         });
         Ok(Self {
@@ -88,15 +93,15 @@ impl<'p> Evaluation<'p> {
         })
     }
 
-    /// The settings of the stage's image, and of stages made from it.
+    /// Returns the settings for the stage's image and for stages based on it.
     #[must_use]
     pub fn finish(self) -> StageSettings {
         self.settings
     }
 
-    fn step(&mut self, step: &Numbered) -> Result<Step, Problem> {
-        if let Some(refusal) = &step.refusal {
-            return Err(refusal.clone());
+    fn step(&mut self, step: &LocatedInstruction) -> Result<Step, Problem> {
+        if let Some(unsupported) = &step.unsupported {
+            return Err(unsupported.clone());
         }
         let (created_by, action) = match &step.instruction {
             Instruction::Copy(copy) => self.copy(copy)?,
@@ -129,48 +134,48 @@ impl<'p> Evaluation<'p> {
         }
     }
 
-    fn expanded(&self, words: &[String]) -> Result<Vec<String>, Problem> {
+    fn expand_all(&self, words: &[String]) -> Result<Vec<String>, Problem> {
         words.iter().map(|word| self.expander().word(word)).collect()
     }
 
-    fn pairs(&self, pairs: &[(String, String)]) -> Result<Vec<(String, String)>, Problem> {
+    fn expand_pairs(&self, pairs: &[(String, String)]) -> Result<Vec<(String, String)>, Problem> {
         let expander = self.expander();
         let pair = |(name, value): &(String, String)| Ok((expander.word(name)?, expander.word(value)?));
         pairs.iter().map(pair).collect()
     }
 
-    /// Changes settings; returns the line for the image's history.
+    /// Applies an instruction that only changes settings. Returns its history entry.
     fn configure(&mut self, instruction: &Instruction) -> Result<String, Problem> {
         Ok(match instruction {
             Instruction::Arg(arguments) => return self.declare(arguments),
             Instruction::Env(pairs) => {
-                let pairs = self.pairs(pairs)?;
+                let pairs = self.expand_pairs(pairs)?;
                 for (name, value) in &pairs {
                     self.settings.image.set_env(name, value);
                     self.settings.variables.insert(name.clone(), value.clone());
                     self.settings.arguments.remove(name);
                 }
-                format!("ENV {}", joined(&pairs))
+                format!("ENV {}", join_pairs(&pairs))
             }
             Instruction::Label(pairs) => {
-                let pairs = self.pairs(pairs)?;
-                let line = format!("LABEL {}", joined(&pairs));
+                let pairs = self.expand_pairs(pairs)?;
+                let line = format!("LABEL {}", join_pairs(&pairs));
                 self.settings.image.labels.extend(pairs);
                 line
             }
             Instruction::Expose(words) => {
-                let words = self.expanded(words)?;
+                let words = self.expand_all(words)?;
                 let mut found = Vec::new();
-                // A variable may have several ports.
+                // A variable may expand to several ports.
                 for word in words.iter().flat_map(|word| word.split_whitespace()) {
-                    found.extend(ports(word)?);
+                    found.extend(parse_ports(word)?);
                 }
                 let line = format!("EXPOSE {}", found.join(" "));
                 self.settings.image.exposed_ports.extend(found);
                 line
             }
             Instruction::Volume(paths) => {
-                let paths = self.expanded(paths)?;
+                let paths = self.expand_all(paths)?;
                 if paths.iter().any(String::is_empty) {
                     return Err("VOLUME has an empty path; give its variable a value".to_owned());
                 }
@@ -195,18 +200,18 @@ impl<'p> Evaluation<'p> {
                 if !usable {
                     return Err(format!(
                         "expected a signal such as SIGQUIT or 3, found {}",
-                        shown(&signal)
+                        quote(&signal)
                     ));
                 }
                 self.settings.image.stop_signal.clone_from(&signal);
                 format!("STOPSIGNAL {signal}")
             }
-            other => self.configure_program(other),
+            other => self.configure_literal(other),
         })
     }
 
-    /// The instructions without variables.
-    fn configure_program(&mut self, instruction: &Instruction) -> String {
+    /// Applies the instructions that do not expand variables.
+    fn configure_literal(&mut self, instruction: &Instruction) -> String {
         match instruction {
             Instruction::Cmd(command) => {
                 let arguments = self.arguments(command);
@@ -240,7 +245,7 @@ impl<'p> Evaluation<'p> {
                 self.settings.image.shell = Some(shell.clone());
                 format!("SHELL {shell:?}")
             }
-            // The other ones have variables, or change files.
+            // The other instructions expand variables or change files.
             _ => String::new(),
         }
     }
@@ -248,11 +253,11 @@ impl<'p> Evaluation<'p> {
     fn arguments(&self, command: &Command) -> Vec<String> {
         match command {
             Command::Exec(arguments) => arguments.clone(),
-            Command::Shell(line) => self.settings.image.in_shell(line.clone()),
+            Command::Shell(line) => self.settings.image.shell_command(line.clone()),
         }
     }
 
-    /// ARG: what the build was given, else the default, else what stands before the first FROM.
+    /// Applies ARG. The value is the build argument, else the default, else the global ARG of that name.
     fn declare(&mut self, arguments: &[(String, Option<String>)]) -> Result<String, Problem> {
         let mut line = "ARG".to_owned();
         for (name, default) in arguments {
@@ -289,7 +294,7 @@ impl<'p> Evaluation<'p> {
 
     fn source(&self, name: &str) -> Result<Source, Problem> {
         let source = self.plan.source(self.stage, name)?;
-        if !self.plan.has(&source) {
+        if !self.plan.contains(&source) {
             return Err(format!(
                 "the base image copies from stage {name}, which this stage does not name; write COPY --from={name} in it"
             ));
@@ -299,9 +304,9 @@ impl<'p> Evaluation<'p> {
 
     fn copy(&self, copy: &CopySpec) -> Result<(String, Action), Problem> {
         let expander = self.expander();
-        let word = if copy.add { "ADD" } else { "COPY" };
-        let given = self.expanded(&copy.sources)?;
-        let sources = CopySources::sort(copy, &given, &expander.word(&copy.checksum)?)?;
+        let keyword = if copy.add { "ADD" } else { "COPY" };
+        let given = self.expand_all(&copy.sources)?;
+        let sources = CopySources::classify(copy, &given, &expander.word(&copy.checksum)?)?;
         let file = |content: &crate::heredoc::Heredoc| {
             let text = content.text();
             Ok(AddedFile {
@@ -319,15 +324,20 @@ impl<'p> Evaluation<'p> {
             expander.word(&copy.chmod)?,
         );
         let options = CopyOptions {
-            exclude: self.expanded(&copy.exclude)?,
-            parents: copy
-                .parents
-                .then(|| sources.paths.iter().map(|(_, left_out)| *left_out).collect()),
+            exclude: self.expand_all(&copy.exclude)?,
+            parents: copy.parents.then(|| {
+                sources
+                    .paths
+                    .iter()
+                    .map(|(_, skip_components)| *skip_components)
+                    .collect()
+            }),
             unpack: copy.unpack,
         };
-        // A pattern that is none is found out now.
-        Ignore::parse("--exclude", options.exclude.join("\n").as_bytes()).map_err(|error| error.message)?;
-        let mut line = word.to_owned();
+        // Validate the patterns now.
+        IgnorePatterns::parse("--exclude", options.exclude.join("\n").as_bytes())
+            .map_err(|error| error.message)?;
+        let mut line = keyword.to_owned();
         for (flag, value) in [("chown", &chown), ("chmod", &chmod)] {
             if !value.is_empty() {
                 line.push_str(&format!(" --{flag}={value}"));
@@ -366,32 +376,33 @@ impl<'p> Evaluation<'p> {
         let image = &self.settings.image;
         let (mut arguments, mut script) = (self.arguments(&run.command), None);
         if let (Command::Shell(line), [first, ..]) = (&run.command, run.heredocs.as_slice()) {
-            if heredoc(line).is_none() {
-                // A shell that reads a here-document itself gets all of it.
+            if parse_heredoc(line).is_none() {
+                // Pass the whole text to the shell, which handles the here-documents itself.
                 let bodies = run
                     .heredocs
                     .iter()
                     .map(|doc| format!("\n{}{}", doc.content, doc.name));
-                arguments = image.in_shell(line.clone() + &bodies.collect::<String>());
+                arguments = image.shell_command(line.clone() + &bodies.collect::<String>());
             } else if first.text().starts_with("#!") {
                 let name = first.name.clone();
                 arguments = vec![format!("{}/{name}", Script::DIRECTORY)];
                 let content = first.text();
                 script = Some(Script { name, content });
             } else {
-                arguments = image.in_shell(first.text());
+                arguments = image.shell_command(first.text());
             }
         }
         let mut mounts = Vec::new();
         for mount in &run.mounts {
             let from = mount.from.as_ref().map(|name| self.source(name)).transpose()?;
-            mounts.push(mount::read(mount, from, self.expander(), &image.working_dir)?);
+            mounts.push(mount::parse(mount, from, self.expander(), &image.working_dir)?);
         }
         let variables = &self.settings.variables;
-        let proxies = proxies(&self.plan.build_arguments).filter(|(name, _)| !variables.contains_key(*name));
+        let proxies =
+            proxy_arguments(&self.plan.build_arguments).filter(|(name, _)| !variables.contains_key(*name));
         let line = format!(
             "RUN {}{}",
-            declared(&self.settings, variables),
+            history_arguments(&self.settings, variables),
             arguments.join(" ")
         );
         let run = Run {
@@ -414,19 +425,19 @@ impl<'p> Evaluation<'p> {
     }
 }
 
-/// The sources of a COPY or ADD, by where they come from.
+/// The sources of a COPY or ADD, grouped by kind.
 #[derive(Default)]
 struct CopySources {
-    /// Each with the number of directories that `--parents` leaves out.
+    /// Each path with the number of leading directories that `--parents` strips.
     paths: Vec<(String, usize)>,
     urls: Vec<String>,
-    /// Of the only URL.
+    /// Checksum of the single URL.
     checksum: Option<String>,
     repositories: Vec<Repository>,
 }
 
 impl CopySources {
-    fn sort(copy: &CopySpec, given: &[String], checksum: &str) -> Result<Self, Problem> {
+    fn classify(copy: &CopySpec, given: &[String], checksum: &str) -> Result<Self, Problem> {
         let checksum = Some(checksum).filter(|checksum| !checksum.is_empty());
         let mut sorted = Self::default();
         for source in given {
@@ -439,21 +450,23 @@ impl CopySources {
             }
             match (is_url, copy.add) {
                 (true, true) => sorted.urls.push(source.clone()),
-                (true, false) => return Err(format!("COPY fetches nothing; write ADD {source}")),
-                (false, _) => sorted.paths.push((path::clean(source), left_out(source))),
+                (true, false) => return Err(format!("COPY cannot fetch URLs; write ADD {source}")),
+                (false, _) => sorted
+                    .paths
+                    .push((path::clean(source), stripped_components(source))),
             }
         }
         let is_one_repository = given.len() == 1 && sorted.repositories.len() == 1;
         if let Some(checksum) = checksum.filter(|_| !is_one_repository) {
-            check_sum(checksum, (given.len(), sorted.urls.len()))?;
+            validate_checksum(checksum, (given.len(), sorted.urls.len()))?;
             sorted.checksum = Some(checksum.to_owned());
         }
         Ok(sorted)
     }
 }
 
-/// One URL has a checksum, of the only kind that BuildKit takes.
-fn check_sum(checksum: &str, (sources, urls): (usize, usize)) -> Result<(), Problem> {
+/// Checks that `--checksum` is SHA-256, the only kind that BuildKit accepts, and applies to a single URL.
+fn validate_checksum(checksum: &str, (sources, urls): (usize, usize)) -> Result<(), Problem> {
     let digits = checksum.strip_prefix("sha256:").unwrap_or_default();
     if digits.len() != 64
         || !digits
@@ -462,7 +475,7 @@ fn check_sum(checksum: &str, (sources, urls): (usize, usize)) -> Result<(), Prob
     {
         return Err(format!(
             "--checksum is sha256: and 64 hexadecimal digits, found {}",
-            shown(checksum)
+            quote(checksum)
         ));
     }
     match (sources, urls) {
@@ -471,8 +484,8 @@ fn check_sum(checksum: &str, (sources, urls): (usize, usize)) -> Result<(), Prob
     }
 }
 
-/// Build arguments as Docker writes them into the history: `|1 name=value `.
-fn declared(settings: &StageSettings, variables: &crate::expand::Variables) -> String {
+/// Formats the build arguments as in Docker's history: `|1 name=value `.
+fn history_arguments(settings: &StageSettings, variables: &crate::expand::Variables) -> String {
     let names: &BTreeSet<String> = &settings.arguments;
     if names.is_empty() {
         return String::new();
@@ -483,16 +496,16 @@ fn declared(settings: &StageSettings, variables: &crate::expand::Variables) -> S
     format!("|{} {}", names.len(), pairs.collect::<String>())
 }
 
-/// How many directories of a source `--parents` leaves out: those before `/./`.
-fn left_out(source: &str) -> usize {
-    let before = source.rfind("/./").map_or("", |place| &source[..place]);
+/// Returns the number of directories that `--parents` strips from `source`: those before `/./`.
+fn stripped_components(source: &str) -> usize {
+    let before = source.rfind("/./").map_or("", |index| &source[..index]);
     path::clean(before)
         .split('/')
         .filter(|name| !name.is_empty())
         .count()
 }
 
-fn joined(pairs: &[(String, String)]) -> String {
+fn join_pairs(pairs: &[(String, String)]) -> String {
     pairs
         .iter()
         .map(|(name, value)| format!("{name}={value}"))

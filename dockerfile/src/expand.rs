@@ -1,10 +1,10 @@
-//! `$name` and `${name…}` in the words of an instruction, and the removal of quotes and escapes.
+//! Expands `$name` and `${name…}` in the words of an instruction, and removes quotes and escapes.
 //!
-//! BuildKit's modifiers are known: `-`, `+` and `?` with and without a colon, `#`, `##`, `%`, `%%`, `/` and `//`.
-//! An unset variable is empty.
+//! Supports BuildKit's modifiers: `-`, `+` and `?` with or without a colon, `#`, `##`, `%`, `%%`, `/` and
+//! `//`. An unset variable is empty.
 
 use crate::{
-    error::{Problem, shown},
+    error::{Problem, quote},
     glob::Glob,
 };
 use std::{collections::BTreeMap, iter::Peekable, str::Chars};
@@ -12,13 +12,13 @@ use std::{collections::BTreeMap, iter::Peekable, str::Chars};
 /// Variables by name.
 pub(crate) type Variables = BTreeMap<String, String>;
 
-/// Linux gives no program a longer variable or argument.
+/// Maximum size of an expanded value: Linux's limit for one argument or variable.
 pub const MAX_VALUE_BYTES: usize = 128 << 10;
 
-/// `${a:-${b:-…}}` goes no deeper; people write two or three.
+/// Maximum nesting depth of `${a:-${b:-…}}`. Real files use two or three levels.
 pub const MAX_NESTING: usize = 32;
 
-/// Characters of a value times those of its pattern: some milliseconds.
+/// Maximum product of value length and pattern length, which bounds matching to milliseconds.
 const MAX_PATTERN_WORK: usize = 1 << 22;
 
 /// Expands the words of one instruction.
@@ -29,7 +29,7 @@ pub(crate) struct Expander<'a> {
 }
 
 impl Expander<'_> {
-    /// A word without its quotes, with the values of its variables.
+    /// Expands the variables in a word and removes its quotes.
     pub(crate) fn word(&self, text: &str) -> Result<String, Problem> {
         let reader = Reader {
             variables: self.variables,
@@ -40,7 +40,7 @@ impl Expander<'_> {
         reader.read(text)
     }
 
-    /// The content of a here-document, where quotes mean nothing.
+    /// Expands the body of a here-document, in which quotes are literal.
     pub(crate) fn content(&self, text: &str) -> Result<String, Problem> {
         let reader = Reader {
             variables: self.variables,
@@ -59,9 +59,10 @@ struct Reader<'a> {
     max_bytes: usize,
 }
 
-/// What ends a piece, and whether escapes stay in it because a pattern needs them.
+/// Parsing options for a section of a word: its terminator, whether to keep escapes for a pattern, and its
+/// nesting depth.
 #[derive(Clone, Copy)]
-struct Piece {
+struct Section {
     end: Option<char>,
     keeps_escapes: bool,
     depth: usize,
@@ -71,25 +72,25 @@ type Text<'t> = Peekable<Chars<'t>>;
 
 impl Reader<'_> {
     fn read(&self, text: &str) -> Result<String, Problem> {
-        let whole = Piece {
+        let whole = Section {
             end: None,
             keeps_escapes: false,
             depth: 0,
         };
-        self.piece(&mut text.chars().peekable(), whole)
-            .map_err(|problem| format!("{problem} in {}", shown(text)))
+        self.read_section(&mut text.chars().peekable(), whole)
+            .map_err(|problem| format!("{problem} in {}", quote(text)))
     }
 
-    fn piece(&self, text: &mut Text<'_>, piece: Piece) -> Result<String, Problem> {
+    fn read_section(&self, text: &mut Text<'_>, section: Section) -> Result<String, Problem> {
         let mut out = String::new();
         while let Some(next) = text.next() {
             match next {
-                end if Some(end) == piece.end => return Ok(out),
-                '$' => out.push_str(&self.variable(text, piece.depth)?),
+                end if Some(end) == section.end => return Ok(out),
+                '$' => out.push_str(&self.variable(text, section.depth)?),
                 '\'' if self.quotes => single_quoted(text, &mut out)?,
-                '"' if self.quotes => self.double_quoted(text, piece, &mut out)?,
+                '"' if self.quotes => self.double_quoted(text, section, &mut out)?,
                 escape if escape == self.escape => {
-                    if piece.keeps_escapes {
+                    if section.keeps_escapes {
                         out.push(escape);
                     }
                     out.extend(text.next());
@@ -100,7 +101,7 @@ impl Reader<'_> {
                 return Err(format!("a value grows beyond {} bytes", self.max_bytes));
             }
         }
-        match piece.end {
+        match section.end {
             None => Ok(out),
             Some(end) => Err(format!(
                 "a ${{ has no {end:?} that ends it; write it, or \\$ for a dollar sign"
@@ -108,15 +109,15 @@ impl Reader<'_> {
         }
     }
 
-    /// Within double quotes only the quote, the dollar sign and the escape itself are escaped.
-    fn double_quoted(&self, text: &mut Text<'_>, piece: Piece, out: &mut String) -> Result<(), Problem> {
+    /// Reads a double-quoted string, in which only `"`, `$` and the escape character can be escaped.
+    fn double_quoted(&self, text: &mut Text<'_>, section: Section, out: &mut String) -> Result<(), Problem> {
         while let Some(next) = text.next() {
             match next {
                 '"' => return Ok(()),
-                '$' => out.push_str(&self.variable(text, piece.depth)?),
+                '$' => out.push_str(&self.variable(text, section.depth)?),
                 escape if escape == self.escape => {
                     let escaped = text.next_if(|next| matches!(next, '"' | '$') || *next == escape);
-                    if piece.keeps_escapes || escaped.is_none() {
+                    if section.keeps_escapes || escaped.is_none() {
                         out.push(escape);
                     }
                     out.extend(escaped);
@@ -130,32 +131,30 @@ impl Reader<'_> {
         Err("a double quote is not closed; close it, or write \\\" for the character".to_owned())
     }
 
-    /// What follows a dollar sign.
+    /// Expands the substitution after a `$`.
     fn variable(&self, text: &mut Text<'_>, depth: usize) -> Result<String, Problem> {
         if text.next_if_eq(&'{').is_none() {
-            let name = name(text);
+            let name = read_name(text);
             if name.is_empty() {
                 return Ok("$".to_owned());
             }
             return Ok(self.variables.get(&name).cloned().unwrap_or_default());
         }
         if depth == MAX_NESTING {
-            return Err(format!(
-                "${{…}} stands within itself more than {MAX_NESTING} times"
-            ));
+            return Err(format!("${{…}} is nested more than {MAX_NESTING} levels deep"));
         }
-        let name = name(text);
+        let name = read_name(text);
         let unusable = |found: &str| {
             format!(
-                "${{{name}{found} is no known substitution; expected ${{name}} or one of - + ? :- :+ :? # % / after the \
-                 name"
+                "${{{name}{found} is not a known substitution; expected ${{name}} or one of - + ? :- \
+                 :+ :? # % / after the name"
             )
         };
         if name.is_empty() {
             return Err(unusable(""));
         }
         let value = self.variables.get(&name).map(String::as_str);
-        let piece = |end, keeps_escapes| Piece {
+        let section = |end, keeps_escapes| Section {
             end: Some(end),
             keeps_escapes,
             depth: depth + 1,
@@ -165,49 +164,49 @@ impl Reader<'_> {
         match text.next() {
             Some('}') if !colon => Ok(value.unwrap_or_default().to_owned()),
             Some('-') => {
-                let other = self.piece(text, piece('}', false))?;
+                let other = self.read_section(text, section('}', false))?;
                 Ok(set.map_or(other, str::to_owned))
             }
             Some('+') => {
-                let other = self.piece(text, piece('}', false))?;
+                let other = self.read_section(text, section('}', false))?;
                 Ok(set.map_or(String::new(), |_set| other))
             }
             Some('?') => {
-                let message = self.piece(text, piece('}', false))?;
+                let message = self.read_section(text, section('}', false))?;
                 set.map(str::to_owned).ok_or_else(|| match message.as_str() {
                     "" => format!("{name} has no value; give it one with ARG, ENV or --build-arg"),
                     message => format!("{name}: {message}"),
                 })
             }
             Some(side @ ('#' | '%')) if !colon => {
-                let most = text.next_if_eq(&side).is_some();
-                let pattern = self.piece(text, piece('}', true))?;
-                without(value.unwrap_or_default(), &pattern, side == '%', most)
+                let longest = text.next_if_eq(&side).is_some();
+                let pattern = self.read_section(text, section('}', true))?;
+                strip_match(value.unwrap_or_default(), &pattern, side == '%', longest)
             }
             Some('/') if !colon => {
                 let all = text.next_if_eq(&'/').is_some();
-                let pattern = self.piece(text, piece('/', true))?;
-                let other = self.piece(text, piece('}', true))?;
-                self.replaced(value.unwrap_or_default(), &pattern, &other, all)
+                let pattern = self.read_section(text, section('/', true))?;
+                let other = self.read_section(text, section('}', true))?;
+                self.replace_matches(value.unwrap_or_default(), &pattern, &other, all)
             }
             Some(other) => Err(unusable(&format!("{}{other}", if colon { ":" } else { "" }))),
             None => Err("a ${ has no '}' that ends it; write it, or \\$ for a dollar sign".to_owned()),
         }
     }
 
-    fn replaced(&self, value: &str, pattern: &str, other: &str, all: bool) -> Result<String, Problem> {
+    fn replace_matches(&self, value: &str, pattern: &str, other: &str, all: bool) -> Result<String, Problem> {
         let value: Vec<char> = value.chars().collect();
-        let glob = compiled(pattern, &value)?;
-        let starts = glob.starts(&value);
-        let (mut out, mut at, mut goes_on, mut matched) = (String::new(), 0, true, false);
+        let glob = compile_pattern(pattern, &value)?;
+        let starts = glob.match_starts(&value);
+        let (mut out, mut at, mut searching, mut matched) = (String::new(), 0, true, false);
         while at <= value.len() {
-            let length = (goes_on && starts[at])
-                .then(|| glob.prefix(&value[at..], true))
+            let length = (searching && starts[at])
+                .then(|| glob.match_prefix(&value[at..], true))
                 .flatten();
-            // Nothing right behind a match is no match of its own.
+            // An empty match directly after another match does not count.
             if let Some(length) = length.filter(|length| *length > 0 || !matched) {
                 out.push_str(other);
-                (at, goes_on, matched) = (at + length, all, true);
+                (at, searching, matched) = (at + length, all, true);
                 if length > 0 {
                     continue;
                 }
@@ -232,8 +231,8 @@ fn single_quoted(text: &mut Text<'_>, out: &mut String) -> Result<(), Problem> {
     Err("a single quote is not closed; close it, or write \\' for the character".to_owned())
 }
 
-/// A variable's name; of a number its digits, and of the shell's special parameters one character.
-fn name(text: &mut Text<'_>) -> String {
+/// Reads a variable name: an identifier, a run of digits, or one of the shell's special parameters.
+fn read_name(text: &mut Text<'_>) -> String {
     if let Some(special) = text.next_if(|next| matches!(next, '@' | '*' | '#' | '?' | '-' | '$' | '!')) {
         return special.to_string();
     }
@@ -248,26 +247,26 @@ fn name(text: &mut Text<'_>) -> String {
     std::iter::from_fn(|| text.next_if(belongs)).collect()
 }
 
-fn compiled(pattern: &str, value: &[char]) -> Result<Glob, Problem> {
+fn compile_pattern(pattern: &str, value: &[char]) -> Result<Glob, Problem> {
     if value.len().saturating_mul(pattern.len()) > MAX_PATTERN_WORK {
         return Err(format!(
             "the pattern {} is too long for a value of {} characters",
-            shown(pattern),
+            quote(pattern),
             value.len()
         ));
     }
-    Glob::of_shell(pattern)
+    Glob::from_shell(pattern)
 }
 
-/// A value without what a pattern matches at its beginning or end.
-fn without(value: &str, pattern: &str, at_end: bool, most: bool) -> Result<String, Problem> {
+/// Removes the prefix or suffix of `value` that `pattern` matches.
+fn strip_match(value: &str, pattern: &str, at_end: bool, longest: bool) -> Result<String, Problem> {
     let mut value: Vec<char> = value.chars().collect();
-    let mut glob = compiled(pattern, &value)?;
+    let mut glob = compile_pattern(pattern, &value)?;
     if at_end {
         value.reverse();
         glob = glob.reversed();
     }
-    value.drain(..glob.prefix(&value, most).unwrap_or(0));
+    value.drain(..glob.match_prefix(&value, longest).unwrap_or(0));
     if at_end {
         value.reverse();
     }
@@ -339,22 +338,22 @@ mod tests {
     }
 
     #[test]
-    fn mistakes() {
+    fn reports_errors() {
         for (text, expect) in [
             ("a'b", "single quote"),
             ("\"b", "double quote"),
             ("${dir", "'}'"),
             ("${dir:-x", "'}'"),
             ("${v/x}", "'/'"),
-            ("${}", "no known substitution"),
-            ("${dir:=x}", "${dir:= is no known"),
-            ("${dir:#x}", "no known"),
+            ("${}", "not a known substitution"),
+            ("${dir:=x}", "${dir:= is not a known"),
+            ("${dir:#x}", "not a known"),
             ("${none:?say it}", "none: say it"),
             ("${empty:?}", "--build-arg"),
             ("${v#\\x}", "escapes nothing"),
             (
                 &format!("{}{}", "${none:-".repeat(40), "}".repeat(40)),
-                "within itself",
+                "is nested more than",
             ),
             (
                 &"${file//?/$file$file$file$file$file$file$file$file}".repeat(2000),

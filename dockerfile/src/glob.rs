@@ -1,41 +1,40 @@
-//! Patterns with wildcards: of ignore files, of the sources of COPY, and of `${name#pattern}`.
+//! Glob patterns for ignore files, COPY sources and `${name#pattern}`.
 //!
-//! One matcher for all of them, which follows every way through a pattern at once: its time is the product of both
-//! lengths whatever the pattern is.
+//! All use one NFA matcher, so matching takes at most pattern length times text length steps.
 
-use crate::error::{Problem, shown};
+use crate::error::{Problem, quote};
 use std::{iter::Peekable, str::Chars};
 
-/// Longer patterns are a mistake: no path is longer.
+/// Maximum pattern length, the same as that of a path.
 pub const MAX_PATTERN_CHARS: usize = 4096;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Token {
     One(char),
-    /// `[a-c]`: ranges, and whether the character must be in none of them.
+    /// `[a-c]`: the ranges, and whether the class is negated.
     Class(Vec<(char, char)>, bool),
     /// `?`
     Any,
     /// `*`
     Many,
-    /// `?` and `*` within one name of a path.
-    AnyOfName,
-    ManyOfName,
-    /// `**/`: nothing, or what `Directories` takes, which always follows it.
+    /// `?` and `*` within one path component.
+    AnyInComponent,
+    ManyInComponent,
+    /// `**/`: skips or enters `Directories`, which always follows it.
     MaybeDirectories,
-    /// Any characters up to a slash.
+    /// Any characters up to and including a slash.
     Directories,
 }
 
 impl Token {
-    fn takes(&self, c: char) -> bool {
+    fn accepts(&self, c: char) -> bool {
         match self {
-            Self::One(own) => *own == c,
-            Self::Class(ranges, not) => {
-                c != '/' && ranges.iter().any(|(from, to)| (*from..=*to).contains(&c)) != *not
+            Self::One(literal) => *literal == c,
+            Self::Class(ranges, negated) => {
+                c != '/' && ranges.iter().any(|(from, to)| (*from..=*to).contains(&c)) != *negated
             }
             Self::Any | Self::Many | Self::Directories => true,
-            Self::AnyOfName | Self::ManyOfName => c != '/',
+            Self::AnyInComponent | Self::ManyInComponent => c != '/',
             Self::MaybeDirectories => false,
         }
     }
@@ -46,8 +45,8 @@ impl Token {
 pub(crate) struct Glob(Vec<Token>);
 
 impl Glob {
-    /// A shell's pattern within `${…}`: `*`, `?`, and a backslash before what is no wildcard.
-    pub(crate) fn of_shell(pattern: &str) -> Result<Self, Problem> {
+    /// Compiles a shell pattern within `${…}`: `*`, `?` and backslash escapes.
+    pub(crate) fn from_shell(pattern: &str) -> Result<Self, Problem> {
         check_length(pattern)?;
         let (mut tokens, mut chars) = (Vec::new(), pattern.chars());
         while let Some(next) = chars.next() {
@@ -57,7 +56,7 @@ impl Glob {
                 '\\' => match chars.next() {
                     Some(escaped @ ('*' | '?' | '\\' | '}' | '/')) => Token::One(escaped),
                     _ => {
-                        let pattern = shown(pattern);
+                        let pattern = quote(pattern);
                         return Err(format!(
                             "a backslash in the pattern {pattern} escapes nothing; remove it"
                         ));
@@ -69,25 +68,25 @@ impl Glob {
         Ok(Self(tokens))
     }
 
-    /// How much of the beginning of a text it matches: the most characters, or the least.
-    pub(crate) fn prefix(&self, text: &[char], most: bool) -> Option<usize> {
+    /// Returns the length of the longest or the shortest matching prefix of `text`.
+    pub(crate) fn match_prefix(&self, text: &[char], longest: bool) -> Option<usize> {
         let mut found = None;
         self.run(text, |length| {
             found = Some(length);
-            most
+            longest
         });
         found
     }
 
-    /// The same for texts that are read backwards.
+    /// Returns the pattern for matching reversed text.
     pub(crate) fn reversed(&self) -> Self {
         Self(self.0.iter().rev().cloned().collect())
     }
 
-    /// Marks the places of a text at which a match begins.
-    pub(crate) fn starts(&self, text: &[char]) -> Vec<bool> {
+    /// Returns, for each position in `text`, whether a match starts there.
+    pub(crate) fn match_starts(&self, text: &[char]) -> Vec<bool> {
         let mut reversed = self.reversed();
-        // What stands behind a match is passed over first.
+        // Skip the text after the match, which comes first in reverse.
         reversed.0.insert(0, Token::Many);
         let backwards: Vec<char> = text.iter().rev().copied().collect();
         let mut starts = vec![false; text.len() + 1];
@@ -98,7 +97,7 @@ impl Glob {
         starts
     }
 
-    /// Reports the lengths of the prefixes that match, rising, until `report` says no.
+    /// Calls `report` with the length of each matching prefix, in ascending order, until it returns false.
     fn run(&self, text: &[char], mut report: impl FnMut(usize) -> bool) {
         let end = self.0.len();
         let (mut states, mut after) = (vec![false; end + 1], vec![false; end + 1]);
@@ -110,7 +109,7 @@ impl Glob {
             let Some(next) = text.get(length) else { return };
             after.fill(false);
             for (at, token) in self.0.iter().enumerate() {
-                if states[at] && token.takes(*next) {
+                if states[at] && token.accepts(*next) {
                     self.step(&mut after, at, *next);
                 }
             }
@@ -121,13 +120,13 @@ impl Glob {
         }
     }
 
-    /// Where the pattern stands once the token at `at` has taken a character.
-    fn step(&self, states: &mut [bool], at: usize, taken: char) {
+    /// Marks the states reached after the token at `at` has consumed a character.
+    fn step(&self, states: &mut [bool], at: usize, consumed: char) {
         match self.0[at] {
-            Token::Many | Token::ManyOfName => self.enter(states, at),
+            Token::Many | Token::ManyInComponent => self.enter(states, at),
             Token::Directories => {
                 states[at] = true;
-                if taken == '/' {
+                if consumed == '/' {
                     self.enter(states, at + 1);
                 }
             }
@@ -135,11 +134,11 @@ impl Glob {
         }
     }
 
-    /// What may match nothing is passed as it is entered.
+    /// Marks state `at` and those reachable from it without consuming input.
     fn enter(&self, states: &mut [bool], mut at: usize) {
         while !std::mem::replace(&mut states[at], true) {
             at += match self.0.get(at) {
-                Some(Token::Many | Token::ManyOfName) => 1,
+                Some(Token::Many | Token::ManyInComponent) => 1,
                 Some(Token::MaybeDirectories) => {
                     states[at + 1] = true;
                     2
@@ -152,7 +151,7 @@ impl Glob {
 
 fn check_length(pattern: &str) -> Result<(), Problem> {
     if pattern.chars().nth(MAX_PATTERN_CHARS).is_some() {
-        let pattern = shown(pattern);
+        let pattern = quote(pattern);
         return Err(format!(
             "a pattern has at most {MAX_PATTERN_CHARS} characters; shorten {pattern}"
         ));
@@ -160,20 +159,20 @@ fn check_length(pattern: &str) -> Result<(), Problem> {
     Ok(())
 }
 
-/// A pattern for whole paths: `*` and `?` within a name, `[a-c]`, and `\` before what is no wildcard.
+/// A pattern for whole paths: `*` and `?` within a component, `[a-c]`, and backslash escapes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PathPattern(Glob);
 
 impl PathPattern {
-    /// A source of COPY or ADD.
+    /// Compiles a source pattern of COPY or ADD.
     ///
     /// # Errors
-    /// When a bracket is empty or not closed, or the pattern is too long.
+    /// Fails if a bracket expression is empty or unclosed, or the pattern is too long.
     pub fn new(pattern: &str) -> Result<Self, String> {
         Self::read(pattern, false)
     }
 
-    /// A line of an ignore file, where `**` stands for any number of directories.
+    /// Compiles an ignore file pattern, in which `**` matches any number of directories.
     pub(crate) fn with_directories(pattern: &str) -> Result<Self, Problem> {
         Self::read(pattern, true)
     }
@@ -193,10 +192,10 @@ impl PathPattern {
                         Token::Many
                     }
                 }
-                '*' => Token::ManyOfName,
-                '?' => Token::AnyOfName,
-                '[' => class(&mut chars).ok_or_else(|| {
-                    let pattern = shown(pattern);
+                '*' => Token::ManyInComponent,
+                '?' => Token::AnyInComponent,
+                '[' => parse_class(&mut chars).ok_or_else(|| {
+                    let pattern = quote(pattern);
                     format!("a bracket in {pattern} is empty or not closed; write \\[ for the character")
                 })?,
                 '\\' => Token::One(chars.next().unwrap_or('\\')),
@@ -207,7 +206,7 @@ impl PathPattern {
         Ok(Self(Glob(tokens)))
     }
 
-    /// Whether it matches a whole path.
+    /// Returns whether the pattern matches the whole of `path`.
     #[must_use]
     pub fn matches(&self, path: &str) -> bool {
         let path: Vec<char> = path.chars().collect();
@@ -215,23 +214,23 @@ impl PathPattern {
     }
 
     pub(crate) fn matches_chars(&self, path: &[char]) -> bool {
-        self.0.prefix(path, true) == Some(path.len())
+        self.0.match_prefix(path, true) == Some(path.len())
     }
 
-    /// The path that it names if it has no wildcards.
+    /// Returns the literal path if the pattern has no wildcards.
     #[must_use]
     pub fn literal(&self) -> Option<String> {
         let chars = self.0.0.iter().map(|token| match token {
-            Token::One(own) => Some(*own),
+            Token::One(literal) => Some(*literal),
             _ => None,
         });
         chars.collect()
     }
 }
 
-/// What follows `[`, up to its `]`.
-fn class(chars: &mut Peekable<Chars<'_>>) -> Option<Token> {
-    let not = chars.next_if_eq(&'^').is_some();
+/// Parses a bracket expression after its `[`.
+fn parse_class(chars: &mut Peekable<Chars<'_>>) -> Option<Token> {
+    let negated = chars.next_if_eq(&'^').is_some();
     let one = |chars: &mut Peekable<Chars<'_>>| match chars.next()? {
         '\\' => chars.next(),
         other => Some(other),
@@ -248,7 +247,7 @@ fn class(chars: &mut Peekable<Chars<'_>>) -> Option<Token> {
         };
         ranges.push((from, to));
     }
-    Some(Token::Class(ranges, not))
+    Some(Token::Class(ranges, negated))
 }
 
 #[cfg(test)]
@@ -256,7 +255,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn patterns_of_paths() {
+    fn matches_paths() {
         for (pattern, yes, no) in [
             (
                 "a/*.rs",
@@ -294,7 +293,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pattern_made_to_be_slow_is_not() {
+    fn pathological_pattern_is_fast() {
         let pattern = PathPattern::with_directories(&"*a".repeat(1000)).unwrap();
         assert!(!pattern.matches(&"a".repeat(3000).replace("aaa", "aab")));
     }

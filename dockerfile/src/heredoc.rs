@@ -1,13 +1,13 @@
-//! Here-documents: `<<NAME` in RUN, COPY and ADD, and the lines that follow up to `NAME`.
+//! Here-documents in RUN, COPY and ADD: `<<NAME` and the following lines up to `NAME`.
 //!
-//! As in a shell, a quoted name keeps variables from being expanded and `<<-` removes leading tabs.
+//! As in a shell, quoting the name disables variable expansion, and `<<-` strips leading tabs.
 
 /// A here-document of an instruction.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Heredoc {
-    /// The word that ends it, and the file's name in COPY and ADD.
+    /// The delimiter, which is also the file name in COPY and ADD.
     pub(crate) name: String,
-    /// Whether variables in it are expanded: no part of its name is quoted.
+    /// Whether to expand variables. False if any part of the name is quoted.
     pub(crate) expand: bool,
     /// Whether leading tabs are removed.
     pub(crate) chomp: bool,
@@ -15,7 +15,7 @@ pub(crate) struct Heredoc {
 }
 
 impl Heredoc {
-    /// The content, without leading tabs where `<<-` asks for it.
+    /// Returns the content, without leading tabs for `<<-`.
     pub(crate) fn text(&self) -> String {
         if !self.chomp {
             return self.content.clone();
@@ -24,7 +24,7 @@ impl Heredoc {
         lines.map(|line| line.trim_start_matches('\t')).collect()
     }
 
-    /// Whether a line, without its end, is the last one.
+    /// Returns whether `line`, without its line ending, is the delimiter.
     pub(crate) fn ends_at(&self, line: &str) -> bool {
         let line = if self.chomp {
             line.trim_start_matches('\t')
@@ -35,17 +35,17 @@ impl Heredoc {
     }
 }
 
-/// The here-documents that a line begins, in order, still without content.
-pub(crate) fn heredocs(line: &str) -> Vec<Heredoc> {
+/// Returns the here-documents that `line` opens, in order and without content.
+pub(crate) fn find_heredocs(line: &str) -> Vec<Heredoc> {
     if !line.contains("<<") {
         return Vec::new();
     }
     let words = shell_words(line).unwrap_or_default();
-    words.iter().filter_map(|word| heredoc(word)).collect()
+    words.iter().filter_map(|word| parse_heredoc(word)).collect()
 }
 
-/// A word such as `<<EOF`, `3<<-EOF` or `<<'EOF'`, which must be nothing else.
-pub(crate) fn heredoc(word: &str) -> Option<Heredoc> {
+/// Parses a word that is exactly a here-document operator, such as `<<EOF`, `3<<-EOF` or `<<'EOF'`.
+pub(crate) fn parse_heredoc(word: &str) -> Option<Heredoc> {
     let rest = word
         .trim_start_matches(|c: char| c.is_ascii_digit())
         .strip_prefix("<<")?;
@@ -54,7 +54,7 @@ pub(crate) fn heredoc(word: &str) -> Option<Heredoc> {
     if rest.contains('<') {
         return None;
     }
-    let (name, quoted) = unquoted(rest)?;
+    let (name, quoted) = unquote(rest)?;
     (!name.is_empty()).then_some(Heredoc {
         name,
         expand: !quoted,
@@ -63,8 +63,8 @@ pub(crate) fn heredoc(word: &str) -> Option<Heredoc> {
     })
 }
 
-/// A single word without its quotes, and whether it had any.
-fn unquoted(text: &str) -> Option<(String, bool)> {
+/// Removes the quotes from a single word. Also returns whether it had any.
+fn unquote(text: &str) -> Option<(String, bool)> {
     let (mut word, mut quote, mut quoted) = (String::new(), None, false);
     let mut chars = text.chars().peekable();
     while let Some(next) = chars.next() {
@@ -83,8 +83,8 @@ fn unquoted(text: &str) -> Option<(String, bool)> {
     quote.is_none().then_some((word, quoted))
 }
 
-/// Words as a shell splits them, quotes kept, `<<` joined with the name that follows it after blanks. None when a
-/// quote is not closed: the shell will say so itself.
+/// Splits words as a shell does, keeping quotes and joining `<<` with the name after it. Returns `None` for
+/// an unclosed quote, which is left for the shell to report.
 fn shell_words(line: &str) -> Option<Vec<String>> {
     let (mut words, mut word, mut quote) = (Vec::new(), String::new(), None);
     let mut chars = line.chars().peekable();
@@ -118,7 +118,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_of_heredocs() {
+    fn parses_delimiters() {
         for (line, expect) in [
             ("RUN <<EOF", vec![("EOF", true, false)]),
             ("RUN 3<<EOF cat", vec![("EOF", true, false)]),
@@ -136,7 +136,7 @@ mod tests {
             ("RUN echo 'it <<EOF", vec![]),
             ("RUN <<''", vec![]),
         ] {
-            let found = heredocs(line);
+            let found = find_heredocs(line);
             let found: Vec<_> = found
                 .iter()
                 .map(|doc| (doc.name.as_str(), doc.expand, doc.chomp))

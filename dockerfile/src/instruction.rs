@@ -1,30 +1,28 @@
-//! Instructions as values, before their variables are expanded.
-//!
-//! What is read here may still not be carried out: a step says so once a build needs it.
+//! Parsed instructions, before variable expansion.
 
 use crate::{heredoc::Heredoc, settings::HealthCheck};
 
-/// A stage: FROM and what follows it.
+/// A FROM and the instructions that follow it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Stage {
     pub(crate) line: u32,
-    /// Lowercase.
+    /// The `AS` name, in lowercase.
     pub(crate) name: Option<String>,
-    /// An image or an earlier stage, with variables.
+    /// An image or an earlier stage. May contain variables.
     pub(crate) base: String,
     pub(crate) platform: Option<String>,
-    pub(crate) instructions: Vec<Numbered>,
+    pub(crate) instructions: Vec<LocatedInstruction>,
 }
 
-/// An instruction with its place.
+/// An instruction with its line and source text.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Numbered {
+pub(crate) struct LocatedInstruction {
     pub(crate) line: u32,
-    /// As it stands in the file, its lines joined.
+    /// The source text, with continuation lines joined.
     pub(crate) text: String,
     pub(crate) instruction: Instruction,
-    /// Why it is not carried out, though it is a right one.
-    pub(crate) refusal: Option<String>,
+    /// The error to report on evaluation if the instruction is valid but unsupported.
+    pub(crate) unsupported: Option<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -47,19 +45,19 @@ pub(crate) enum Instruction {
     WorkDir(String),
 }
 
-/// A program with its arguments, or a line for the shell.
+/// A command in exec form or shell form.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Command {
     Exec(Vec<String>),
     Shell(String),
 }
 
-/// COPY and ADD.
+/// A COPY or ADD instruction.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct CopySpec {
-    /// ADD: archives are unpacked and URLs fetched.
+    /// Whether this is ADD, which unpacks archives and fetches URLs.
     pub(crate) add: bool,
-    /// A stage's name or number, or an image.
+    /// A stage name or index, or an image.
     pub(crate) from: Option<String>,
     pub(crate) chown: String,
     pub(crate) chmod: String,
@@ -78,11 +76,11 @@ pub(crate) struct RunSpec {
     pub(crate) command: Command,
     pub(crate) heredocs: Vec<Heredoc>,
     pub(crate) mounts: Vec<MountSpec>,
-    /// Without a network of its own, or the host's.
+    /// `none` or `host`. `None` is the default network.
     pub(crate) network: Option<String>,
 }
 
-/// `--mount`, as it is written; `from` is known before anything else.
+/// An unexpanded `--mount` value. `from` is extracted early because stage planning needs it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct MountSpec {
     pub(crate) text: String,

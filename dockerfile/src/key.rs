@@ -1,7 +1,7 @@
-//! Keys of the build cache: the same key, the same files.
+//! Build cache keys. Equal keys imply equal files.
 //!
-//! A key covers the step's parent and all that the step's result depends on, and no time: a file that was only touched
-//! is the same file. Every part is hashed with its length, so that no two lists of parts look alike.
+//! A key covers the step's parent and everything that the result depends on, but no file times. Each part is
+//! hashed with its length, so different part lists cannot collide.
 
 use crate::{
     action::{Copy, CopyOptions, MakeDirectory, Run},
@@ -11,27 +11,27 @@ use crate::{
 use sha2::{Digest, Sha256};
 use std::fmt;
 
-/// What stands for the files after a step.
+/// The cache key of the file system after a step.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Key([u8; 32]);
 
-/// A file that a step reads, from the root of its source.
+/// A file that a step reads. Its path is relative to the source root.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FileEntry {
     pub path: Vec<u8>,
-    /// Permission bits with set-user-ID, set-group-ID and sticky.
+    /// Permission bits, including set-user-ID, set-group-ID and sticky.
     pub mode: u32,
     pub owner: (u32, u32),
     pub content: FileContent,
 }
 
-/// What kind of file it is, with its content.
+/// The type and content of a file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum FileContent {
     Directory,
-    /// SHA-256 of its bytes.
+    /// A regular file with the SHA-256 of its content.
     File([u8; 32]),
-    /// Where it leads.
+    /// A symlink with its target.
     Link(Vec<u8>),
 }
 
@@ -48,128 +48,130 @@ impl fmt::Debug for Key {
 }
 
 impl Key {
-    /// No files.
+    /// Returns the key of an empty file system.
     #[must_use]
     pub fn scratch() -> Self {
-        Parts::new("scratch").key()
+        KeyHasher::new("scratch").finish()
     }
 
-    /// The files of an image, by the digest of its topmost layer with all below.
+    /// Returns the key of an image's files, given a string that identifies its layers.
     #[must_use]
     pub fn image(chain_id: &str) -> Self {
-        Parts::new("image").text(chain_id).key()
+        KeyHasher::new("image").text(chain_id).finish()
     }
 
-    /// The files that a step reads, in an order that depends on their paths alone.
+    /// Returns the key of a list of files, whose order must depend only on their paths.
     #[must_use]
     pub fn files(files: &[FileEntry]) -> Self {
-        let mut parts = Parts::new("files");
+        let mut hasher = KeyHasher::new("files");
         for file in files {
-            parts.part(&file.path);
-            parts.number(file.mode).number(file.owner.0).number(file.owner.1);
+            hasher.part(&file.path);
+            hasher.number(file.mode).number(file.owner.0).number(file.owner.1);
             match &file.content {
-                FileContent::Directory => parts.text("directory"),
-                FileContent::File(sha256) => parts.text("file").part(sha256),
-                FileContent::Link(target) => parts.text("link").part(target),
+                FileContent::Directory => hasher.text("directory"),
+                FileContent::File(sha256) => hasher.text("file").part(sha256),
+                FileContent::Link(target) => hasher.text("link").part(target),
             };
         }
-        parts.key()
+        hasher.finish()
     }
 
-    /// All files of a context, in whatever order they were found: by this a client and a node mean the same ones.
+    /// Returns the key of a whole context, regardless of file order. Clients and nodes compare contexts by
+    /// it.
     #[must_use]
     pub fn context(mut files: Vec<FileEntry>) -> Self {
         files.sort_by(|a, b| a.path.cmp(&b.path));
         Self::files(&files)
     }
 
-    /// WORKDIR on top of these files.
+    /// Returns the key after a WORKDIR step.
     #[must_use]
     pub fn make_directory(&self, step: &MakeDirectory) -> Self {
-        Parts::after(self, "directory")
+        KeyHasher::with_parent(self, "directory")
             .text(&step.path)
             .text(&step.user)
-            .key()
+            .finish()
     }
 
-    /// COPY or ADD on top of these files; `sources` is the key of the files that it reads, URLs included.
+    /// Returns the key after a COPY or ADD step. `sources` is the key of the files that it reads, including
+    /// downloads.
     #[must_use]
     pub fn copy(&self, step: &Copy, sources: &Self) -> Self {
-        let mut parts = Parts::after(self, if step.add { "add" } else { "copy" });
-        parts.part(&sources.0).text(&step.target).text(&step.chown);
-        parts.list(step.chmod.iter().map(ModeChange::text));
-        parts.list(step.sources.iter().map(String::as_str));
-        parts.list(step.urls.iter().chain(&step.checksum).map(String::as_str));
-        parts.list(
+        let mut hasher = KeyHasher::with_parent(self, if step.add { "add" } else { "copy" });
+        hasher.part(&sources.0).text(&step.target).text(&step.chown);
+        hasher.list(step.chmod.iter().map(ModeChange::text));
+        hasher.list(step.sources.iter().map(String::as_str));
+        hasher.list(step.urls.iter().chain(&step.checksum).map(String::as_str));
+        hasher.list(
             step.files
                 .iter()
                 .flat_map(|file| [file.name.as_str(), &file.content]),
         );
-        // Steps without them keep the keys that they had in earlier releases.
+        // Hash options only if present, so that other steps keep the keys of earlier releases.
         if step.options != CopyOptions::default() {
-            parts.list(step.options.exclude.iter().map(String::as_str));
-            parts.text(&format!("{:?} {:?}", step.options.parents, step.options.unpack));
+            hasher.list(step.options.exclude.iter().map(String::as_str));
+            hasher.text(&format!("{:?} {:?}", step.options.parents, step.options.unpack));
         }
         for git in &step.repositories {
-            parts.text(&git.url).text(&git.reference).text(&git.directory);
-            parts.list(git.checksum.iter().map(String::as_str));
-            parts
+            hasher.text(&git.url).text(&git.reference).text(&git.directory);
+            hasher.list(git.checksum.iter().map(String::as_str));
+            hasher
                 .number(git.keep_git_dir.into())
                 .number(git.submodules.into());
         }
-        parts.key()
+        hasher.finish()
     }
 
-    /// These files with what else is said of them.
+    /// Returns a key derived from this one and `extra`.
     #[must_use]
-    pub fn described(&self, words: &str) -> Self {
-        Parts::after(self, "described").text(words).key()
+    pub fn with_extra(&self, extra: &str) -> Self {
+        KeyHasher::with_parent(self, "described").text(extra).finish()
     }
 
-    /// RUN on top of these files; `binds` are the keys of the files of its binds, in the order of its mounts.
+    /// Returns the key after a RUN step. `binds` holds the keys of its bind mount sources, in order.
     #[must_use]
     pub fn run(&self, step: &Run, binds: &[Self]) -> Self {
-        let mut parts = Parts::after(self, "run");
-        parts.list(step.arguments.iter().map(String::as_str));
-        parts.list(
+        let mut hasher = KeyHasher::with_parent(self, "run");
+        hasher.list(step.arguments.iter().map(String::as_str));
+        hasher.list(
             step.script
                 .iter()
                 .flat_map(|script| [script.name.as_str(), &script.content]),
         );
-        parts.list(
+        hasher.list(
             step.environment
                 .iter()
                 .flat_map(|(name, value)| [name.as_str(), value]),
         );
-        parts.text(&step.user).text(&step.directory).text(&step.network);
-        parts.list(
+        hasher.text(&step.user).text(&step.directory).text(&step.network);
+        hasher.list(
             step.hosts
                 .iter()
                 .flat_map(|(name, address)| [name.as_str(), address]),
         );
         for mount in &step.mounts {
-            parts.mount(mount);
+            hasher.mount(mount);
         }
         for bind in binds {
-            parts.part(&bind.0);
+            hasher.part(&bind.0);
         }
-        parts.key()
+        hasher.finish()
     }
 }
 
-struct Parts(Sha256);
+struct KeyHasher(Sha256);
 
-impl Parts {
+impl KeyHasher {
     fn new(kind: &str) -> Self {
-        let mut parts = Self(Sha256::new());
-        parts.text("shoal-build-1").text(kind);
-        parts
+        let mut hasher = Self(Sha256::new());
+        hasher.text("shoal-build-1").text(kind);
+        hasher
     }
 
-    fn after(parent: &Key, kind: &str) -> Self {
-        let mut parts = Self::new(kind);
-        parts.part(&parent.0);
-        parts
+    fn with_parent(parent: &Key, kind: &str) -> Self {
+        let mut hasher = Self::new(kind);
+        hasher.part(&parent.0);
+        hasher
     }
 
     fn part(&mut self, bytes: &[u8]) -> &mut Self {
@@ -194,7 +196,7 @@ impl Parts {
         }
     }
 
-    /// Caches and secrets count by their ids: their contents change nothing that is kept.
+    /// Hashes a mount. Caches and secrets contribute only their IDs, not their contents.
     fn mount(&mut self, mount: &Mount) {
         self.text(&mount.target).number(u32::from(mount.read_only));
         match &mount.kind {
@@ -211,7 +213,7 @@ impl Parts {
         };
     }
 
-    fn key(&mut self) -> Key {
+    fn finish(&mut self) -> Key {
         Key(std::mem::take(&mut self.0).finalize().into())
     }
 }

@@ -1,8 +1,8 @@
-//! Dockerfiles in, a plan of stages and their steps out; every error names file, line and what to write instead.
+//! Parses Dockerfiles and plans their stages and steps, following BuildKit's rules.
 //!
-//! Called by whoever builds images. Nothing here reads a file, a clock or the environment: the caller passes the bytes
-//! of the Dockerfile and of the ignore file, the build arguments, and what the base images say about themselves.
-//! The rules are BuildKit's. Reading never panics and is bounded in bytes, instructions, nesting and sizes of values.
+//! The crate does no I/O: the caller passes the Dockerfile, the ignore file, the build arguments and the base
+//! images' settings. Parsing never panics and is bounded in file size, instruction count, nesting and value
+//! size. Errors name the file, the line and the fix.
 
 mod action;
 mod command;
@@ -32,7 +32,7 @@ pub use error::Error;
 pub use evaluation::Evaluation;
 pub use expand::{MAX_NESTING, MAX_VALUE_BYTES};
 pub use glob::{MAX_PATTERN_CHARS, PathPattern};
-pub use ignore::{Ignore, MAX_PATTERNS};
+pub use ignore::{IgnorePatterns, MAX_PATTERNS};
 pub use key::{FileContent, FileEntry, Key};
 pub use lines::{MAX_FILE_BYTES, MAX_INSTRUCTIONS};
 pub use mode::ModeChange;

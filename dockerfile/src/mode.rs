@@ -1,24 +1,24 @@
-//! `--chmod`: permission bits as an octal number, or as a change such as `+x` and `u=rwX,go=rX`.
+//! `--chmod` values: an octal mode, or symbolic changes such as `+x` and `u=rwX,go=rX`.
 //!
-//! A change depends on the file that it meets, so it is applied by whoever copies.
+//! A symbolic change depends on each file's mode, so it is applied while copying.
 
-use crate::error::{Problem, shown};
+use crate::error::{Problem, quote};
 
-/// What becomes of a file's permission bits.
+/// A change to a file's permission bits.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ModeChange {
     clauses: Vec<Clause>,
-    /// As it was written.
+    /// The original text.
     text: String,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Clause {
     operation: Operation,
-    /// The bits that the clause may touch.
-    who: u32,
+    /// The bits that the clause may change.
+    mask: u32,
     bits: u32,
-    /// `X`: execution, for directories and for files that somebody may execute.
+    /// `X`: execute permission for directories and for files that already have any.
     execute_if_any: bool,
 }
 
@@ -36,14 +36,14 @@ impl ModeChange {
         let bad = || {
             format!(
                 "--chmod is for example 755, +x or u=rwX,go=rX, found {}",
-                shown(text)
+                quote(text)
             )
         };
         if text.starts_with(|first: char| first.is_ascii_digit()) {
             let bits = u32::from_str_radix(text, 8).ok().filter(|bits| *bits <= ALL);
             let whole = Clause {
                 operation: Operation::Set,
-                who: ALL,
+                mask: ALL,
                 bits: bits.ok_or_else(bad)?,
                 execute_if_any: false,
             };
@@ -52,7 +52,7 @@ impl ModeChange {
                 text: text.to_owned(),
             });
         }
-        let clauses = text.split(',').map(|part| clause(part).ok_or_else(bad));
+        let clauses = text.split(',').map(|part| parse_clause(part).ok_or_else(bad));
         Ok(Self {
             clauses: clauses.collect::<Result<_, _>>()?,
             text: text.to_owned(),
@@ -63,7 +63,7 @@ impl ModeChange {
         &self.text
     }
 
-    /// The permission bits of a file that had these.
+    /// Returns `mode` with the change applied.
     #[must_use]
     pub fn apply(&self, mode: u32, is_directory: bool) -> u32 {
         self.clauses.iter().fold(mode & ALL, |mode, clause| {
@@ -71,18 +71,18 @@ impl ModeChange {
             if clause.execute_if_any && (is_directory || mode & 0o111 != 0) {
                 bits |= 0o111;
             }
-            let bits = bits & clause.who;
+            let bits = bits & clause.mask;
             match clause.operation {
                 Operation::Add => mode | bits,
                 Operation::Remove => mode & !bits,
-                Operation::Set => mode & !clause.who | bits,
+                Operation::Set => mode & !clause.mask | bits,
             }
         })
     }
 }
 
-/// `who`, an operation, and permissions.
-fn clause(text: &str) -> Option<Clause> {
+/// Parses one symbolic clause, such as `go-rwx`.
+fn parse_clause(text: &str) -> Option<Clause> {
     let at = text.find(['+', '-', '='])?;
     let (who, rest) = text.split_at(at);
     let mut touched = 0;
@@ -101,7 +101,7 @@ fn clause(text: &str) -> Option<Clause> {
             b'-' => Operation::Remove,
             _ => Operation::Set,
         },
-        who: if touched == 0 { ALL } else { touched },
+        mask: if touched == 0 { ALL } else { touched },
         bits: 0,
         execute_if_any: false,
     };
@@ -124,7 +124,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn changes() {
+    fn applies_octal_and_symbolic_modes() {
         for (text, mode, is_directory, expect) in [
             ("755", 0o600, false, 0o755),
             ("04711", 0o600, false, 0o4711),

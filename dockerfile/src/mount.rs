@@ -1,9 +1,10 @@
-//! `RUN --mount=…`: what a step sees beside the layers, and what of it is in no layer afterwards.
+//! Parses `RUN --mount=…`. Mounted files never become part of a layer.
 //!
-//! Binds show files of the context, a stage or an image; caches last from build to build; secrets are never stored.
+//! Bind mounts expose files of the context, a stage or an image. Caches persist between builds. Secrets are
+//! never stored.
 
 use crate::{
-    error::{Problem, shown},
+    error::{Problem, quote},
     expand::Expander,
     instruction::MountSpec,
     path,
@@ -14,33 +15,33 @@ use shoal_core::written::nearest;
 /// A mount of a RUN step.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Mount {
-    /// Absolute and clean.
+    /// Absolute, normalised path.
     pub target: String,
     pub read_only: bool,
     pub kind: MountKind,
 }
 
-/// What is mounted.
+/// The type of a mount, with its options.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MountKind {
-    /// Files of another place. What is written to them is lost.
+    /// Files from the context, a stage or an image. Writes are discarded.
     Bind {
         from: Source,
-        /// From the root of that place, without a slash in front.
+        /// Path relative to the root of `from`.
         source: String,
     },
-    /// A directory that is kept for later builds under its id.
+    /// A directory that persists between builds under its ID.
     Cache {
         id: String,
         sharing: CacheSharing,
-        /// What it begins with, if anything.
+        /// The source of its initial content, if any.
         from: Option<(Source, String)>,
         owner: (u32, u32),
         mode: u32,
     },
-    /// Memory; 0 bytes for the kernel's own limit.
+    /// A tmpfs. A size of 0 means the kernel's default.
     Tmpfs { size_bytes: u64 },
-    /// A file, or with `env` a variable, that the caller provides.
+    /// A secret from the caller, as a file or, with `env`, as an environment variable.
     Secret {
         id: String,
         required: bool,
@@ -50,15 +51,15 @@ pub enum MountKind {
     },
 }
 
-/// What happens when two builds want one cache.
+/// How concurrent builds share a cache.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum CacheSharing {
-    /// Both have it.
+    /// Both use it.
     #[default]
     Shared,
-    /// The second gets a new one.
+    /// The second build gets a new one.
     Private,
-    /// The second waits.
+    /// The second build waits.
     Locked,
 }
 
@@ -86,10 +87,10 @@ const KEYS: [&str; 18] = [
 ];
 
 impl MountSpec {
-    /// Reads only what the plan of stages needs; the rest may have variables.
+    /// Extracts only `from`, which stage planning needs. The other options may contain variables.
     pub(crate) fn new(text: String) -> Result<Self, Problem> {
         let mut from = None;
-        for field in fields(&text) {
+        for field in split_fields(&text) {
             if let Some((key, value)) = field.split_once('=')
                 && key.eq_ignore_ascii_case("from")
             {
@@ -106,9 +107,9 @@ impl MountSpec {
 }
 
 impl MountSpec {
-    /// The id of the secret that is mounted, if it is one and has no variable in it.
-    pub(crate) fn secret(&self) -> Option<String> {
-        let fields = fields(&self.text);
+    /// Returns the secret ID if this is a secret mount whose ID has no variables.
+    pub(crate) fn secret_id(&self) -> Option<String> {
+        let fields = split_fields(&self.text);
         let value = |keys: &[&str]| {
             let pairs = fields.iter().filter_map(|field| field.split_once('='));
             let found = pairs.filter(|(key, _)| keys.iter().any(|known| key.eq_ignore_ascii_case(known)));
@@ -124,9 +125,9 @@ impl MountSpec {
     }
 }
 
-/// Options as they are written, by key.
+/// The parsed options of a mount.
 #[derive(Debug, Default)]
-struct Fields {
+struct MountOptions {
     kind: String,
     source: String,
     target: String,
@@ -141,77 +142,77 @@ struct Fields {
     env: Option<String>,
 }
 
-/// The mount that a `--mount` asks for; `from` is what its `from=` stands for.
-pub(crate) fn read(
+/// Expands and parses a `--mount`. `from` is the resolved source of its `from=`.
+pub(crate) fn parse(
     spec: &MountSpec,
     from: Option<Source>,
     expander: Expander<'_>,
     directory: &str,
 ) -> Result<Mount, Problem> {
-    let mut found = Fields {
+    let mut options = MountOptions {
         kind: "bind".to_owned(),
-        ..Fields::default()
+        ..MountOptions::default()
     };
-    for field in fields(&spec.text) {
+    for field in split_fields(&spec.text) {
         let (key, value) = match field.split_once('=') {
             Some((key, value)) => (key, Some(expander.word(value)?)),
             None => (field.as_str(), None),
         };
-        found.set(&key.to_ascii_lowercase(), value)?;
+        options.set(&key.to_ascii_lowercase(), value)?;
     }
-    found.check()?;
-    let owner = (found.uid.unwrap_or(0), found.gid.unwrap_or(0));
-    let source = path::clean(&found.source);
-    let (read_only, kind) = match found.kind.as_str() {
+    options.check()?;
+    let owner = (options.uid.unwrap_or(0), options.gid.unwrap_or(0));
+    let source = path::clean(&options.source);
+    let (read_only, kind) = match options.kind.as_str() {
         "cache" => {
             let kind = MountKind::Cache {
-                id: match found.id.as_str() {
-                    "" => path::join(directory, &found.target),
+                id: match options.id.as_str() {
+                    "" => path::join(directory, &options.target),
                     id => id.to_owned(),
                 },
-                sharing: found.sharing.unwrap_or_default(),
+                sharing: options.sharing.unwrap_or_default(),
                 from: from.map(|from| (from, source)),
                 owner,
-                mode: found.mode.unwrap_or(0o755),
+                mode: options.mode.unwrap_or(0o755),
             };
             (false, kind)
         }
         "tmpfs" => {
-            let size_bytes = found.size_bytes;
+            let size_bytes = options.size_bytes;
             (false, MountKind::Tmpfs { size_bytes })
         }
-        "secret" => return found.secret(owner, directory),
+        "secret" => return options.into_secret_mount(owner, directory),
         "ssh" => return Err("--mount=type=ssh is not supported; use a secret with the key".to_owned()),
         _ => {
             let from = from.unwrap_or(Source::Context);
             (true, MountKind::Bind { from, source })
         }
     };
-    let target = path::join(directory, &found.target);
+    let target = path::join(directory, &options.target);
     if target == "/" {
         return Err("--mount would cover everything; write target= and a directory other than /".to_owned());
     }
     Ok(Mount {
         target,
-        read_only: found.read_only.unwrap_or(read_only),
+        read_only: options.read_only.unwrap_or(read_only),
         kind,
     })
 }
 
-impl Fields {
+impl MountOptions {
     fn set(&mut self, key: &str, value: Option<String>) -> Result<(), Problem> {
-        let truth = |value: Option<String>| match value.as_deref() {
+        let parse_bool = |value: Option<String>| match value.as_deref() {
             None | Some("1" | "t" | "T" | "true" | "TRUE" | "True") => Ok(true),
             Some("0" | "f" | "F" | "false" | "FALSE" | "False") => Ok(false),
             Some(other) => Err(format!(
                 "{key}= of --mount is true or false, found {}",
-                shown(other)
+                quote(other)
             )),
         };
         match key {
-            "readonly" | "ro" => self.read_only = Some(truth(value)?),
-            "readwrite" | "rw" => self.read_only = Some(!truth(value)?),
-            "required" => self.required = truth(value)?,
+            "readonly" | "ro" => self.read_only = Some(parse_bool(value)?),
+            "readwrite" | "rw" => self.read_only = Some(!parse_bool(value)?),
+            "required" => self.required = parse_bool(value)?,
             _ => return self.set_value(key, value),
         }
         Ok(())
@@ -223,7 +224,7 @@ impl Fields {
         };
         let number = |radix| {
             u32::from_str_radix(&value, radix)
-                .map_err(|_bad| format!("{key}= of --mount is a number, found {}", shown(&value)))
+                .map_err(|_bad| format!("{key}= of --mount is a number, found {}", quote(&value)))
         };
         match key {
             "type" => {
@@ -238,8 +239,8 @@ impl Fields {
             "uid" => self.uid = Some(number(10)?),
             "gid" => self.gid = Some(number(10)?),
             "size" => {
-                self.size_bytes = bytes(&value)
-                    .ok_or_else(|| format!("size= of --mount is for example 64m, found {}", shown(&value)))?;
+                self.size_bytes = parse_size(&value)
+                    .ok_or_else(|| format!("size= of --mount is for example 64m, found {}", quote(&value)))?;
             }
             "sharing" => {
                 let known = ["shared", "private", "locked"];
@@ -258,7 +259,7 @@ impl Fields {
         Ok(())
     }
 
-    /// Options that another type has.
+    /// Rejects options that do not apply to the mount's type.
     fn check(&self) -> Result<(), Problem> {
         let kind = self.kind.as_str();
         let owned = matches!(kind, "cache" | "secret" | "ssh");
@@ -278,7 +279,7 @@ impl Fields {
         Ok(())
     }
 
-    fn secret(self, owner: (u32, u32), directory: &str) -> Result<Mount, Problem> {
+    fn into_secret_mount(self, owner: (u32, u32), directory: &str) -> Result<Mount, Problem> {
         let named = [self.id.as_str(), &self.source, &self.target]
             .into_iter()
             .find(|name| !name.is_empty());
@@ -302,19 +303,22 @@ impl Fields {
     }
 }
 
-fn one_of<'a>(word: &str, known: &[&'a str], what: &str) -> Result<&'a str, Problem> {
+fn one_of<'a>(word: &str, known: &[&'a str], description: &str) -> Result<&'a str, Problem> {
     known.iter().copied().find(|known| *known == word).ok_or_else(|| {
         let list = known.join(", ");
-        let meant = nearest(word, known.iter().copied());
-        let meant = meant
-            .map(|meant| format!("; did you mean {meant}?"))
+        let suggestion = nearest(word, known.iter().copied());
+        let suggestion = suggestion
+            .map(|suggestion| format!("; did you mean {suggestion}?"))
             .unwrap_or_default();
-        format!("{} is not {what}: expected one of {list}{meant}", shown(word))
+        format!(
+            "{} is not {description}: expected one of {list}{suggestion}",
+            quote(word)
+        )
     })
 }
 
-/// Fields between commas; one in double quotes may have commas itself.
-fn fields(text: &str) -> Vec<String> {
+/// Splits at commas outside double quotes.
+fn split_fields(text: &str) -> Vec<String> {
     let (mut fields, mut quoted) = (vec![String::new()], false);
     for next in text.chars() {
         match next {
@@ -327,8 +331,8 @@ fn fields(text: &str) -> Vec<String> {
     fields
 }
 
-/// `64m`, `1g`, `4096`: units of 1024.
-fn bytes(text: &str) -> Option<u64> {
+/// Parses a size such as `64m`, `1g` or `4096`, in binary units.
+fn parse_size(text: &str) -> Option<u64> {
     let digits = text.trim_end_matches(|c: char| c.is_ascii_alphabetic());
     let shift = match text[digits.len()..].to_ascii_lowercase().as_str() {
         "" | "b" => 0,
@@ -352,11 +356,11 @@ mod tests {
             variables: &variables,
             escape: '\\',
         };
-        read(&MountSpec::new(text.to_owned())?, None, expander, "/srv")
+        parse(&MountSpec::new(text.to_owned())?, None, expander, "/srv")
     }
 
     #[test]
-    fn kinds() {
+    fn parses_mount_types() {
         let found = mount("type=cache,target=/c,id=$ID,sharing=locked,uid=5,mode=0700").unwrap();
         let expect = MountKind::Cache {
             id: "one".into(),
@@ -384,7 +388,7 @@ mod tests {
     }
 
     #[test]
-    fn secrets_are_known_before_anything_is_built() {
+    fn extracts_secret_id_before_expansion() {
         for (text, expect) in [
             ("type=secret,id=token", Some("token")),
             ("type=secret,target=/root/.netrc", Some(".netrc")),
@@ -393,12 +397,12 @@ mod tests {
             ("target=/a", None),
         ] {
             let spec = MountSpec::new(text.to_owned()).unwrap();
-            assert_eq!(spec.secret().as_deref(), expect, "{text}");
+            assert_eq!(spec.secret_id().as_deref(), expect, "{text}");
         }
     }
 
     #[test]
-    fn mistakes() {
+    fn reports_errors() {
         for (text, expect) in [
             ("type=cahce,target=/a", "did you mean cache?"),
             ("type=cache,target=..", "other than /"),

@@ -1,8 +1,7 @@
-//! Paths of images and of the context, as texts with slashes: joined and cleaned without a look at any disk.
-//!
-//! Called for targets, sources and directories; symbolic links are followed by whoever has the files.
+//! Lexical joining and normalisation of paths in images and in the context. Symlinks are not resolved.
 
-/// A path from a root, without a slash in front, empty names, `.` and `..`. It never leads out of the root.
+/// Normalises `path` relative to the root, removing empty components, `.` and `..`. The result never escapes
+/// the root.
 pub(crate) fn clean(path: &str) -> String {
     let mut names: Vec<&str> = Vec::new();
     for name in path.split('/') {
@@ -17,7 +16,7 @@ pub(crate) fn clean(path: &str) -> String {
     names.join("/")
 }
 
-/// A path taken from a directory, absolute and clean.
+/// Resolves `path` against `directory` to an absolute, normalised path.
 pub(crate) fn join(directory: &str, path: &str) -> String {
     if path.starts_with('/') {
         format!("/{}", clean(path))
@@ -26,7 +25,7 @@ pub(crate) fn join(directory: &str, path: &str) -> String {
     }
 }
 
-/// The same for the target of a copy, where a slash at the end says that it is a directory.
+/// Like `join`, but keeps a trailing slash, which marks the target of a copy as a directory.
 pub(crate) fn join_target(directory: &str, path: &str) -> String {
     let joined = join(directory, path);
     let is_directory = path.ends_with('/') || path == "." || path.ends_with("/.");

@@ -1,50 +1,50 @@
-//! Which stages a build needs, and what each of them begins with.
+//! Determines which stages a build needs, and the base of each.
 //!
-//! A stage refers to earlier ones only, so stages in their order in the file can be built in that order, and there is
-//! no cycle. What the target does not need is left out, mistakes of its own included.
+//! A stage can only refer to earlier ones, so file order is a valid build order and there are no cycles.
+//! Stages that the target does not need are skipped, along with their evaluation errors.
 
 use crate::{
-    command::proxies,
-    error::{Error, Problem, at, shown},
+    command::proxy_arguments,
+    error::{Error, Problem, at_line, quote},
     evaluation::Evaluation,
     expand::{Expander, Variables},
     instruction::{Instruction, MountSpec, Stage},
-    parse::{Dockerfile, trigger},
+    parse::{Dockerfile, parse_trigger},
     settings::StageSettings,
 };
 use shoal_core::written::nearest;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// What a build is asked for beside the file.
+/// The options of a build.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Options {
-    /// `--build-arg`, by name.
+    /// The `--build-arg` values by name.
     pub build_arguments: BTreeMap<String, String>,
-    /// A stage's name or number; the last one if there is none.
+    /// Name or index of the target stage. Defaults to the last one.
     pub target: Option<String>,
-    /// Of the node that builds.
+    /// The platform of the building node.
     pub platform: Platform,
 }
 
-/// A platform in Go's words: `linux`, `arm64`, `v8`.
+/// A platform in Go's terms, such as `linux`, `arm64`, `v8`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Platform {
     pub os: String,
     pub arch: String,
-    /// Empty where the architecture has only one.
+    /// Empty if the architecture has no variants.
     pub variant: String,
 }
 
-/// Where files come from, or what a stage begins with.
+/// The source of copied files, or the base of a stage.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Source {
-    /// Nothing: no file and no setting.
+    /// The empty image.
     Scratch,
-    /// The directory that the build was given.
+    /// The build context.
     Context,
-    /// An earlier stage by its number.
+    /// An earlier stage, by index.
     Stage(usize),
-    /// An image by its name.
+    /// An image, by name.
     Image(String),
 }
 
@@ -53,9 +53,9 @@ pub enum Source {
 pub struct Plan {
     pub(crate) dockerfile: Dockerfile,
     pub(crate) build_arguments: Variables,
-    /// ARG before the first FROM, and what is known of platforms.
+    /// The global ARGs and the predefined platform arguments.
     pub(crate) global: Variables,
-    /// By number, in the order in which they can be built; the last is the target.
+    /// The needed stages by index, which is also the build order. The last is the target.
     needed: BTreeMap<usize, NeededStage>,
 }
 
@@ -66,14 +66,14 @@ struct NeededStage {
 }
 
 impl Dockerfile {
-    /// Finds what a build needs.
+    /// Plans the build of the target stage.
     ///
     /// # Errors
-    /// When there is no such target, a stage of the plan names a later one, or needs another platform.
+    /// Fails if the target does not exist, or a needed stage refers to a later one or to another platform.
     pub fn plan(self, options: &Options) -> Result<Plan, Error> {
         let target = self
             .target(options.target.as_deref())
-            .map_err(at(&self.file, 0))?;
+            .map_err(at_line(&self.file, 0))?;
         let mut global = options.platform.arguments();
         let name = self.stages[target].name.as_deref().unwrap_or("default");
         global.insert("TARGETSTAGE".to_owned(), name.to_owned());
@@ -90,7 +90,7 @@ impl Dockerfile {
                         variables: &global,
                         escape: self.escape,
                     };
-                    expander.word(value).map_err(at(&self.file, *line))?
+                    expander.word(value).map_err(at_line(&self.file, *line))?
                 }
                 (None, None) => continue,
             };
@@ -102,14 +102,14 @@ impl Dockerfile {
             global,
             needed: BTreeMap::new(),
         };
-        let mut open = vec![target];
-        while let Some(number) = open.pop() {
+        let mut pending = vec![target];
+        while let Some(number) = pending.pop() {
             if plan.needed.contains_key(&number) {
                 continue;
             }
-            let needed = plan.needs_of(number, &options.platform)?;
+            let needed = plan.stage_dependencies(number, &options.platform)?;
             let stages = needed.sources.iter().chain([&needed.base]);
-            open.extend(stages.filter_map(|source| match source {
+            pending.extend(stages.filter_map(|source| match source {
                 Source::Stage(number) => Some(*number),
                 _ => None,
             }));
@@ -133,12 +133,12 @@ impl Dockerfile {
                     .iter()
                     .filter_map(|stage| stage.name.as_deref())
                     .collect();
-                let known = match (nearest(&lower, names.iter().copied()), names.is_empty()) {
-                    (Some(meant), _) => format!("did you mean {meant}?"),
+                let hint = match (nearest(&lower, names.iter().copied()), names.is_empty()) {
+                    (Some(suggestion), _) => format!("did you mean {suggestion}?"),
                     (None, true) => "its stages have no names; write FROM image AS name".to_owned(),
                     (None, false) => format!("it has {}", names.join(", ")),
                 };
-                format!("the file has no stage {}; {known}", shown(name))
+                format!("the file has no stage {}; {hint}", quote(name))
             })
     }
 }
@@ -159,7 +159,7 @@ impl Platform {
         arguments
     }
 
-    /// `os/arch[/variant]`
+    /// Returns `os/arch[/variant]`.
     #[must_use]
     pub fn name(&self) -> String {
         let parts = [&self.os, &self.arch, &self.variant];
@@ -167,9 +167,9 @@ impl Platform {
         parts.map(String::as_str).collect::<Vec<_>>().join("/")
     }
 
-    /// Whether a name such as `linux/amd64`, `arm64` or `linux` means this platform.
+    /// Returns whether a name such as `linux/amd64`, `arm64` or `linux` refers to this platform.
     #[must_use]
-    pub fn is(&self, name: &str) -> bool {
+    pub fn matches(&self, name: &str) -> bool {
         let name = name.to_ascii_lowercase();
         let mut parts: Vec<&str> = name.split('/').collect();
         if parts.len() == 1 && parts[0] != self.os {
@@ -181,7 +181,7 @@ impl Platform {
             "i386" | "i686" => "386",
             other => other,
         });
-        // The only variant of a platform may be left out, or named.
+        // A platform's only variant may be omitted or spelled out.
         let variant = parts.get(2).copied().unwrap_or_default();
         let same_variant =
             variant.is_empty() || variant == self.variant || (variant == "v8" && self.arch == "arm64");
@@ -190,12 +190,12 @@ impl Platform {
 }
 
 impl Plan {
-    /// The numbers of the stages to build, each after those that it needs. The last is the target.
+    /// Returns the indexes of the stages to build, in dependency order. The last is the target.
     pub fn stages(&self) -> impl Iterator<Item = usize> {
         self.needed.keys().copied()
     }
 
-    /// What a stage of the plan begins with.
+    /// Returns the base of a planned stage.
     #[must_use]
     pub fn base(&self, stage: usize) -> &Source {
         self.needed
@@ -203,7 +203,7 @@ impl Plan {
             .map_or(&Source::Scratch, |needed| &needed.base)
     }
 
-    /// What the steps of a stage of the plan copy from or mount.
+    /// Returns the sources that a planned stage copies from or mounts.
     pub fn sources(&self, stage: usize) -> impl Iterator<Item = &Source> {
         self.needed
             .get(&stage)
@@ -211,7 +211,7 @@ impl Plan {
             .flat_map(|needed| &needed.sources)
     }
 
-    /// A stage's name, or its number.
+    /// Returns a stage's name, or `stage-N` if it has none.
     #[must_use]
     pub fn name(&self, stage: usize) -> String {
         let found = self.dockerfile.stages.get(stage);
@@ -219,24 +219,24 @@ impl Plan {
         name.unwrap_or_else(|| format!("stage-{stage}"))
     }
 
-    /// The line of a stage's FROM.
+    /// Returns the line of a stage's FROM.
     #[must_use]
     pub fn line(&self, stage: usize) -> u32 {
         self.dockerfile.stages.get(stage).map_or(0, |found| found.line)
     }
 
-    /// The steps of a stage of the plan, given the settings of what it begins with.
+    /// Returns the steps of a planned stage, given the settings of its base.
     ///
     /// # Errors
-    /// When an instruction that the base image has for its builds cannot be read.
+    /// Fails if an ONBUILD trigger of the base is invalid.
     pub fn evaluate(&self, stage: usize, base: StageSettings) -> Result<Evaluation<'_>, Error> {
         Evaluation::new(self, stage, base)
     }
 
-    /// Build arguments that no ARG of the file asks for.
+    /// Returns the build arguments that no ARG declares.
     pub fn unused_arguments(&self) -> impl Iterator<Item = &str> {
-        let mut asked: BTreeSet<&str> = self.global.keys().map(String::as_str).collect();
-        asked.extend(proxies(&self.build_arguments).map(|(name, _)| name.as_str()));
+        let mut declared: BTreeSet<&str> = self.global.keys().map(String::as_str).collect();
+        declared.extend(proxy_arguments(&self.build_arguments).map(|(name, _)| name.as_str()));
         let instructions = self
             .dockerfile
             .stages
@@ -244,14 +244,14 @@ impl Plan {
             .flat_map(|stage| &stage.instructions);
         for instruction in instructions {
             if let Instruction::Arg(arguments) = &instruction.instruction {
-                asked.extend(arguments.iter().map(|(name, _)| name.as_str()));
+                declared.extend(arguments.iter().map(|(name, _)| name.as_str()));
             }
         }
         let given = self.build_arguments.keys().map(String::as_str);
-        given.filter(move |name| !asked.contains(name))
+        given.filter(move |name| !declared.contains(name))
     }
 
-    /// The ids of the secrets that steps of the plan ask for, where no variable is in them.
+    /// Returns the IDs of the secrets that the planned stages mount, except IDs that contain variables.
     #[must_use]
     pub fn secrets(&self) -> BTreeSet<String> {
         let stages = self
@@ -263,49 +263,50 @@ impl Plan {
             Instruction::Run(run) => run.mounts.as_slice(),
             _ => &[],
         });
-        mounts.filter_map(MountSpec::secret).collect()
+        mounts.filter_map(MountSpec::secret_id).collect()
     }
 
-    /// An error at a line of the file.
+    /// Returns an error at `line` of the Dockerfile.
     #[must_use]
     pub fn error(&self, line: u32, message: String) -> Error {
-        at(&self.dockerfile.file, line)(message)
+        at_line(&self.dockerfile.file, line)(message)
     }
 
-    fn needs_of(&self, number: usize, platform: &Platform) -> Result<NeededStage, Error> {
+    fn stage_dependencies(&self, number: usize, platform: &Platform) -> Result<NeededStage, Error> {
         let stage = &self.dockerfile.stages[number];
         let base = self
-            .base_of(number, stage, platform)
-            .map_err(at(&self.dockerfile.file, stage.line))?;
+            .resolve_base(number, stage, platform)
+            .map_err(at_line(&self.dockerfile.file, stage.line))?;
         let mut sources = BTreeSet::new();
         for step in &stage.instructions {
             let found = self
-                .sources_of(number, &step.instruction)
-                .map_err(at(&self.dockerfile.file, step.line))?;
+                .instruction_sources(number, &step.instruction)
+                .map_err(at_line(&self.dockerfile.file, step.line))?;
             sources.extend(found);
         }
-        if let Source::Stage(below) = base {
-            for step in &self.dockerfile.stages[below].instructions {
+        if let Source::Stage(parent) = base {
+            for step in &self.dockerfile.stages[parent].instructions {
                 if let Instruction::OnBuild(text) = &step.instruction {
-                    let found = trigger(text).and_then(|(inner, _)| self.sources_of(number, &inner));
-                    sources.extend(found.map_err(at(&self.dockerfile.file, step.line))?);
+                    let found =
+                        parse_trigger(text).and_then(|(inner, _)| self.instruction_sources(number, &inner));
+                    sources.extend(found.map_err(at_line(&self.dockerfile.file, step.line))?);
                 }
             }
         }
         Ok(NeededStage { base, sources })
     }
 
-    fn base_of(&self, number: usize, stage: &Stage, platform: &Platform) -> Result<Source, Problem> {
+    fn resolve_base(&self, number: usize, stage: &Stage, platform: &Platform) -> Result<Source, Problem> {
         let expander = Expander {
             variables: &self.global,
             escape: self.dockerfile.escape,
         };
-        if let Some(wanted) = &stage.platform {
-            let wanted = expander.word(wanted)?;
-            if !platform.is(&wanted) {
-                let own = platform.name();
+        if let Some(requested) = &stage.platform {
+            let requested = expander.word(requested)?;
+            if !platform.matches(&requested) {
+                let native = platform.name();
                 return Err(format!(
-                    "--platform={wanted} cannot be built on this node, which is {own}; remove it, or build on a node \
+                    "--platform={requested} cannot be built on this node, which is {native}; remove it, or build on a node \
                      of that platform"
                 ));
             }
@@ -317,15 +318,15 @@ impl Plan {
                 "{base} is empty; write ARG with a default before the first FROM, or give --build-arg"
             ));
         }
-        // An image may have the name of this stage or of a later one.
-        Ok(match (name.as_str(), self.before(number, &name)) {
+        // Only earlier stages count: an image may share its name with this stage or a later one.
+        Ok(match (name.as_str(), self.earlier_stage(number, &name)) {
             ("scratch", _) => Source::Scratch,
             (_, Some(stage)) => Source::Stage(stage),
             (_, None) => Source::Image(name),
         })
     }
 
-    fn before(&self, number: usize, name: &str) -> Option<usize> {
+    fn earlier_stage(&self, number: usize, name: &str) -> Option<usize> {
         let lower = name.to_lowercase();
         let earlier = &self.dockerfile.stages[..number];
         earlier
@@ -333,7 +334,7 @@ impl Plan {
             .rposition(|stage| stage.name.as_ref() == Some(&lower))
     }
 
-    fn sources_of(&self, number: usize, instruction: &Instruction) -> Result<Vec<Source>, Problem> {
+    fn instruction_sources(&self, number: usize, instruction: &Instruction) -> Result<Vec<Source>, Problem> {
         let names: Vec<&String> = match instruction {
             Instruction::Copy(copy) => copy.from.iter().collect(),
             Instruction::Run(run) => run
@@ -346,20 +347,20 @@ impl Plan {
         names.into_iter().map(|name| self.source(number, name)).collect()
     }
 
-    /// What `--from=name` means in a stage.
+    /// Resolves `--from=name` in the stage with index `number`.
     pub(crate) fn source(&self, number: usize, name: &str) -> Result<Source, Problem> {
         if name == "scratch" {
             return Ok(Source::Scratch);
         }
-        if let Ok(wanted) = name.parse::<usize>() {
-            if wanted < number {
-                return Ok(Source::Stage(wanted));
+        if let Ok(requested) = name.parse::<usize>() {
+            if requested < number {
+                return Ok(Source::Stage(requested));
             }
             return Err(format!(
-                "there is no stage {wanted} before this one; stages count from 0"
+                "there is no stage {requested} before this one; stages count from 0"
             ));
         }
-        if let Some(stage) = self.before(number, name) {
+        if let Some(stage) = self.earlier_stage(number, name) {
             return Ok(Source::Stage(stage));
         }
         let lower = name.to_lowercase();
@@ -375,7 +376,7 @@ impl Plan {
         }
     }
 
-    pub(crate) fn has(&self, source: &Source) -> bool {
+    pub(crate) fn contains(&self, source: &Source) -> bool {
         !matches!(source, Source::Stage(number) if !self.needed.contains_key(number))
     }
 }

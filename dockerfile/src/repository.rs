@@ -1,29 +1,29 @@
-//! Git repositories as sources of ADD: `URL[#REFERENCE[:DIRECTORY]]`, or the same as query parameters.
+//! Git repositories as ADD sources: `URL[#REFERENCE[:DIRECTORY]]`, or the equivalent query parameters.
 //!
-//! As in BuildKit, an HTTP address is a repository if its path ends in `.git`.
+//! As in BuildKit, an HTTP URL is a repository if its path ends in `.git`.
 
 use crate::{
-    error::{Problem, shown},
+    error::{Problem, quote},
     path,
 };
 
 /// A git repository that ADD copies.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Repository {
-    /// `http`, `https` or `git`, without query and fragment. It may contain a password.
+    /// An `http`, `https` or `git` URL without query and fragment. May contain a password.
     pub url: String,
-    /// A branch, a tag, another reference or a whole commit id; `HEAD` if none is named.
+    /// A branch, tag, other reference or full commit ID. Defaults to `HEAD`.
     pub reference: String,
-    /// The directory that is copied, without a slash in front; empty for all files.
+    /// The directory to copy, relative to the repository root. Empty for all files.
     pub directory: String,
-    /// What the id of the commit, or of its annotated tag, must begin with.
+    /// Required prefix of the ID of the commit or of its annotated tag.
     pub checksum: Option<String>,
     pub keep_git_dir: bool,
     pub submodules: bool,
 }
 
 impl Repository {
-    /// Reads a source of ADD, with the instruction's flags; none if it is no repository.
+    /// Parses an ADD source with the instruction's flags. Returns `None` if it is not a repository.
     pub(crate) fn parse(
         source: &str,
         checksum: Option<&str>,
@@ -57,13 +57,13 @@ impl Repository {
         Ok(Some(repository))
     }
 
-    /// Whether the commit is known without asking the server.
+    /// Returns whether the commit is known without contacting the server.
     #[must_use]
     pub fn is_pinned(&self) -> bool {
         self.checksum.is_some() || self.reference.len() == 40 && is_hexadecimal(&self.reference)
     }
 
-    /// The address without user and password, for messages and for what an image keeps.
+    /// Returns the URL without credentials, for messages and for storing in an image.
     #[must_use]
     pub fn public_url(&self) -> String {
         without_login(&self.url)
@@ -76,7 +76,7 @@ impl Repository {
             "false" | "0" => Ok(false),
             _ => Err(format!(
                 "{name} of a repository is true or false, found {}",
-                shown(value)
+                quote(value)
             )),
         };
         match name {
@@ -95,8 +95,9 @@ impl Repository {
             "submodules" => self.submodules = is_on()?,
             _ => {
                 return Err(format!(
-                    "a repository has no parameter {}; known are ref, branch, tag, subdir, checksum, keep-git-dir and submodules",
-                    shown(name)
+                    "a repository has no parameter {}; expected ref, branch, tag, subdir, checksum, \
+                     keep-git-dir or submodules",
+                    quote(name)
                 ));
             }
         }
@@ -104,10 +105,10 @@ impl Repository {
     }
 
     fn check(&self) -> Result<(), Problem> {
-        // Git would read these as an option, a pattern or a refspec.
+        // Git would interpret these as an option, a pattern or a refspec.
         let is_special = |c: char| c.is_control() || " ~^:?*[\\".contains(c);
         if self.reference.starts_with(['-', '+']) || self.reference.contains(is_special) {
-            let found = shown(&self.reference);
+            let found = quote(&self.reference);
             return Err(format!(
                 "expected a branch, tag or commit of the repository, found {found}"
             ));
@@ -115,14 +116,14 @@ impl Repository {
         match &self.checksum {
             Some(id) if !(7..=40).contains(&id.len()) || !is_hexadecimal(id) => Err(format!(
                 "the checksum of a repository is 7 to 40 hexadecimal digits of a commit id, found {}",
-                shown(id)
+                quote(id)
             )),
             _ => Ok(()),
         }
     }
 }
 
-/// A URL without the user and password before its host; any other text as it is.
+/// Removes the credentials from a URL. Other text is returned unchanged.
 pub(crate) fn without_login(url: &str) -> String {
     let Some((scheme, rest)) = url.split_once("://") else {
         return url.to_owned();
@@ -139,7 +140,7 @@ fn is_hexadecimal(text: &str) -> bool {
 fn no_ssh(url: &str) -> Problem {
     format!(
         "ADD over SSH is not supported; write the https:// address of {}",
-        shown(url)
+        quote(url)
     )
 }
 
@@ -148,7 +149,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn addresses_name_a_reference_and_a_directory() {
+    fn parses_reference_and_directory() {
         for (source, expect) in [
             ("https://h/a.git", Some(("https://h/a.git", "HEAD", ""))),
             ("https://u:p@h/a.git#v1", Some(("https://h/a.git", "v1", ""))),

@@ -1,6 +1,4 @@
-//! What an image says about the containers made from it, and what a stage hands on to the next.
-//!
-//! The instructions that only change these settings are carried out here; the rest is for the builder.
+//! The image settings that instructions modify, and the state that a stage passes to stages based on it.
 
 use crate::expand::Variables;
 use std::{
@@ -8,15 +6,15 @@ use std::{
     time::Duration,
 };
 
-/// What Docker's default for images without a PATH is.
+/// Docker's default for images without a `PATH`.
 const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
-/// Defaults for containers, as an image's configuration has them.
+/// The container defaults in an image's configuration.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ImageSettings {
     /// `user[:group]`; empty means root.
     pub user: String,
-    /// Names and values, in order.
+    /// Environment variables, in order.
     pub env: Vec<(String, String)>,
     pub entrypoint: Option<Vec<String>>,
     pub cmd: Option<Vec<String>>,
@@ -26,14 +24,14 @@ pub struct ImageSettings {
     pub exposed_ports: BTreeSet<String>,
     pub volumes: BTreeSet<String>,
     pub labels: BTreeMap<String, String>,
-    /// Name or number; empty means SIGTERM.
+    /// Signal name or number. Empty means SIGTERM.
     pub stop_signal: String,
     pub health_check: Option<HealthCheck>,
-    /// The program and options that shell forms are run with.
+    /// The shell and its options for shell-form commands.
     pub shell: Option<Vec<String>>,
-    /// Instructions for builds from this image.
+    /// ONBUILD triggers for builds from this image.
     pub on_build: Vec<String>,
-    /// Of MAINTAINER.
+    /// The MAINTAINER value.
     pub author: String,
 }
 
@@ -45,8 +43,8 @@ impl ImageSettings {
         }
     }
 
-    /// Arguments that have a shell run a line.
-    pub(crate) fn in_shell(&self, line: String) -> Vec<String> {
+    /// Returns the arguments that run `line` in the image's shell.
+    pub(crate) fn shell_command(&self, line: String) -> Vec<String> {
         let shell = self.shell.clone().filter(|shell| !shell.is_empty());
         let mut arguments = shell.unwrap_or_else(|| vec!["/bin/sh".to_owned(), "-c".to_owned()]);
         arguments.push(line);
@@ -54,7 +52,7 @@ impl ImageSettings {
     }
 }
 
-/// A check of a container's health. `None` means Docker's default.
+/// A container health check. `None` means Docker's default.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct HealthCheck {
     /// `["NONE"]`, `["CMD", arguments…]` or `["CMD-SHELL", line]`.
@@ -66,20 +64,20 @@ pub struct HealthCheck {
     pub retries: Option<u32>,
 }
 
-/// What a stage begins with, and what is known once its steps are through.
+/// The state of a stage, before or after its steps.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StageSettings {
     pub image: ImageSettings,
-    /// Environment and build arguments: a stage made from this one sees both.
+    /// Environment variables and build arguments. Derived stages inherit both.
     pub(crate) variables: Variables,
-    /// The names among them that were declared with ARG.
+    /// The names in `variables` that were declared with ARG.
     pub(crate) arguments: BTreeSet<String>,
 }
 
 impl StageSettings {
-    /// The settings of a stage that begins with this image; of an empty one by default.
+    /// Returns the initial settings of a stage based on `image`, adding a default `PATH`.
     #[must_use]
-    pub fn of_image(mut image: ImageSettings) -> Self {
+    pub fn from_image(mut image: ImageSettings) -> Self {
         if !image.env.iter().any(|(name, _)| name == "PATH") {
             image.set_env("PATH", DEFAULT_PATH);
         }

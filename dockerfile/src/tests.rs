@@ -1,10 +1,8 @@
-//! Whole Dockerfiles: what a build of them does, what is refused, and that no input does harm.
-//!
-//! Each case is a file and what comes out of it, written as short lines.
+//! Tests of whole Dockerfiles: the resulting steps, errors, and robustness against arbitrary input.
 
 use crate::{
-    Action, Copy, Dockerfile, Error, FileContent, FileEntry, Ignore, ImageSettings, Key, Options, Plan,
-    Platform, Run, Source, StageSettings, Step, parse,
+    Action, Copy, Dockerfile, Error, FileContent, FileEntry, IgnorePatterns, ImageSettings, Key, Options,
+    Plan, Platform, Run, Source, StageSettings, Step, parse,
 };
 use proptest::prelude::*;
 
@@ -27,15 +25,15 @@ fn read(text: &str) -> Result<Dockerfile, Error> {
     parse("Dockerfile", text.as_bytes())
 }
 
-/// Evaluates all stages; images have the settings given.
+/// Evaluates all stages, using `image` as the settings of every base image.
 fn build(plan: &Plan, image: &ImageSettings) -> Result<(Vec<Step>, StageSettings), Error> {
     let (mut steps, mut done) = (Vec::new(), std::collections::BTreeMap::new());
     let mut last = StageSettings::default();
     for stage in plan.stages() {
         let base = match plan.base(stage) {
             Source::Stage(base) => done.get(base).cloned().unwrap(),
-            Source::Image(_) => StageSettings::of_image(image.clone()),
-            _ => StageSettings::of_image(ImageSettings::default()),
+            Source::Image(_) => StageSettings::from_image(image.clone()),
+            _ => StageSettings::from_image(ImageSettings::default()),
         };
         let mut evaluation = plan.evaluate(stage, base)?;
         for step in &mut evaluation {
@@ -104,7 +102,7 @@ HEALTHCHECK --interval=1m30s --retries=2 CMD app check
 "#;
 
 #[test]
-fn a_build_in_two_stages() {
+fn evaluates_two_stage_build() {
     let plan = read(TWO_STAGES)
         .unwrap()
         .plan(&options(
@@ -154,7 +152,7 @@ fn a_build_in_two_stages() {
 }
 
 #[test]
-fn what_is_set_in_one_stage_is_seen_in_those_made_from_it() {
+fn derived_stage_inherits_settings() {
     let text = "FROM a AS one\nARG X=1\nENV Y=2\nSHELL [\"bash\", \"-c\"]\nCMD x\nONBUILD RUN echo $X\nFROM one\nRUN $X\nENTRYPOINT [\"e\"]";
     let (steps, settings) = built(text, &options(&[], None));
     let runs = runs(&steps);
@@ -169,7 +167,7 @@ fn what_is_set_in_one_stage_is_seen_in_those_made_from_it() {
     );
     assert_eq!(
         settings.image.cmd, None,
-        "ENTRYPOINT removes the CMD of the image below"
+        "ENTRYPOINT should clear the inherited CMD"
     );
     assert!(settings.image.on_build.is_empty());
 }
@@ -196,7 +194,7 @@ fn heredocs() {
 }
 
 #[test]
-fn files_as_people_save_them() {
+fn accepts_crlf_bom_and_utf16() {
     let text = "FROM a\r\nRUN x \\\r\n  y\r\nCMD z";
     let utf16: Vec<u8> = [0xfeff]
         .into_iter()
@@ -213,8 +211,8 @@ fn files_as_people_save_them() {
     }
 }
 
-/// What a file is refused with, be it read, planned or evaluated.
-fn refusal(text: &str) -> String {
+/// Returns the error from parsing, planning or evaluating `text`.
+fn error_message(text: &str) -> String {
     let done = read(text)
         .and_then(|file| file.plan(&options(&[], None)))
         .and_then(|plan| build(&plan, &ImageSettings::default()));
@@ -222,17 +220,17 @@ fn refusal(text: &str) -> String {
 }
 
 #[test]
-fn mistakes_are_named_with_their_line() {
+fn errors_name_their_line() {
     for (text, expect) in [
         ("", "Dockerfile: this file has no FROM"),
-        ("RUN x\nFROM a", "Dockerfile:1: RUN stands before the first FROM"),
+        ("RUN x\nFROM a", "Dockerfile:1: RUN comes before the first FROM"),
         (
             "FROM a\n\nCOPPY a b",
-            "Dockerfile:3: \"COPPY\" is no instruction; did you mean COPY?",
+            "Dockerfile:3: \"COPPY\" is not an instruction; did you mean COPY?",
         ),
         (
             "FROM a\n  apt-get install\n",
-            "Dockerfile:2: \"APT-GET\" is no instruction; an instruction begins each line",
+            "Dockerfile:2: \"APT-GET\" is not an instruction; each line must begin with an instruction",
         ),
         ("FROM a b", "expected FROM image"),
         ("FROM a AS 1b", "a stage cannot be called"),
@@ -264,7 +262,7 @@ fn mistakes_are_named_with_their_line() {
         ("FROM a\nRUN", "no command"),
         ("FROM a\nRUN [\"a\", 1]", "strings only"),
         ("FROM a\nENV a", "write ENV a=value"),
-        ("FROM a\nENV a=b c", "stands in quotes"),
+        ("FROM a\nENV a=b c", "quote a value"),
         ("FROM a\nENV =b", "without a name"),
         ("FROM a\nLABEL a=\"b", "double quote"),
         ("FROM a\nUSER", "no arguments"),
@@ -279,7 +277,7 @@ fn mistakes_are_named_with_their_line() {
         ("FROM --platform=windows a", "cannot be built"),
         ("FROM a\nSTOPSIGNAL SIG TERM", "SIGQUIT"),
     ] {
-        let found = refusal(text);
+        let found = error_message(text);
         assert!(
             found.contains(expect) && found.starts_with("Dockerfile:"),
             "{text:?}: {found}"
@@ -288,7 +286,7 @@ fn mistakes_are_named_with_their_line() {
 }
 
 #[test]
-fn targets() {
+fn selects_target_stage() {
     let text = "FROM a AS One\nRUN 1\nFROM b AS two\nRUN 2\nFROM c\nRUN 3";
     for (target, expect) in [
         (None, "3"),
@@ -313,16 +311,16 @@ fn targets() {
 }
 
 #[test]
-fn keys_change_with_what_a_step_depends_on_alone() {
+fn keys_depend_only_on_step_inputs() {
     let key = |text: &str, arguments: &[(&str, &str)]| {
         let (steps, _) = built(text, &options(arguments, None));
         steps
             .iter()
-            .fold(Key::image("sha256:1"), |below, step| match &step.action {
-                Action::Configure => below,
-                Action::MakeDirectory(step) => below.make_directory(step),
-                Action::Copy(step) => below.copy(step, &Key::scratch()),
-                Action::Run(step) => below.run(step, &[]),
+            .fold(Key::image("sha256:1"), |parent, step| match &step.action {
+                Action::Configure => parent,
+                Action::MakeDirectory(step) => parent.make_directory(step),
+                Action::Copy(step) => parent.copy(step, &Key::scratch()),
+                Action::Run(step) => parent.run(step, &[]),
             })
     };
     let same = key("FROM a\nRUN x", &[]);
@@ -368,8 +366,8 @@ fn keys_change_with_what_a_step_depends_on_alone() {
     assert_eq!(both, Key::context(vec![directory, file]));
 }
 
-/// Pieces that files are made of, in any order.
-const PIECES: [&str; 48] = [
+/// Fragments that the property test combines into Dockerfiles.
+const FRAGMENTS: [&str; 48] = [
     "FROM a\n",
     "FROM a AS b\n",
     "FROM ",
@@ -422,24 +420,24 @@ const PIECES: [&str; 48] = [
 
 proptest! {
     #[test]
-    fn any_text_ends_in_a_build_or_an_error(pieces in prop::collection::vec(prop::sample::select(&PIECES[..]), 0..60)) {
+    fn any_text_ends_in_a_build_or_an_error(pieces in prop::collection::vec(prop::sample::select(&FRAGMENTS[..]), 0..60)) {
         let text = pieces.concat();
         if let Ok(plan) = read(&text).and_then(|file| file.plan(&options(&[("a", "b")], None))) {
             let _ends = build(&plan, &ImageSettings::default()).is_ok();
         }
-        let _ends = Ignore::parse("x", text.as_bytes()).is_ok_and(|ignore| ignore.ignores("a/b"));
+        let _ends = IgnorePatterns::parse("x", text.as_bytes()).is_ok_and(|ignore| ignore.ignores("a/b"));
     }
 
     #[test]
     fn any_bytes_end_in_a_file_or_an_error(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
         let _ends = parse("Dockerfile", &bytes).is_ok();
-        let _ends = Ignore::parse("x", &bytes).is_ok_and(|ignore| ignore.ignores("a/b"));
+        let _ends = IgnorePatterns::parse("x", &bytes).is_ok_and(|ignore| ignore.ignores("a/b"));
     }
 }
 
-/// Every beginning of a file with everything in it.
+/// No prefix of a Dockerfile that uses many features causes a panic.
 #[test]
-fn cut_off_files() {
+fn truncated_files_do_not_panic() {
     let text = "# escape=\\\nARG a=${b:-\"c\"}\nFROM a AS b\nRUN --mount=type=bind,from=x,target=/y <<-E cat\n\tä\nE\nCOPY <<E [a] /x\nE\n\
                 ENV a=\"b c\" d='e'\nHEALTHCHECK --interval=5s CMD [\"x\"]\nONBUILD COPY --from=b a b\nFROM b\nLABEL a=${a##*/}\n";
     for end in 0..=text.len() {

@@ -1,22 +1,22 @@
-//! An instruction's line taken apart: its keyword, its flags, and what follows as words or as a JSON list.
+//! Splits an instruction into its keyword, flags, and words or JSON list.
 //!
-//! Quotes and escapes within words stay as they are until the word is expanded.
+//! Quotes and escapes within words are kept until expansion.
 
 use crate::error::Problem;
 
-/// What separates words; other blanks of Unicode do not.
+/// Returns whether `c` separates words. Other Unicode whitespace does not.
 pub(crate) fn is_blank(c: char) -> bool {
     matches!(c, ' ' | '\t' | '\r' | '\u{b}' | '\u{c}')
 }
 
-/// The first word, and the rest without the blanks between.
+/// Splits off the first word. Both parts are trimmed.
 pub(crate) fn first_word(text: &str) -> (&str, &str) {
     let text = text.trim();
     text.split_once(is_blank)
         .map_or((text, ""), |(word, rest)| (word, rest.trim()))
 }
 
-/// Words without a look at quotes, as COPY, EXPOSE, FROM and VOLUME have them.
+/// Splits words without interpreting quotes, as for COPY, EXPOSE, FROM and VOLUME.
 pub(crate) fn plain_words(text: &str) -> Vec<String> {
     text.split(is_blank)
         .filter(|word| !word.is_empty())
@@ -24,11 +24,11 @@ pub(crate) fn plain_words(text: &str) -> Vec<String> {
         .collect()
 }
 
-/// The `--flag`s that an instruction begins with, without their quotes, and the rest. `--` ends them.
-pub(crate) fn flags(text: &str) -> (Vec<String>, &str) {
+/// Splits off the leading `--flag`s and removes their quotes. `--` ends the flags.
+pub(crate) fn split_flags(text: &str) -> (Vec<String>, &str) {
     let (mut flags, mut rest) = (Vec::new(), text.trim_start());
     while rest.starts_with("--") {
-        let (flag, after) = flag(rest);
+        let (flag, after) = read_flag(rest);
         rest = after.trim_start();
         if flag == "--" {
             break;
@@ -38,7 +38,7 @@ pub(crate) fn flags(text: &str) -> (Vec<String>, &str) {
     (flags, rest)
 }
 
-fn flag(text: &str) -> (String, &str) {
+fn read_flag(text: &str) -> (String, &str) {
     let (mut word, mut quote) = (String::new(), None);
     let mut chars = text.char_indices();
     while let Some((at, next)) = chars.next() {
@@ -46,7 +46,7 @@ fn flag(text: &str) -> (String, &str) {
             (None, space) if space.is_whitespace() => return (word, &text[at..]),
             (None, '"' | '\'') => quote = Some(next),
             (Some(open), close) if open == close => quote = None,
-            // Whichever quote it is, and whatever the escape directive says.
+            // A backslash escapes inside either kind of quote, regardless of the `escape` directive.
             (_, '\\') => word.extend(chars.next().map(|(_, escaped)| escaped)),
             _ => word.push(next),
         }
@@ -54,7 +54,7 @@ fn flag(text: &str) -> (String, &str) {
     (word, "")
 }
 
-/// Words with their quotes and escapes, as ARG, ENV and LABEL have them.
+/// Splits words, keeping their quotes and escapes, as for ARG, ENV and LABEL.
 pub(crate) fn quoted_words(text: &str, escape: char) -> Vec<&str> {
     let (mut words, mut start, mut quote) = (Vec::new(), None, None);
     let mut chars = text.char_indices();
@@ -77,7 +77,7 @@ pub(crate) fn quoted_words(text: &str, escape: char) -> Vec<&str> {
     words
 }
 
-/// The strings of a JSON list; none for what is no valid JSON, which is then a command for the shell.
+/// Parses a JSON list of strings. Returns `None` for invalid JSON, which is then a shell-form command.
 pub(crate) fn json_list(text: &str) -> Result<Option<Vec<String>>, Problem> {
     if !text.trim_start().starts_with('[') {
         return Ok(None);
@@ -99,7 +99,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn flags_end_at_the_first_other_word() {
+    fn flags_end_at_first_non_flag() {
         for (text, expect, rest) in [
             ("a --b", vec![], "a --b"),
             ("--a --b=c d", vec!["--a", "--b=c"], "d"),
@@ -109,7 +109,7 @@ mod tests {
             ("--a", vec!["--a"], ""),
         ] {
             assert_eq!(
-                flags(text),
+                split_flags(text),
                 (expect.iter().map(|s| (*s).to_owned()).collect(), rest),
                 "{text}"
             );

@@ -22,7 +22,7 @@ pub fn install(run_dir: &Path) {
 
 fn strike(point: &str) {
     if let Some(run_dir) = RUN_DIR.get() {
-        crash::strike(run_dir, point);
+        crash::trigger(run_dir, point);
     }
 }
 

@@ -18,7 +18,7 @@ const UMASK: Mode = Mode::WGRP.union(Mode::WOTH);
 
 fn main() -> ExitCode {
     rustix::process::umask(UMASK);
-    shoal_overlay_net::memory::share_heaps();
+    shoal_overlay_net::memory::limit_arenas();
     match run(NodeArgs::of_process()) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {

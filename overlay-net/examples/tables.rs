@@ -1,9 +1,9 @@
-//! Measures tables being put in force: `tables PATH-OF-SHOAL-NET`.
+//! Benchmarks applying network tables: `tables PATH-OF-SHOAL-NET`.
 //!
-//! In a network and mount namespace of its own. Lines `whole MS`: a thousand services of ten endpoints, from empty
-//! tables; lines `one MS`: one endpoint leaves its service, or comes back, among them.
+//! Runs in its own network and mount namespace. `whole MS` is the time to apply 1,000 services of ten
+//! endpoints to empty tables. `one MS` is the time to remove or restore one of those endpoints.
 
-#![expect(clippy::print_stdout, reason = "a tool for people at a terminal")]
+#![expect(clippy::print_stdout, reason = "a benchmark prints its results")]
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;
@@ -29,7 +29,7 @@ fn main() -> Outcome<()> {
     let program = std::env::args_os()
         .nth(1)
         .ok_or("expected the path of shoal-net")?;
-    // Before any thread: every one that follows is in them.
+    // Unshare before starting threads, so that all of them inherit the namespaces.
     unshare(CloneFlags::CLONE_NEWNET | CloneFlags::CLONE_NEWNS)?;
     let private = rustix::mount::MountPropagationFlags::PRIVATE | rustix::mount::MountPropagationFlags::REC;
     rustix::mount::mount_change("/", private)?;
@@ -41,17 +41,17 @@ fn main() -> Outcome<()> {
 }
 
 async fn measure(program: PathBuf) -> Outcome<()> {
-    let folder = std::env::temp_dir().join(format!("shoal-tables-{}", std::process::id()));
+    let dir = std::env::temp_dir().join(format!("shoal-tables-{}", std::process::id()));
     let config = NetConfig {
         tag: format!("{:08x}", std::process::id()).parse()?,
-        run_dir: folder.clone(),
+        run_dir: dir.clone(),
         program,
         keys: None,
         devices: BTreeMap::new(),
     };
     let outcome = rounds(&config).await;
     purge(config).await?;
-    std::fs::remove_dir_all(folder)?;
+    std::fs::remove_dir_all(dir)?;
     outcome
 }
 
@@ -83,21 +83,21 @@ async fn rounds(config: &NetConfig) -> Outcome<()> {
     Ok(())
 }
 
-/// Milliseconds until they are in force.
+/// Applies tables and returns the elapsed milliseconds.
 async fn apply(net: &Net, index: &mut u64, mut tables: Tables) -> Outcome<f64> {
     *index += 1;
     tables.revision.index = *index;
     let tables = Arc::new(tables);
-    let begun = Instant::now();
+    let start = Instant::now();
     net.apply(tables).await?;
-    Ok(begun.elapsed().as_secs_f64() * 1000.0)
+    Ok(start.elapsed().as_secs_f64() * 1000.0)
 }
 
 fn without_services() -> Outcome<Tables> {
     let network = Network {
         subnets: vec![prefix("10.128.0.0/16")?, prefix("fd00:1:0:1::/64")?],
         internal: false,
-        meet: true,
+        icc: true,
         local: false,
         encrypted: false,
     };
@@ -130,7 +130,7 @@ fn with_services(empty: &Tables) -> Outcome<Tables> {
     Ok(tables)
 }
 
-/// A service's VIP is its first number, its endpoints have those that follow.
+/// Returns a service whose VIP is followed by its endpoints' addresses.
 fn group(service: u16, endpoints: u16) -> Outcome<Group> {
     let first = 256 + service * (ENDPOINTS + 1);
     let all = (1..=endpoints)

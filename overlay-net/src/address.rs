@@ -1,6 +1,6 @@
-//! Addresses as this crate's callers and the kernel both use them: prefixes, pairs of both families, link addresses.
+//! Address types shared by callers and the kernel interface: prefixes, IPv4/IPv6 pairs and MAC addresses.
 //!
-//! No address is allocated here: who has which is the cluster's to say.
+//! Addresses are allocated by the cluster, not here.
 
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -8,7 +8,7 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-/// A range of addresses: `10.192.4.0/22`. Host bits are zero.
+/// An IP prefix such as `10.192.4.0/22`. Host bits are zero.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Prefix {
@@ -16,26 +16,26 @@ pub struct Prefix {
     length: u8,
 }
 
-/// Not a prefix.
+/// An error from parsing a [`Prefix`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum PrefixError {
-    /// Not of this form.
-    #[error("`{0}` is no subnet; expected an address, a slash and a length, as in 10.0.4.0/22")]
-    Form(String),
-    /// The length is longer than an address.
+    /// The text is not of the form `ADDRESS/LENGTH`.
+    #[error("invalid subnet `{0}`; expected an address, a slash and a length, as in 10.0.4.0/22")]
+    Malformed(String),
+    /// The prefix length exceeds the address size.
     #[error("{0} has 32 bits at most with IPv4, 128 with IPv6")]
     Length(String),
-    /// Bits beyond the length are set.
-    #[error("{given} has bits set beyond its length; did you mean {meant}?")]
+    /// Host bits are set.
+    #[error("{given} has bits set beyond its length; did you mean {suggested}?")]
     HostBits {
-        /// What was given.
+        /// The input text.
         given: String,
-        /// The subnet that it is in.
-        meant: Prefix,
+        /// The subnet that contains the address.
+        suggested: Prefix,
     },
 }
 
-/// An address of either family, or one of each.
+/// An optional IPv4 address and an optional IPv6 address.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Addresses {
     /// IPv4.
@@ -44,12 +44,13 @@ pub struct Addresses {
     pub v6: Option<Ipv6Addr>,
 }
 
-/// A link's own address.
+/// A MAC address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Mac(pub [u8; 6]);
 
 impl Prefix {
-    /// A range; bits beyond the length are cleared, and a length beyond the address is the whole address.
+    /// Returns the prefix that contains `address`. Clears the host bits and caps `length` at the address
+    /// size.
     pub fn containing(address: IpAddr, length: u8) -> Self {
         match address {
             IpAddr::V4(v4) => {
@@ -71,32 +72,32 @@ impl Prefix {
         }
     }
 
-    /// One address.
+    /// Returns the prefix that contains only `address`.
     pub fn host(address: IpAddr) -> Self {
         Self::containing(address, 128)
     }
 
-    /// Its first address.
+    /// Returns the first address.
     pub fn address(&self) -> IpAddr {
         self.address
     }
 
-    /// How many bits its addresses have in common.
+    /// Returns the prefix length in bits.
     pub fn length(&self) -> u8 {
         self.length
     }
 
-    /// Whether an address is in it.
+    /// Returns whether the prefix contains `address`.
     pub fn contains(&self, address: IpAddr) -> bool {
         address.is_ipv4() == self.address.is_ipv4() && Self::containing(address, self.length) == *self
     }
 
-    /// Whether they have an address in common.
-    pub fn meets(&self, other: &Self) -> bool {
+    /// Returns whether the two prefixes overlap.
+    pub fn overlaps(&self, other: &Self) -> bool {
         self.contains(other.address) || other.contains(self.address)
     }
 
-    /// The first address after it; none after the last one there is.
+    /// Returns the first address after the prefix, or `None` at the end of the address space.
     pub fn next_address(&self) -> Option<IpAddr> {
         match self.address {
             IpAddr::V4(v4) => {
@@ -115,20 +116,20 @@ impl FromStr for Prefix {
     type Err = PrefixError;
 
     fn from_str(text: &str) -> Result<Self, PrefixError> {
-        let form = || PrefixError::Form(text.chars().take(60).collect());
-        let (address, length) = text.split_once('/').ok_or_else(form)?;
-        let address: IpAddr = address.parse().map_err(|_not_one| form())?;
-        let length: u8 = length.parse().map_err(|_not_one| form())?;
+        let malformed = || PrefixError::Malformed(text.chars().take(60).collect());
+        let (address, length) = text.split_once('/').ok_or_else(malformed)?;
+        let address: IpAddr = address.parse().map_err(|_invalid| malformed())?;
+        let length: u8 = length.parse().map_err(|_invalid| malformed())?;
         if length > if address.is_ipv4() { 32 } else { 128 } {
             return Err(PrefixError::Length(text.to_owned()));
         }
-        let meant = Self::containing(address, length);
-        if meant.address == address {
-            Ok(meant)
+        let suggested = Self::containing(address, length);
+        if suggested.address == address {
+            Ok(suggested)
         } else {
             Err(PrefixError::HostBits {
                 given: text.to_owned(),
-                meant,
+                suggested,
             })
         }
     }
@@ -155,7 +156,7 @@ impl fmt::Display for Prefix {
 }
 
 impl Addresses {
-    /// Those that there are.
+    /// Iterates over the addresses that are set, IPv4 first.
     pub fn iter(&self) -> impl Iterator<Item = IpAddr> + use<> {
         let v4 = self.v4.map(IpAddr::V4);
         v4.into_iter().chain(self.v6.map(IpAddr::V6))
@@ -187,7 +188,7 @@ mod tests {
     use super::Prefix;
 
     #[test]
-    fn prefixes_say_what_is_wrong_with_them() {
+    fn parses_prefixes_and_reports_errors() {
         for (text, expect) in [
             ("10.0.4.0/22", Ok("10.0.8.0")),
             ("0.0.0.0/0", Ok("")),
@@ -214,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn prefixes_meet() {
+    fn detects_overlapping_prefixes() {
         let prefix = |text: &str| text.parse::<Prefix>().unwrap();
         for (one, other, expect) in [
             ("10.0.0.0/8", "10.3.0.0/16", true),
@@ -222,7 +223,7 @@ mod tests {
             ("10.3.0.0/16", "10.4.0.0/16", false),
             ("0.0.0.0/0", "::/0", false),
         ] {
-            assert_eq!(prefix(one).meets(&prefix(other)), expect, "{one} {other}");
+            assert_eq!(prefix(one).overlaps(&prefix(other)), expect, "{one} {other}");
         }
     }
 }

@@ -1,15 +1,15 @@
-//! What differs between two maps, entry by entry. Pure; costs one walk along both, side by side, whatever differs.
+//! Entry-by-entry diff of two sorted maps, in one pass over both.
 //!
-//! Called for the scope of a plan and for what `shoal-net` is told.
+//! Used to compute the scope of a plan and the updates sent to `shoal-net`.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// An entry as the old map has it and as the new one has it.
+/// An entry's old and new value.
 pub(crate) type Changed<'a, V> = [Option<&'a V>; 2];
 
-/// Entries that only one of two maps has, or that are not the same in both, by their keys.
+/// Returns, in key order, the entries that are in only one map or differ between the two.
 pub(crate) fn changed<'a, K: Ord, V>(
     old: &'a BTreeMap<K, V>,
     new: &'a BTreeMap<K, V>,
@@ -37,7 +37,7 @@ pub(crate) fn changed<'a, K: Ord, V>(
     })
 }
 
-/// Whether two values are one, or equal.
+/// Returns whether two values are the same allocation or equal.
 pub(crate) fn same<T: PartialEq>(one: &Arc<T>, other: &Arc<T>) -> bool {
     Arc::ptr_eq(one, other) || one == other
 }

@@ -1,8 +1,8 @@
-//! Connections that the kernel remembers: those to a backend that has stopped are forgotten.
+//! Finds and deletes the conntrack entries of stopped backends.
 //!
-//! The client's next packet then meets a new connection's rules: over TCP another backend answers it with a reset,
-//! over UDP another backend has it. A client that sends nothing would not notice: its connections are listed, so that
-//! they can be ended. Called by the engine's thread for that, and by nobody who waits.
+//! The client's next packet is then treated as a new connection and reaches another backend, which resets it
+//! (TCP) or accepts it (UDP). An idle client would not notice, so its connections are also listed and can be
+//! closed. The engine calls this on a background thread.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
@@ -26,7 +26,7 @@ const CTA_TUPLE_REPLY: u16 = 2;
 const CTA_PROTOINFO: u16 = 4;
 const CTA_PROTOINFO_TCP: u16 = 1;
 const CTA_PROTOINFO_TCP_STATE: u16 = 1;
-/// `TCP_CONNTRACK_LAST_ACK`, `TIME_WAIT` and `CLOSE`: both ends have closed, or one has reset.
+/// `TCP_CONNTRACK_LAST_ACK`, `TIME_WAIT` and `CLOSE`: both ends have closed, or one has sent a reset.
 const TCP_ENDED: std::ops::RangeInclusive<u8> = 6..=8;
 const CTA_ID: u16 = 12;
 const CTA_TUPLE_IP: u16 = 1;
@@ -38,87 +38,94 @@ const CTA_TUPLE_PROTO: u16 = 2;
 const CTA_PROTO_NUM: u16 = 1;
 const CTA_PROTO_SRC_PORT: u16 = 2;
 const CTA_PROTO_DST_PORT: u16 = 3;
-/// Clients of one backend that are told that it stopped: more than one that serves well has.
-const CLIENTS_MOST: usize = 65_536;
+/// Maximum number of client connections to list for closing. A healthy backend has fewer.
+const MAX_CLIENTS: usize = 65_536;
 
-/// A socket for the connections of one namespace.
+/// A conntrack netlink socket in one namespace.
 #[derive(Debug)]
 pub(crate) struct Conntrack {
     socket: Socket,
 }
 
-/// Connections that some backends answer.
+/// The tracked connections of a set of backends.
 #[derive(Debug, Default)]
-pub(crate) struct Found {
-    /// All of them.
-    pub(crate) entries: Vec<Entry>,
-    /// Those over TCP that have not ended, as their clients see them; as many as are told.
+pub(crate) struct BackendConnections {
+    /// All matching entries.
+    pub(crate) entries: Vec<ConntrackEntry>,
+    /// The open TCP connections as their clients see them, at most `MAX_CLIENTS`.
     pub(crate) clients: Vec<Connection>,
 }
 
-/// Names one connection by its reply direction, which has the backend's address. The client's direction would not do: by
-/// the time of the deletion the client may use its port for a new connection to another backend, and the kernel's id does
-/// not tell the two apart, since it is a hash of that direction and a memory address that is reused.
+/// Identifies a connection by its reply tuple, which contains the backend's address.
+///
+/// The original tuple is not safe to use: by the time of the deletion, the client may have reused its port
+/// for a connection to another backend. The kernel's id does not distinguish the two, because it is a hash of
+/// that tuple and a reused memory address.
 #[derive(Debug)]
-pub(crate) struct Entry {
+pub(crate) struct ConntrackEntry {
     family: Family,
     reply: Vec<u8>,
     id: Vec<u8>,
 }
 
 impl Conntrack {
-    /// Opens one in the calling thread's namespace.
+    /// Opens a socket in the calling thread's namespace.
     pub(crate) fn open() -> Result<Self, NetlinkError> {
         Ok(Self {
             socket: Socket::open(Protocol::Netfilter)?,
         })
     }
 
-    /// The connections that one of these addresses answers. Costs what the kernel remembers in all, once: its own filter
-    /// takes one address at a time, and compares those of IPv6 the wrong way round.
-    pub(crate) fn answered_by(&mut self, backends: &BTreeSet<IpAddr>) -> Result<Found, NetlinkError> {
-        // A list walks the table of the whole machine, for milliseconds, also where this namespace has nothing in it.
+    /// Returns the connections whose replies come from one of `backends`.
+    ///
+    /// Dumps the whole table once. The kernel's own filter takes only one address at a time and inverts the
+    /// comparison for IPv6.
+    pub(crate) fn find_by_backends(
+        &mut self,
+        backends: &BTreeSet<IpAddr>,
+    ) -> Result<BackendConnections, NetlinkError> {
+        // A dump walks the machine-wide table and takes milliseconds, even if this namespace has no entries.
         if self.count()? == Some(0) {
-            return Ok(Found::default());
+            return Ok(BackendConnections::default());
         }
         self.socket.dump(
-            message(IPCTNL_MSG_CT_GET),
+            message_type(IPCTNL_MSG_CT_GET),
             &ANY_FAMILY,
             |_| {},
-            Found::default,
+            BackendConnections::default,
             |found, _, body| {
-                let family = body.first().copied().and_then(family_of);
+                let family = body.first().copied().and_then(parse_family);
                 let list = body.get(ANY_FAMILY.len()..).map(attributes);
                 if let (Some(family), Some(list)) = (family, list)
-                    && answers(&list, family).is_some_and(|address| backends.contains(&address))
+                    && reply_source(&list, family).is_some_and(|address| backends.contains(&address))
                 {
-                    found.entries.extend(Entry::read(&list, family));
-                    if found.clients.len() < CLIENTS_MOST {
-                        found.clients.extend(connection(&list, family));
+                    found.entries.extend(ConntrackEntry::read(&list, family));
+                    if found.clients.len() < MAX_CLIENTS {
+                        found.clients.extend(client_connection(&list, family));
                     }
                 }
             },
         )
     }
 
-    /// How many connections the kernel remembers in this namespace, if it tells.
+    /// Returns the number of entries in this namespace, if the kernel reports it.
     fn count(&mut self) -> Result<Option<u32>, NetlinkError> {
-        let answer = self.socket.get(
-            message(IPCTNL_MSG_CT_GET_STATS),
+        let response = self.socket.get(
+            message_type(IPCTNL_MSG_CT_GET_STATS),
             &ANY_FAMILY,
             |_: &mut Message<'_>| {},
         )?;
-        Ok(answer.and_then(|(_, body)| {
+        Ok(response.and_then(|(_, body)| {
             u32_be(attributes(body.get(ANY_FAMILY.len()..)?).get(CTA_STATS_GLOBAL_ENTRIES)?)
         }))
     }
 
-    /// Forgets connections; those that have ended meanwhile are forgotten already.
-    pub(crate) fn delete(&mut self, entries: &[Entry]) -> Result<(), NetlinkError> {
+    /// Deletes entries, ignoring those that no longer exist.
+    pub(crate) fn delete(&mut self, entries: &[ConntrackEntry]) -> Result<(), NetlinkError> {
         let mut batch = Batch::new();
         for entry in entries {
             let header = [entry.family.number(), 0, 0, 0];
-            batch.message(message(IPCTNL_MSG_CT_DELETE), 0, &header, |m| {
+            batch.message(message_type(IPCTNL_MSG_CT_DELETE), 0, &header, |m| {
                 m.bytes(CTA_TUPLE_REPLY | NESTED, &entry.reply)
                     .bytes(CTA_ID, &entry.id);
             });
@@ -131,11 +138,11 @@ impl Conntrack {
     }
 }
 
-/// `nfgenmsg` of a request for all families; each answer names its own.
+/// `nfgenmsg` header that requests all families. Each response carries its own family.
 const ANY_FAMILY: [u8; 4] = [0; 4];
 const NESTED: u16 = 0x8000;
 
-impl Entry {
+impl ConntrackEntry {
     fn read(list: &Attributes<'_>, family: Family) -> Option<Self> {
         Some(Self {
             family,
@@ -145,15 +152,15 @@ impl Entry {
     }
 }
 
-const fn message(kind: u16) -> u16 {
+const fn message_type(kind: u16) -> u16 {
     NFNL_SUBSYS_CTNETLINK << 8 | kind
 }
 
-fn family_of(number: u8) -> Option<Family> {
+fn parse_family(number: u8) -> Option<Family> {
     Family::ALL.into_iter().find(|family| family.number() == number)
 }
 
-fn answers(list: &Attributes<'_>, family: Family) -> Option<IpAddr> {
+fn reply_source(list: &Attributes<'_>, family: Family) -> Option<IpAddr> {
     let tuple = attributes(list.clone().get(CTA_TUPLE_REPLY)?);
     let kind = match family {
         Family::V4 => CTA_IP_V4_SRC,
@@ -167,8 +174,9 @@ fn tcp_state(list: &Attributes<'_>) -> Option<u8> {
     attributes(tcp).get(CTA_PROTOINFO_TCP_STATE)?.first().copied()
 }
 
-/// A TCP connection, as its client sees it. None for one that has ended: its port may be a new connection's.
-fn connection(list: &Attributes<'_>, family: Family) -> Option<Connection> {
+/// Returns a TCP connection as its client sees it. Returns `None` if it has ended, because its port may have
+/// been reused.
+fn client_connection(list: &Attributes<'_>, family: Family) -> Option<Connection> {
     if tcp_state(list).is_some_and(|state| TCP_ENDED.contains(&state)) {
         return None;
     }
@@ -208,11 +216,11 @@ mod tests {
     const STOPPED: Ipv4Addr = Ipv4Addr::new(10, 0, 0, 2);
     const RUNNING: Ipv4Addr = Ipv4Addr::new(10, 0, 0, 3);
 
-    /// Has the kernel remember a connection from the client's one port to the VIP.
+    /// Creates an entry for a connection from a fixed client port to the VIP.
     fn track(conntrack: &mut Conntrack, backend: Ipv4Addr, state: u8) {
         let mut batch = Batch::new();
         let header = [Family::V4.number(), 0, 0, 0];
-        batch.message(message(IPCTNL_MSG_CT_NEW), NLM_F_CREATE, &header, |m| {
+        batch.message(message_type(IPCTNL_MSG_CT_NEW), NLM_F_CREATE, &header, |m| {
             m.nest(CTA_TUPLE_ORIG, |m| tuple(m, (CLIENT, 40_000), (VIP, 80)));
             m.nest(CTA_TUPLE_REPLY, |m| tuple(m, (backend, 80), (CLIENT, 40_000)));
             m.u32_be(CTA_TIMEOUT, 120).nest(CTA_PROTOINFO, |info| {
@@ -236,12 +244,14 @@ mod tests {
         });
     }
 
-    fn found(conntrack: &mut Conntrack, backend: Ipv4Addr) -> Found {
-        conntrack.answered_by(&BTreeSet::from([backend.into()])).unwrap()
+    fn find(conntrack: &mut Conntrack, backend: Ipv4Addr) -> BackendConnections {
+        conntrack
+            .find_by_backends(&BTreeSet::from([backend.into()]))
+            .unwrap()
     }
 
     #[test]
-    fn only_the_connections_of_the_own_namespace_are_counted() {
+    fn counts_only_own_namespace() {
         let open = || {
             Namespace::unnamed()
                 .unwrap()
@@ -258,18 +268,18 @@ mod tests {
     }
 
     #[test]
-    fn a_new_connection_from_the_port_of_an_ended_one_is_left_alone() {
+    fn keeps_new_connection_that_reuses_a_port() {
         let namespace = Namespace::unnamed().unwrap();
         let mut conntrack = namespace.enter(Conntrack::open).unwrap().unwrap();
         track(&mut conntrack, STOPPED, TIME_WAIT);
-        let mut old = found(&mut conntrack, STOPPED);
+        let mut old = find(&mut conntrack, STOPPED);
         assert_eq!((old.entries.len(), old.clients.len()), (1, 0));
         conntrack.delete(&old.entries).unwrap();
         track(&mut conntrack, RUNNING, ESTABLISHED);
-        // The id that the kernel gives when it reuses the old entry's memory.
-        old.entries[0].id = found(&mut conntrack, RUNNING).entries.remove(0).id;
+        // Simulate the id that the kernel assigns when it reuses the old entry's memory.
+        old.entries[0].id = find(&mut conntrack, RUNNING).entries.remove(0).id;
         conntrack.delete(&old.entries).unwrap();
-        let new = found(&mut conntrack, RUNNING);
+        let new = find(&mut conntrack, RUNNING);
         assert_eq!((new.entries.len(), new.clients.len()), (1, 1));
     }
 }

@@ -1,11 +1,12 @@
-//! What a node's network shall be, in this crate's own words. The worker translates the cluster's tables into them.
+//! The desired state of a node's network. The worker translates the cluster's network tables into these
+//! types.
 //!
-//! Large things are behind `Arc`: the worker keeps the ones that did not change, and a change is then found by
-//! comparing pointers.
+//! Large values are behind `Arc`. The worker reuses unchanged ones, so most comparisons are pointer
+//! comparisons.
 
 mod names;
 mod nodes;
-mod wires;
+mod subinterface;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -16,92 +17,94 @@ use serde::{Deserialize, Serialize};
 
 pub use names::{EndpointId, GroupId, Name, NameError, NetworkId, Tag};
 pub use nodes::{Mesh, OtherNodes, Tunnel};
-pub use wires::{IpvlanFlag, IpvlanMode, MacvlanMode, Wire, WireKind};
+pub use subinterface::{IpvlanFlag, IpvlanMode, MacvlanMode, Subinterface, SubinterfaceKind};
 
 use crate::address::{Addresses, Mac, Prefix};
 
-/// Everything that is desired of a node: the cluster's tables, and the endpoints that are here.
+/// The complete desired state of a node: the cluster's tables and the local endpoints.
 #[derive(Debug, Clone, Default)]
 pub struct Desired {
-    /// From the cluster.
+    /// The tables from the cluster.
     pub tables: Arc<Tables>,
-    /// The node's own containers.
+    /// The endpoints of the containers on this node.
     pub endpoints: BTreeMap<EndpointId, Arc<Endpoint>>,
 }
 
-/// The cluster's part, of one revision.
+/// The cluster's network tables at one revision.
 #[derive(Debug, Clone, Default)]
 pub struct Tables {
-    /// Which.
+    /// The revision of these tables.
     pub revision: Revision,
-    /// What is the node's own in it.
+    /// Settings specific to this node.
     pub node: NodeNet,
-    /// Networks that an endpoint of this node, or a published port, needs.
+    /// Networks needed by a local endpoint or a published port.
     pub networks: BTreeMap<NetworkId, Arc<Network>>,
-    /// Sets of backends under names and addresses.
+    /// Backend groups with their names and VIPs.
     pub groups: BTreeMap<GroupId, Arc<Group>>,
-    /// What the host's own ports lead to.
+    /// Published ports and their backends.
     pub ports: BTreeMap<PortKey, Arc<Published>>,
-    /// The other nodes, and the containers' addresses there.
+    /// The other nodes and their containers' addresses.
     pub others: OtherNodes,
 }
 
-/// Orders tables: those of a later epoch, or of the same one and a higher index, replace others.
+/// The version of a set of tables, ordered by epoch and then by index.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Revision {
-    /// Raised when the cluster was recovered or restored.
+    /// Incremented when the cluster is recovered or restored.
     pub epoch: u64,
-    /// Raised by every change.
+    /// Increases with every change.
     pub index: u64,
 }
 
-/// What is the node's own.
+/// Network settings specific to one node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodeNet {
-    /// The ranges that subnets come from. Only the subnets of this node's networks are routed to the router.
+    /// The pools from which subnets are allocated. Only the subnets of this node's networks are routed to the
+    /// router.
     pub pools: Vec<Prefix>,
-    /// The host's own addresses towards containers; in no network's subnet.
+    /// The host's addresses as containers see them. They are outside every network's subnet.
     pub host: Addresses,
-    /// The router's, as the source of a connection that a container makes to itself through a VIP.
+    /// The router's addresses, used as the source of hairpin connections (a container reaching itself through
+    /// a VIP).
     pub router: Addresses,
-    /// The longest packet on links of containers; none: what the host's default route takes.
+    /// The MTU of container links. `None` uses the MTU of the host's default route.
     pub mtu: Option<u32>,
-    /// Ports of the host itself that containers may reach.
+    /// Host ports that containers may connect to.
     pub open_host_ports: BTreeSet<(Protocol, u16)>,
 }
 
 /// A network.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Network {
-    /// Its ranges, no other network's.
+    /// Its subnets, which overlap no other network's.
     pub subnets: Vec<Prefix>,
-    /// Whether it has no way out. Published ports still come in.
+    /// Whether egress is blocked. Published ports still work.
     pub internal: bool,
-    /// Whether its members reach each other.
-    pub meet: bool,
-    /// Whether they reach only those on their own node.
+    /// Whether members may connect to each other (inter-container communication).
+    pub icc: bool,
+    /// Whether members reach only members on the same node.
     pub local: bool,
-    /// Whether what they send to other nodes is encrypted.
+    /// Whether traffic between nodes is encrypted.
     pub encrypted: bool,
 }
 
-/// Interchangeable backends in one network, under names and mostly one address.
+/// A set of interchangeable backends in one network, with DNS names and usually a VIP.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Group {
     /// The network.
     pub network: NetworkId,
-    /// The addresses under which connections are spread; none: by names only.
+    /// The load-balanced addresses. Empty if the group is reachable by DNS only.
     pub vip: Addresses,
-    /// Who gets new connections.
+    /// Backends that receive new connections.
     pub backends: BTreeSet<IpAddr>,
-    /// Who gets none, and keeps those that it has.
+    /// Backends that keep existing connections but receive no new ones.
     pub draining: BTreeSet<IpAddr>,
-    /// What is answered to members of the network and to nobody else: names and their addresses, of which a name may
-    /// have none. Addresses of the same name in several groups of the network are joined.
+    /// DNS records, visible only to members of the network. A name may have no addresses. Records of the same
+    /// name in several groups of the network are merged.
     pub records: BTreeMap<Name, Vec<IpAddr>>,
 }
 
-/// What has ports.
+/// A transport protocol.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Protocol {
@@ -113,38 +116,40 @@ pub enum Protocol {
     Sctp,
 }
 
-/// A port of the host that leads to backends.
+/// Identifies a published port on the host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct PortKey {
-    /// Of which protocol.
+    /// The transport protocol.
     pub protocol: Protocol,
-    /// One address of the host's; none: all of them.
+    /// The host address. `None` means all addresses.
     pub address: Option<IpAddr>,
-    /// The port.
+    /// The port number.
     pub port: u16,
 }
 
-/// What a port of the host leads to.
+/// The target of a published port.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Published {
-    /// The address under which connections are spread in the router; none: they go straight to the one backend.
+    /// The addresses at which the router balances connections. If empty, connections go directly to the only
+    /// backend.
     pub vip: Addresses,
-    /// Who gets new connections, and on which port.
+    /// Backends that receive new connections, with their target ports.
     pub backends: BTreeSet<SocketAddr>,
-    /// Who gets none, and keeps those that it has.
+    /// Backends that keep existing connections but receive no new ones.
     pub draining: BTreeSet<SocketAddr>,
 }
 
-/// A container's place in networks.
+/// A container's network attachments.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Endpoint {
-    /// Its id.
+    /// The endpoint's id.
     pub id: EndpointId,
-    /// Its network namespace: `/proc/PID/ns/net` of a process in it, or a file that it is mounted on.
+    /// The network namespace: `/proc/PID/ns/net` of a process in it, or a file that it is bind-mounted on.
     pub namespace: PathBuf,
-    /// Its links, in this order: `eth0`, `eth1`, … The first with an address of a family has that family's default route.
+    /// The links, in the order `eth0`, `eth1`, … The first one with an address of a family gets that family's
+    /// default route.
     pub attachments: Vec<Attachment>,
-    /// How it resolves names.
+    /// The DNS configuration.
     pub resolver: ResolverSpec,
 }
 
@@ -153,16 +158,16 @@ pub struct Endpoint {
 pub struct Attachment {
     /// The network.
     pub network: NetworkId,
-    /// The endpoint's addresses in it.
+    /// The endpoint's addresses in the network.
     pub addresses: Addresses,
-    /// The address of the link itself; none: one that is made of the first of the others.
+    /// The MAC address. `None` derives one from the first IP address.
     pub mac: Option<Mac>,
-    /// The link of the host that it is on; none: it leads to the node's router.
-    pub wire: Option<Wire>,
+    /// Set for a macvlan or ipvlan link. `None` connects the link to the node's router.
+    pub wire: Option<Subinterface>,
 }
 
 impl Endpoint {
-    /// Its links that lead to the node's router.
+    /// Returns the attachments that connect to the node's router.
     pub(crate) fn routed(&self) -> impl Iterator<Item = &Attachment> {
         self.attachments
             .iter()
@@ -170,25 +175,26 @@ impl Endpoint {
     }
 }
 
-/// How an endpoint resolves names. Search domains and options are its resolv.conf's own. One that has internal networks
-/// only gets no answer from outside.
+/// An endpoint's DNS configuration. Search domains and options are left to its resolv.conf. Queries from an
+/// endpoint that has only internal networks are not forwarded.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ResolverSpec {
-    /// Asked instead of the host's resolvers, from the host's namespace, in this order.
+    /// Upstream servers to use instead of the host's resolvers, in order. They are queried from the host's
+    /// namespace.
     pub servers: Vec<IpAddr>,
-    /// Where names are looked up before the endpoint's own networks, in this order. No network needs to have these ids:
-    /// groups that have records and no addresses of their own give them a meaning.
+    /// Networks to search before the endpoint's own, in order. The ids need not belong to real networks:
+    /// groups with records but no addresses of their own can refer to them.
     pub first: Vec<NetworkId>,
     /// Like `first`, but searched after the endpoint's own networks.
     #[serde(default)]
     pub last: Vec<NetworkId>,
-    /// Names of its own for others: what is asked for is answered as the one that it stands for.
+    /// Aliases local to this endpoint. A query for a key is answered with the records of its value.
     #[serde(default)]
     pub links: BTreeMap<Name, Name>,
 }
 
 impl Default for NodeNet {
-    /// Addresses that are free on any host: link-local ones, which nothing routes.
+    /// Uses link-local addresses, which are not routed and are therefore free on any host.
     fn default() -> Self {
         Self {
             pools: Vec::new(),
@@ -207,10 +213,10 @@ impl Default for NodeNet {
 }
 
 impl Protocol {
-    /// Those whose published ports are served on the loopback device too.
-    pub const SERVED: [Self; 2] = [Self::Tcp, Self::Udp];
+    /// The protocols whose published ports are also served on the loopback device.
+    pub const PROXIED: [Self; 2] = [Self::Tcp, Self::Udp];
 
-    /// `IPPROTO_TCP` and its like.
+    /// Returns the IP protocol number, such as `IPPROTO_TCP`.
     pub(crate) const fn number(self) -> u8 {
         match self {
             Self::Tcp => 6,
@@ -221,14 +227,14 @@ impl Protocol {
 }
 
 impl Group {
-    fn has(&self, addresses: &BTreeSet<IpAddr>) -> bool {
+    fn contains_any(&self, addresses: &BTreeSet<IpAddr>) -> bool {
         let records = self.records.values().flatten();
         let mut all = self.backends.iter().chain(&self.draining).chain(records);
         all.any(|address| addresses.contains(address))
     }
 
-    /// Takes addresses out; a name that then has none stays, and is answered with none.
-    fn drop_all(&mut self, addresses: &BTreeSet<IpAddr>) {
+    /// Removes addresses. A name that loses all of its addresses is kept and gets an empty response.
+    fn remove_all(&mut self, addresses: &BTreeSet<IpAddr>) {
         self.backends.retain(|address| !addresses.contains(address));
         self.draining.retain(|address| !addresses.contains(address));
         for answers in self.records.values_mut() {
@@ -252,24 +258,28 @@ impl std::fmt::Display for PortKey {
 }
 
 impl Tables {
-    /// Without these addresses as backends or answers: they are known here to be dead before the cluster says so.
-    /// What does not have them is shared with the original.
+    /// Returns a copy with the `dead` addresses removed from backends and records. Used when this node
+    /// detects a failure before the cluster does. Unaffected groups and ports are shared with the original.
     #[must_use]
     pub fn without(&self, dead: &BTreeSet<IpAddr>) -> Self {
-        let mut left = self.clone();
-        for group in left.groups.values_mut().filter(|group| group.has(dead)) {
-            Arc::make_mut(group).drop_all(dead);
+        let mut filtered = self.clone();
+        for group in filtered
+            .groups
+            .values_mut()
+            .filter(|group| group.contains_any(dead))
+        {
+            Arc::make_mut(group).remove_all(dead);
         }
         let has = |port: &Published| {
             let mut all = port.backends.iter().chain(&port.draining);
             all.any(|backend| dead.contains(&backend.ip()))
         };
-        for port in left.ports.values_mut().filter(|port| has(port)) {
+        for port in filtered.ports.values_mut().filter(|port| has(port)) {
             let port = Arc::make_mut(port);
             port.backends.retain(|backend| !dead.contains(&backend.ip()));
             port.draining.retain(|backend| !dead.contains(&backend.ip()));
         }
-        left
+        filtered
     }
 
     /// Returns the subnets of the networks that this node knows.
@@ -279,7 +289,7 @@ impl Tables {
             .flat_map(|network| network.subnets.iter().copied())
     }
 
-    /// Whether a backend has this address, with or without new connections.
+    /// Returns whether an active or draining backend has this address.
     pub(crate) fn has_backend(&self, address: IpAddr) -> bool {
         let in_port = |ports: &BTreeSet<SocketAddr>| ports.iter().any(|port| port.ip() == address);
         self.groups
@@ -291,7 +301,7 @@ impl Tables {
                 .any(|p| in_port(&p.backends) || in_port(&p.draining))
     }
 
-    /// Whether an address belongs to an encrypted network that this node knows.
+    /// Returns whether an address belongs to a known encrypted network.
     pub(crate) fn is_encrypted(&self, address: IpAddr) -> bool {
         let mut networks = self.networks.values().filter(|network| network.encrypted);
         networks.any(|network| network.subnets.iter().any(|subnet| subnet.contains(address)))
@@ -300,12 +310,12 @@ impl Tables {
     /// Returns the network of an address, if its members reach each other across nodes.
     pub(crate) fn shared_network(&self, address: IpAddr) -> Option<&Network> {
         self.network_of(address)
-            .filter(|network| network.meet && !network.local)
+            .filter(|network| network.icc && !network.local)
     }
 
     /// Returns whether other nodes may have been sending connections to an address of this node.
     pub(crate) fn is_reached_from_other_nodes(&self, address: IpAddr) -> bool {
-        let is_isolated = |network: &Network| !network.meet || network.local;
+        let is_isolated = |network: &Network| !network.icc || network.local;
         let published = self
             .ports
             .values()
@@ -319,8 +329,8 @@ impl Tables {
         networks.find(|network| network.subnets.iter().any(|subnet| subnet.contains(address)))
     }
 
-    /// Whether new connections may be given to this address.
-    pub(crate) fn leads_to(&self, address: IpAddr) -> bool {
+    /// Returns whether this address may receive new connections.
+    pub(crate) fn is_active_backend(&self, address: IpAddr) -> bool {
         let mut ports = self.ports.values().flat_map(|port| &port.backends);
         self.groups
             .values()
@@ -328,7 +338,7 @@ impl Tables {
             || ports.any(|backend| backend.ip() == address)
     }
 
-    /// The addresses of backends that get no new connections and are to keep those that they have.
+    /// Returns the addresses of all draining backends.
     pub(crate) fn draining(&self) -> BTreeSet<IpAddr> {
         let groups = self
             .groups
@@ -342,9 +352,9 @@ impl Tables {
     }
 }
 
-/// The gateway of every container's default route: the router's end of its link has this address for it alone.
+/// The default gateway of every container. The router's end of each container link has this address.
 pub(crate) const GATEWAY_V4: Ipv4Addr = Ipv4Addr::new(169, 254, 1, 1);
-/// The same for IPv6.
+/// The IPv6 equivalent of [`GATEWAY_V4`].
 pub(crate) const GATEWAY_V6: Ipv6Addr = Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 1);
 
 #[cfg(test)]
@@ -355,7 +365,7 @@ mod tests {
     use std::sync::Arc;
 
     #[test]
-    fn the_dead_are_taken_out_everywhere_and_nothing_else_is_touched() {
+    fn without_removes_only_dead_addresses() {
         let ip = |text: &str| text.parse::<IpAddr>().unwrap();
         let (dead, alive) = (ip("10.0.0.2"), ip("10.0.0.3"));
         let group = |addresses: &[IpAddr]| Group {

@@ -1,19 +1,19 @@
-//! The loop that makes the kernel what is desired, and keeps it so.
+//! The reconciliation loop that keeps the kernel in the desired state.
 //!
-//! A thread of its own, since it enters other namespaces: one closed enum of inputs, each worked off in turn. Asked
-//! for a change, it plans from what it believes and carries that out; told by the kernel that somebody else changed
-//! something, or when the kernel refuses, it looks again and plans from what it sees.
+//! It runs on its own thread because it enters other namespaces, and handles one command at a time. For a
+//! requested change, it plans against its cached view of the kernel and executes the plan. If the kernel
+//! reports an external change or rejects a request, it reads the kernel's state again and replans.
 
-mod absence;
 mod background;
 mod fast_path;
-mod forget;
+mod flush;
 mod handshakes;
 mod kernel;
 mod keys;
 mod mesh;
+mod observe;
+mod offline;
 mod purge;
-mod sight;
 mod status;
 mod thread;
 mod verify;
@@ -23,151 +23,151 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-pub(crate) use absence::take_out;
 pub(crate) use handshakes::await_handshakes;
+pub(crate) use offline::remove_backends;
 pub(crate) use purge::purge;
 pub use status::{HostRoute, MeshStatus, NamesState, NetStatus, Problem};
-pub(crate) use status::{REASON_MOST, line};
+pub(crate) use status::{MAX_REASON_LEN, sanitize_line};
 pub(crate) use thread::{Command, EngineThread};
 pub use verify::Findings;
 
 use self::fast_path::FastPath;
-use self::forget::{Forgetter, Work};
-use self::kernel::{ChangeError, Home, Kernel};
-use self::keys::KeyChanges;
-use self::mesh::MeshView;
-use self::sight::Look;
+use self::flush::{ConntrackFlusher, FlushRequest};
+use self::kernel::{ChangeError, Kernel, NamespaceRef};
+use self::keys::KeyRotation;
+use self::mesh::MeshMonitor;
+use self::observe::Selection;
 use self::watch::Watch;
 use crate::desired::{Desired, Endpoint, EndpointId, Revision, Tables, Tag};
 use crate::namespace::Namespace;
 use crate::observed::{Observed, Side};
 use crate::plan::{Change, Scope, plan};
-use crate::wireguard::End;
+use crate::wireguard::MeshConfig;
 
-/// What several changes in a row are waited for before looking, so that one look sees them all.
-const SETTLE: Duration = Duration::from_millis(10);
-/// While somebody undoes our work again and again.
-const FIGHT: Duration = Duration::from_secs(1);
-/// So many repairs within [`FIGHT_WINDOW`] are a fight.
-const FIGHT_REPAIRS: usize = 5;
-const FIGHT_WINDOW: Duration = Duration::from_secs(10);
-/// After a failure that three attempts did not mend.
-const RETRY: Duration = Duration::from_secs(1);
-/// Looks and plans in a row: one that finds something to do, one that finds nothing, and one more for what changed
-/// meanwhile.
-const ATTEMPTS: usize = 4;
-/// Nobody tells when a firewall of `iptables-legacy` changes.
-const LEGACY: Duration = Duration::from_secs(2);
-/// A link goes with its namespace within milliseconds; one that is there after this long stays for another reason.
-const STRAY: Duration = Duration::from_secs(30);
+/// Delay between a notification and the repair, so that one read covers a burst of changes.
+const DEBOUNCE: Duration = Duration::from_millis(10);
+/// Delay before a repair while another program keeps undoing our changes.
+const REPAIR_BACKOFF: Duration = Duration::from_secs(1);
+/// Number of repairs within [`BACKOFF_WINDOW`] that triggers [`REPAIR_BACKOFF`].
+const BACKOFF_THRESHOLD: usize = 5;
+const BACKOFF_WINDOW: Duration = Duration::from_secs(10);
+/// Delay before retrying a reconciliation that failed or did not converge.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// Maximum number of consecutive observe-and-plan passes. Convergence takes one pass that makes changes and
+/// one that finds none; the rest allow for concurrent changes.
+const MAX_PASSES: usize = 4;
+/// `iptables-legacy` sends no change notifications, so it is polled.
+const LEGACY_POLL_INTERVAL: Duration = Duration::from_secs(2);
+/// Delay before removing leftover links. A link normally disappears within milliseconds of its namespace.
+const SWEEP_DELAY: Duration = Duration::from_secs(30);
 
-/// The kernel does not do what is desired.
+/// An error from configuring the kernel.
 #[derive(Debug, Clone, thiserror::Error)]
 #[error("{0}")]
 pub struct KernelError(String);
 
-/// Tables could not be put in force.
+/// An error from applying network tables.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum ApplyError {
-    /// They are older than those in force.
-    #[error("tables of revision {given:?} are older than those in force, of {in_force:?}")]
+    /// The tables are older than the applied ones.
+    #[error("network tables of revision {given:?} are older than the applied revision {applied:?}")]
     Stale {
-        /// Theirs.
+        /// The revision of the rejected tables.
         given: Revision,
-        /// The one in force.
-        in_force: Revision,
+        /// The applied revision.
+        applied: Revision,
     },
-    /// The kernel refused; it is tried again.
-    #[error("put tables in force: {0}")]
+    /// The kernel rejected a change. The engine retries.
+    #[error("apply network tables: {0}")]
     Kernel(KernelError),
-    /// The kernel has them and `shoal-net` does not; it gets them when it is back.
-    #[error("answer names from new tables: {why}")]
+    /// The tables are applied in the kernel but not in `shoal-net`, which receives them when it is back.
+    #[error("send network tables to shoal-net: {reason}")]
     Names {
-        /// Why not.
-        why: String,
+        /// The cause.
+        reason: String,
     },
     /// The engine was closed.
     #[error("the node's network is closed")]
     Closed,
 }
 
-/// An endpoint could not be attached.
+/// An error from attaching an endpoint.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum AttachError {
-    /// There is no such namespace.
-    #[error("endpoint {id}: its network namespace is not there: {why}")]
+    /// The network namespace does not exist.
+    #[error("endpoint {id}: its network namespace is not there: {reason}")]
     Gone {
         /// The endpoint.
         id: EndpointId,
-        /// The reason.
-        why: String,
+        /// The cause.
+        reason: String,
     },
-    /// The kernel refused.
-    #[error("attach endpoint {id}: {why}")]
+    /// The kernel rejected a change.
+    #[error("attach endpoint {id}: {reason}")]
     Kernel {
         /// The endpoint.
         id: EndpointId,
-        /// The reason.
-        why: KernelError,
+        /// The cause.
+        reason: KernelError,
     },
-    /// It has its links and no names.
-    #[error("names for endpoint {id}: {why}")]
+    /// The links were created, but DNS could not be set up.
+    #[error("set up DNS for endpoint {id}: {reason}")]
     Names {
         /// The endpoint.
         id: EndpointId,
-        /// The reason.
-        why: String,
+        /// The cause.
+        reason: String,
     },
     /// The engine was closed.
     #[error("the node's network is closed")]
     Closed,
 }
 
-/// What the loop keeps.
+/// The state of the reconciliation loop.
 #[derive(Debug)]
 pub(crate) struct Engine {
     kernel: Kernel,
     fast_path: FastPath,
-    forgetter: Forgetter,
+    flusher: ConntrackFlusher,
     watch: Watch,
     desired: Desired,
-    /// What the kernel has, as far as this loop knows.
+    /// The cached view of the kernel's state.
     observed: Observed,
     status: NetStatus,
-    /// Endpoints that were not there when this network was opened, and why.
-    unfound: BTreeMap<EndpointId, String>,
-    /// Endpoints to which the kernel refuses what they shall have, and why: a container may have put something in the
-    /// way, and nobody else is to suffer from that.
-    refused: BTreeMap<EndpointId, String>,
-    /// When it is tried again for those.
-    refused_at: Option<Instant>,
-    /// Why the network is not as it should be, and for how many rounds.
+    /// Endpoints whose namespace was not found when the network was opened, with the reason.
+    missing: BTreeMap<EndpointId, String>,
+    /// Endpoints whose configuration the kernel rejected, with the reason. A container can cause this in its
+    /// own namespace, so it must not affect other endpoints.
+    rejected: BTreeMap<EndpointId, String>,
+    /// Next retry of the rejected endpoints or of a failed mesh change.
+    retry_at: Option<Instant>,
+    /// The last reconciliation error and the number of consecutive failed rounds.
     failure: Option<(String, u32)>,
-    /// How the encrypted mesh is.
-    mesh: MeshView,
-    keys: KeyChanges,
-    /// What to look at, and when.
-    look: Look,
-    look_at: Option<Instant>,
-    /// When links that stayed behind are removed.
+    /// The state of the encrypted mesh.
+    mesh: MeshMonitor,
+    keys: KeyRotation,
+    /// The parts of the kernel's state to read at `observe_at`.
+    pending: Selection,
+    observe_at: Option<Instant>,
+    /// Next removal of leftover links.
     sweep_at: Option<Instant>,
-    /// When it is looked what `iptables-legacy` does.
-    legacy_at: Instant,
-    /// When repairs were made, of late.
+    /// Next poll of `iptables-legacy`.
+    legacy_poll_at: Instant,
+    /// The times of recent repairs.
     repairs: Vec<Instant>,
 }
 
 impl Engine {
-    /// Takes over what the kernel has of this tag and makes it what is desired.
+    /// Adopts the kernel objects that carry this tag and reconciles them with `desired`.
     pub(crate) fn open(
         tag: Tag,
         router: &Namespace,
-        mesh: Option<End>,
+        mesh: Option<MeshConfig>,
         desired: Desired,
     ) -> Result<Self, KernelError> {
         let kernel = Kernel::open(tag, router, mesh)?;
         let watch = Watch::open(&kernel)?;
-        let forgetter = Forgetter::start(&kernel.host.namespace, &kernel.router.namespace)?;
+        let flusher = ConntrackFlusher::start(&kernel.host.namespace, &kernel.router.namespace)?;
         let fast_path = FastPath::start(&kernel.router.namespace)?;
         let observed = Observed {
             timeout_policies: kernel.timeout_policies,
@@ -176,64 +176,66 @@ impl Engine {
         let mut engine = Self {
             kernel,
             fast_path,
-            forgetter,
+            flusher,
             watch,
             desired: Desired::default(),
             observed,
             status: NetStatus::default(),
-            unfound: BTreeMap::new(),
-            refused: BTreeMap::new(),
-            refused_at: None,
+            missing: BTreeMap::new(),
+            rejected: BTreeMap::new(),
+            retry_at: None,
             failure: None,
-            mesh: MeshView::default(),
-            keys: KeyChanges::default(),
-            look: Look::default(),
-            look_at: None,
+            mesh: MeshMonitor::default(),
+            keys: KeyRotation::default(),
+            pending: Selection::default(),
+            observe_at: None,
             sweep_at: None,
-            legacy_at: Instant::now() + LEGACY,
+            legacy_poll_at: Instant::now() + LEGACY_POLL_INTERVAL,
             repairs: Vec::new(),
         };
         let endpoints = desired.endpoints.values().cloned().collect::<Vec<_>>();
         for endpoint in endpoints {
-            if let Err(why) = engine.find(&endpoint) {
-                engine.unfound.insert(endpoint.id.clone(), why.to_string());
+            if let Err(reason) = engine.resolve_namespace(&endpoint) {
+                engine.missing.insert(endpoint.id.clone(), reason.to_string());
             }
         }
         engine.desired = Desired {
-            tables: engine.keys.take(desired.tables, Instant::now()),
+            tables: engine.keys.update(desired.tables, Instant::now()),
             ..desired
         };
         let everything = Scope {
             sweep: true,
             ..Scope::whole()
         };
-        engine.settle(&Look::all(), &everything)?;
+        engine.reconcile(&Selection::all(), &everything)?;
         engine.update_fast_path();
         Ok(engine)
     }
 
-    /// New tables; what did not change costs nothing.
+    /// Applies new tables. Only the differences are planned.
     pub(crate) fn apply(&mut self, tables: Arc<Tables>) -> Result<(), ApplyError> {
-        let in_force = self.desired.tables.revision;
-        if tables.revision < in_force {
+        let applied = self.desired.tables.revision;
+        if tables.revision < applied {
             let given = tables.revision;
-            return Err(ApplyError::Stale { given, in_force });
+            return Err(ApplyError::Stale { given, applied });
         }
         let new = Desired {
-            tables: self.keys.take(tables, Instant::now()),
+            tables: self.keys.update(tables, Instant::now()),
             endpoints: self.desired.endpoints.clone(),
         };
-        self.become_(new).map_err(ApplyError::Kernel)
+        self.set_desired(new).map_err(ApplyError::Kernel)
     }
 
-    /// Adds endpoints, or replaces those of the same ids; says which could not be attached. All of them together cost one
-    /// look and one plan. If the kernel refuses those, each is tried alone, since one may be the reason.
+    /// Adds or replaces endpoints and returns those that could not be attached.
+    ///
+    /// The whole batch takes one read and one plan. If the kernel rejects the batch, each endpoint is retried
+    /// alone, because a single one may be the cause.
     pub(crate) fn attach(&mut self, endpoints: Vec<Endpoint>) -> BTreeMap<EndpointId, AttachError> {
         let endpoints: Vec<_> = endpoints.into_iter().map(Arc::new).collect();
         match self.try_to_attach(&endpoints) {
             Ok(failures) => return failures,
-            Err(why) if endpoints.len() > 1 => {
-                tracing::debug!(%why, "endpoints cannot be attached together; trying each alone");
+            Err(reason) if endpoints.len() > 1 => {
+                tracing::debug!(%reason, "cannot attach endpoints as a batch; retrying individually");
             }
             Err(_) => {}
         }
@@ -242,26 +244,30 @@ impl Engine {
             let id = endpoint.id.clone();
             match self.try_to_attach(std::slice::from_ref(endpoint)) {
                 Ok(failure) => failures.extend(failure),
-                Err(why) => drop(failures.insert(id.clone(), AttachError::Kernel { id, why })),
+                Err(reason) => drop(failures.insert(id.clone(), AttachError::Kernel { id, reason })),
             }
         }
         failures
     }
 
-    /// What fails is undone, all of it if the kernel refuses a change that is no endpoint's own.
+    /// Attaches endpoints and rolls back those that fail. Rolls back all of them if the kernel rejects a
+    /// change that belongs to no single endpoint.
     fn try_to_attach(
         &mut self,
         endpoints: &[Arc<Endpoint>],
     ) -> Result<BTreeMap<EndpointId, AttachError>, KernelError> {
         let mut failures = BTreeMap::new();
-        let gone = |id: &EndpointId, why: String| AttachError::Gone { id: id.clone(), why };
+        let gone = |id: &EndpointId, reason: String| AttachError::Gone {
+            id: id.clone(),
+            reason,
+        };
         let mut new = self.desired.clone();
         let mut before = BTreeMap::new();
         for endpoint in endpoints {
             let id = &endpoint.id;
             before.insert(id.clone(), self.desired.endpoints.get(id).cloned());
-            if let Err(why) = self.find(endpoint) {
-                failures.insert(id.clone(), gone(id, why.to_string()));
+            if let Err(reason) = self.resolve_namespace(endpoint) {
+                failures.insert(id.clone(), gone(id, reason.to_string()));
             } else {
                 new.endpoints.insert(id.clone(), Arc::clone(endpoint));
             }
@@ -274,51 +280,55 @@ impl Engine {
         let attached = if found.is_empty() {
             Ok(())
         } else {
-            self.look_and_become(found.clone(), new)
+            self.observe_and_set_desired(found.clone(), new)
         };
         if attached.is_ok() {
             for id in found {
-                if let Some(why) = self.refused.get(&id) {
-                    let why = KernelError(why.clone());
-                    failures.insert(id.clone(), AttachError::Kernel { id, why });
+                if let Some(reason) = self.rejected.get(&id) {
+                    let reason = KernelError(reason.clone());
+                    failures.insert(id.clone(), AttachError::Kernel { id, reason });
                 } else if !self.observed.endpoints.contains_key(&id) {
-                    failures.insert(id.clone(), gone(&id, "it ended meanwhile".to_owned()));
+                    failures.insert(id.clone(), gone(&id, "the container has exited".to_owned()));
                 }
             }
             before.retain(|id, _| failures.contains_key(id));
         }
-        self.undo(before);
+        self.roll_back(before);
         attached.map(|()| failures)
     }
 
-    fn look_and_become(&mut self, endpoints: BTreeSet<EndpointId>, new: Desired) -> Result<(), KernelError> {
-        let look = Look {
+    fn observe_and_set_desired(
+        &mut self,
+        endpoints: BTreeSet<EndpointId>,
+        new: Desired,
+    ) -> Result<(), KernelError> {
+        let selection = Selection {
             endpoints,
-            ..Look::default()
+            ..Selection::default()
         };
-        self.kernel.look(&look, &mut self.observed)?;
-        self.become_(new)
+        self.kernel.observe(&selection, &mut self.observed)?;
+        self.set_desired(new)
     }
 
-    /// After endpoints could not be attached: as if nobody had asked for them.
-    fn undo(&mut self, before: BTreeMap<EndpointId, Option<Arc<Endpoint>>>) {
+    /// Restores the previous state of endpoints that could not be attached.
+    fn roll_back(&mut self, before: BTreeMap<EndpointId, Option<Arc<Endpoint>>>) {
         if before.is_empty() {
             return;
         }
         let mut new = self.desired.clone();
         for (id, before) in before {
-            if let Some(before) = before.filter(|before| self.find(before).is_ok()) {
+            if let Some(before) = before.filter(|before| self.resolve_namespace(before).is_ok()) {
                 new.endpoints.insert(id, before);
             } else {
                 self.release(&id, &mut new);
             }
         }
-        if let Err(error) = self.become_(new) {
-            tracing::warn!(%error, "what endpoints that could not be attached left is not gone yet; looking again");
+        if let Err(error) = self.set_desired(new) {
+            tracing::warn!(%error, "cannot roll back endpoints that failed to attach; retrying");
         }
     }
 
-    /// Endpoints are no more: their links go with their namespaces.
+    /// Removes endpoints from the desired state. Their links disappear with their namespaces.
     pub(crate) fn detach(&mut self, ids: &[EndpointId]) -> Result<(), KernelError> {
         let mut new = self.desired.clone();
         for id in ids {
@@ -327,240 +337,246 @@ impl Engine {
         if new.endpoints.len() == self.desired.endpoints.len() {
             return Ok(());
         }
-        self.become_(new)
+        self.set_desired(new)
     }
 
-    /// Leaves an endpoint out of what is known and desired.
+    /// Removes an endpoint from the cached state and from `new`.
     fn release(&mut self, id: &EndpointId, new: &mut Desired) {
         self.kernel.endpoints.remove(id);
         self.observed.endpoints.remove(id);
-        self.unfound.remove(id);
-        self.refused.remove(id);
+        self.missing.remove(id);
+        self.rejected.remove(id);
         if new.endpoints.remove(id).is_some() {
-            self.sweep_at.get_or_insert_with(|| Instant::now() + STRAY);
+            self.sweep_at.get_or_insert_with(|| Instant::now() + SWEEP_DELAY);
         }
     }
 
-    /// Notes which namespace an endpoint's path stands for now.
-    fn find(&mut self, endpoint: &Endpoint) -> Result<(), crate::namespace::NamespaceError> {
+    /// Records the namespace that the endpoint's path currently refers to.
+    fn resolve_namespace(&mut self, endpoint: &Endpoint) -> Result<(), crate::namespace::NamespaceError> {
         let namespace = Namespace::open(&endpoint.namespace)?;
-        let home = Home {
+        let namespace_ref = NamespaceRef {
             path: endpoint.namespace.clone(),
             id: namespace.id(),
         };
-        self.kernel.endpoints.insert(endpoint.id.clone(), home);
-        self.unfound.remove(&endpoint.id);
+        self.kernel.endpoints.insert(endpoint.id.clone(), namespace_ref);
+        self.missing.remove(&endpoint.id);
         Ok(())
     }
 
-    fn become_(&mut self, new: Desired) -> Result<(), KernelError> {
+    fn set_desired(&mut self, new: Desired) -> Result<(), KernelError> {
         let scope = Scope::between(&self.desired, &new);
         self.desired = new;
         if scope.nodes {
-            // The device may be new as well, and nobody tells that it answers.
-            self.mesh.look_at = Some(Instant::now());
+            // The device may be new too, and there is no notification when it becomes ready.
+            self.mesh.poll_at = Some(Instant::now());
         }
         let changes = plan(&self.kernel.tag, &self.desired, &self.observed, &scope);
-        let carried_out = self.carry_out(&changes, &scope);
-        if let Err(error) = &carried_out {
-            tracing::debug!(%error, "the kernel is not as believed; looking again");
+        let executed = self.execute(&changes, &scope);
+        if let Err(error) = &executed {
+            tracing::debug!(%error, "cached kernel state is out of date; reading it again");
         }
-        if carried_out.is_err() || scope.endpoints.iter().any(|id| self.refused.contains_key(id)) {
-            self.settle(&Look::all(), &Scope::whole())?;
+        if executed.is_err() || scope.endpoints.iter().any(|id| self.rejected.contains_key(id)) {
+            self.reconcile(&Selection::all(), &Scope::whole())?;
         }
         self.status.revision = self.desired.tables.revision;
         self.update_status();
         Ok(())
     }
 
-    /// Carries out a plan, and keeps the belief with it; says how many changes were made. One that is refused to an
-    /// endpoint ends what is done for that one, and nothing else.
-    fn carry_out(&mut self, changes: &[Change], scope: &Scope) -> Result<usize, KernelError> {
-        self.refused.retain(|id, _| !scope.has_endpoint(id));
+    /// Executes a plan, updates the cached state and returns the number of changes made. If a change for one
+    /// endpoint is rejected, only that endpoint's remaining changes are skipped.
+    fn execute(&mut self, changes: &[Change], scope: &Scope) -> Result<usize, KernelError> {
+        self.rejected.retain(|id, _| !scope.has_endpoint(id));
         if scope.whole || scope.nodes {
             self.mesh.failure = None;
         }
-        let mut made = 0;
-        let mut unmade = BTreeSet::new();
-        for (place, change) in changes.iter().enumerate() {
+        let mut applied_count = 0;
+        let mut failed_links = BTreeSet::new();
+        for (index, change) in changes.iter().enumerate() {
             let endpoint = change.endpoint();
-            if endpoint.is_some_and(|id| self.refused.contains_key(id)) || change.is_about(&unmade) {
+            if endpoint.is_some_and(|id| self.rejected.contains_key(id))
+                || change.needs_any_link(&failed_links)
+            {
                 continue;
             }
-            match (self.make(change), endpoint) {
-                (Ok(()), _) => made += 1,
+            match (self.execute_change(change), endpoint) {
+                (Ok(()), _) => applied_count += 1,
                 (Err(error), Some(id)) => {
-                    unmade.extend(change.new_links_of_the_router());
-                    self.note_refused(id, error.to_string());
+                    failed_links.extend(change.new_router_links());
+                    self.record_rejection(id, error.to_string());
                 }
-                (Err(error), None) if change.is_of_mesh(self.link_of_mesh()) => {
-                    unmade.extend(change.new_links_of_the_router());
-                    self.note_mesh_failure(error.to_string());
+                (Err(error), None) if change.is_mesh_only(self.mesh_link_index()) => {
+                    failed_links.extend(change.new_router_links());
+                    self.record_mesh_failure(error.to_string());
                 }
                 (Err(error), None) => {
-                    // It follows from what was changed before this, and so from no plan to come.
-                    let later = changes.iter().skip(place + 1);
-                    later.for_each(|change| self.forget(change));
+                    // Queue the remaining conntrack flushes now. They follow from changes already made, so a
+                    // later plan would not contain them.
+                    let later = changes.iter().skip(index + 1);
+                    later.for_each(|change| self.queue_flush(change));
                     return Err(error);
                 }
             }
         }
-        let links = changes.iter().flat_map(Change::new_links_of_the_router);
+        let links = changes.iter().flat_map(Change::new_router_links);
         self.kernel.wait_for_carrier(links.collect())?;
-        if made > 0 {
+        if applied_count > 0 {
             self.update_fast_path();
         }
-        Ok(made)
+        Ok(applied_count)
     }
 
     fn update_fast_path(&self) {
-        self.fast_path
-            .update(fast_path::Config::of(&self.desired, &self.observed.router));
+        self.fast_path.update(fast_path::Config::from_state(
+            &self.desired,
+            &self.observed.router,
+        ));
     }
 
-    fn make(&mut self, change: &Change) -> Result<(), KernelError> {
-        self.forget(change);
-        self.kernel.carry_out(change)?;
+    fn execute_change(&mut self, change: &Change) -> Result<(), KernelError> {
+        self.queue_flush(change);
+        self.kernel.execute(change)?;
         self.observed
             .apply(change)
             .map_err(|error| KernelError(error.to_string()))
     }
 
-    /// Has connections forgotten, if that is the change.
-    fn forget(&self, change: &Change) {
-        if let Change::Forget { addresses } = change {
-            self.forgetter.forget(Work {
+    /// Queues a conntrack flush if `change` asks for one.
+    fn queue_flush(&self, change: &Change) {
+        if let Change::FlushConntrack { addresses } = change {
+            self.flusher.flush(FlushRequest {
                 backends: addresses.clone(),
                 host: self.desired.tables.node.host.iter().collect(),
                 endpoints: self.desired.endpoints.clone(),
-                homes: self.kernel.endpoints.clone(),
+                namespaces: self.kernel.endpoints.clone(),
             });
         }
     }
 
-    fn note_refused(&mut self, id: &EndpointId, why: String) {
-        // Its end is heard of soon, and its links go with it.
+    fn record_rejection(&mut self, id: &EndpointId, reason: String) {
+        // Do not warn about an exited container: its exit is reported shortly, and its links disappear with
+        // it.
         let has_ended = matches!(self.kernel.namespace_of(id), Ok(None));
-        if !has_ended && self.status.lost.get(id) != Some(&why) {
-            tracing::warn!(%id, why, "the kernel refuses what an endpoint shall have; trying again");
+        if !has_ended && self.status.lost.get(id) != Some(&reason) {
+            tracing::warn!(%id, reason, "the kernel rejected an endpoint's configuration; retrying");
         }
-        self.refused.insert(id.clone(), why);
+        self.rejected.insert(id.clone(), reason);
     }
 
-    /// Looks, plans and acts until there is nothing left to do; says how many changes that took. What does not come
-    /// to an end, or fails, is tried again later.
-    fn settle(&mut self, look: &Look, scope: &Scope) -> Result<usize, KernelError> {
-        let mut made = 0;
-        let mut result = self.settle_once(look, scope);
-        for _ in 1..ATTEMPTS {
+    /// Observes, plans and executes until the plan is empty, and returns the number of changes made.
+    /// Schedules a retry if this fails or does not converge.
+    fn reconcile(&mut self, selection: &Selection, scope: &Scope) -> Result<usize, KernelError> {
+        let mut applied_count = 0;
+        let mut result = self.reconcile_once(selection, scope);
+        for _ in 1..MAX_PASSES {
             match result {
                 Ok(0) => break,
-                Ok(changes) => made += changes,
-                Err(error) => tracing::debug!(%error, "the kernel is not as seen; looking again"),
+                Ok(changes) => applied_count += changes,
+                Err(error) => tracing::debug!(%error, "reconciliation failed; reading kernel state again"),
             }
-            result = self.settle_once(&Look::all(), scope);
+            result = self.reconcile_once(&Selection::all(), scope);
         }
         if !matches!(result, Ok(0)) {
-            self.look = Look::all();
-            self.look_at = Some(Instant::now() + RETRY);
+            self.pending = Selection::all();
+            self.observe_at = Some(Instant::now() + RETRY_INTERVAL);
         }
         let failure = result.as_ref().err().map(ToString::to_string);
         if failure.is_some() || self.failure.is_some() {
             self.failure =
-                failure.map(|why| (why, self.failure.as_ref().map_or(0, |(_, rounds)| *rounds) + 1));
+                failure.map(|reason| (reason, self.failure.as_ref().map_or(0, |(_, rounds)| *rounds) + 1));
             self.update_status();
         }
-        let refused = !self.refused.is_empty() || self.mesh.failure.is_some();
-        self.refused_at = refused.then(|| Instant::now() + RETRY);
-        result.map(|changes| made + changes)
+        let rejected = !self.rejected.is_empty() || self.mesh.failure.is_some();
+        self.retry_at = rejected.then(|| Instant::now() + RETRY_INTERVAL);
+        result.map(|changes| applied_count + changes)
     }
 
-    fn settle_once(&mut self, look: &Look, scope: &Scope) -> Result<usize, KernelError> {
-        self.kernel.look(look, &mut self.observed)?;
+    fn reconcile_once(&mut self, selection: &Selection, scope: &Scope) -> Result<usize, KernelError> {
+        self.kernel.observe(selection, &mut self.observed)?;
         let changes = plan(&self.kernel.tag, &self.desired, &self.observed, scope);
-        let made = self.carry_out(&changes, scope)?;
+        let applied_count = self.execute(&changes, scope)?;
         if scope.whole {
             self.status.revision = self.desired.tables.revision;
         }
         self.update_status();
-        Ok(made)
+        Ok(applied_count)
     }
 
-    /// The kernel told of changes by others.
-    fn heard(&mut self, now: Instant) {
-        let (tag, look) = (&self.kernel.tag, &mut self.look);
-        if let Err(error) = self.watch.hear(tag, &self.desired, &self.observed, look) {
-            tracing::warn!(%error, "notifications of the kernel could not be read; looking at everything");
-            self.look.all = true;
+    /// Reads kernel notifications and schedules a repair if they report external changes.
+    fn handle_notifications(&mut self, now: Instant) {
+        let (tag, selection) = (&self.kernel.tag, &mut self.pending);
+        if let Err(error) = self.watch.drain(tag, &self.desired, &self.observed, selection) {
+            tracing::warn!(%error, "cannot read kernel notifications; reading the full state");
+            self.pending.all = true;
         }
-        if !self.look.is_empty() && (self.look_at.is_none() || self.look.urgent) {
+        if !self.pending.is_empty() && (self.observe_at.is_none() || self.pending.urgent) {
             self.repairs
-                .retain(|repair| now.saturating_duration_since(*repair) < FIGHT_WINDOW);
-            let fight = self.repairs.len() >= FIGHT_REPAIRS;
-            let wait = match (fight, self.look.urgent) {
-                (true, _) => FIGHT,
+                .retain(|repair| now.saturating_duration_since(*repair) < BACKOFF_WINDOW);
+            let backing_off = self.repairs.len() >= BACKOFF_THRESHOLD;
+            let wait = match (backing_off, self.pending.urgent) {
+                (true, _) => REPAIR_BACKOFF,
                 (false, true) => Duration::ZERO,
-                (false, false) => SETTLE,
+                (false, false) => DEBOUNCE,
             };
             let at = now + wait;
-            self.look_at = Some(self.look_at.map_or(at, |planned| planned.min(at)));
+            self.observe_at = Some(self.observe_at.map_or(at, |planned| planned.min(at)));
         }
     }
 
-    /// When [`Engine::due`] has something to do.
+    /// Returns when [`Engine::run_due`] next has work to do.
     fn next_deadline(&self) -> Option<Instant> {
-        let known = self.look_at.into_iter().chain(self.sweep_at);
-        let known = known.chain(self.refused_at).chain(self.mesh.look_at);
-        known.chain([self.legacy_at]).min()
+        let deadlines = self.observe_at.into_iter().chain(self.sweep_at);
+        let deadlines = deadlines.chain(self.retry_at).chain(self.mesh.poll_at);
+        deadlines.chain([self.legacy_poll_at]).min()
     }
 
-    /// Does what is due.
-    fn due(&mut self, now: Instant) {
-        if self.legacy_at <= now {
-            self.legacy_at = now + LEGACY;
-            self.look_at_legacy();
+    /// Runs the timers that have expired.
+    fn run_due(&mut self, now: Instant) {
+        if self.legacy_poll_at <= now {
+            self.legacy_poll_at = now + LEGACY_POLL_INTERVAL;
+            self.poll_legacy();
         }
-        self.look_at_peers(now);
+        self.poll_mesh(now);
         let sweep = self.sweep_at.is_some_and(|at| at <= now);
-        let refused = self.refused_at.is_some_and(|at| at <= now);
-        if !sweep && !refused && self.look_at.is_none_or(|at| at > now) {
+        let rejected = self.retry_at.is_some_and(|at| at <= now);
+        if !sweep && !rejected && self.observe_at.is_none_or(|at| at > now) {
             return;
         }
-        if refused {
-            self.look.endpoints.extend(self.refused.keys().cloned());
-            // The host may have the link by now that a network is on.
-            self.look.links.extend([Side::Router, Side::Host]);
+        if rejected {
+            self.pending.endpoints.extend(self.rejected.keys().cloned());
+            // The parent link of a macvlan or ipvlan network may exist by now.
+            self.pending.links.extend([Side::Router, Side::Host]);
         }
-        let mut look = std::mem::take(&mut self.look);
-        self.look_at = None;
+        let mut selection = std::mem::take(&mut self.pending);
+        self.observe_at = None;
         let scope = Scope {
             sweep,
             ..Scope::whole()
         };
         if sweep {
             self.sweep_at = None;
-            look.all = true;
+            selection.all = true;
         }
         let before = self.observed.endpoints.len();
-        let crossing = self.crossing_routes();
+        let crossing = self.overlapping_routes();
         let mesh = self.observed.mesh.is_some();
-        match self.settle(&look, &scope) {
+        match self.reconcile(&selection, &scope) {
             Ok(0) => {}
-            // Nobody undid anything: not a repair, and no reason to wait longer before the next one.
-            Ok(changes) if self.crossing_routes() != crossing => {
-                tracing::info!(changes, "followed a change of the host's other routes");
+            // This is not a repair, so it does not count towards the backoff.
+            Ok(changes) if self.overlapping_routes() != crossing => {
+                tracing::info!(changes, "adapted to a change in the host's routes");
             }
             Ok(_) if self.observed.mesh.is_some() && !mesh => {
-                tracing::info!("the node has its end of the encrypted mesh");
+                tracing::info!("encrypted mesh device is ready");
             }
             Ok(changes) if self.observed.endpoints.len() == before => {
-                tracing::warn!(changes, "put back what somebody had changed");
+                tracing::warn!(changes, "repaired external changes to the network");
                 self.status.healed += 1;
                 self.repairs.push(now);
             }
             Ok(_) => {}
             Err(error) => {
-                tracing::error!(%error, "the node's network is not as it should be; trying again");
+                tracing::error!(%error, "cannot reconcile the node's network; retrying");
             }
         }
     }

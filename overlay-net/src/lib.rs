@@ -1,16 +1,15 @@
-//! A node's part of the overlay network: router, endpoints, balanced addresses, published ports, names.
+//! One node's part of the overlay network: router, endpoints, load-balanced VIPs, published ports and DNS.
 //!
-//! The worker says what shall be; this crate compares it with what the kernel has and carries out the difference, at
-//! once and again whenever somebody changes what is Shoal's. It knows networks, endpoints, groups of backends and
-//! names, not services or tasks. What needs a living process is in one, `shoal-net` ([`serve`]): [`Net`] starts it and
-//! tells it the tables that the kernel has.
+//! The worker supplies the desired state. This crate reconciles the kernel with it, immediately and again
+//! whenever another program changes one of Shoal's objects. It deals in networks, endpoints, backend groups
+//! and names, not services or tasks. Everything that needs a running process lives in `shoal-net`
+//! ([`serve`]); [`Net`] starts that process and sends it the applied tables.
 
 pub mod address;
 mod changed;
 mod conntrack;
 pub mod desired;
 mod engine;
-mod keeper;
 pub mod message;
 pub mod namespace;
 mod net;
@@ -23,6 +22,7 @@ mod process;
 pub mod rtnl;
 pub mod serve;
 mod sockets;
+mod supervisor;
 mod sys;
 pub mod wireguard;
 mod xtables;
@@ -31,5 +31,5 @@ pub use engine::{
     ApplyError, AttachError, Findings, HostRoute, KernelError, MeshStatus, NamesState, NetStatus, Problem,
 };
 pub use net::{Net, NetConfig, OpenError, purge};
-pub use nodes::{Defect, Silence};
+pub use nodes::{Defect, Unreachable};
 pub use sys::memory;

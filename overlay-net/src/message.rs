@@ -1,7 +1,7 @@
-//! What the node's network and its process `shoal-net` say to each other over their socket.
+//! The protocol between `shoald` and `shoal-net`.
 //!
-//! Frames are bounded: a length of four bytes, lowest first, and one message in postcard. The first three requests and
-//! the first reply never change, so that any version can greet, follow and end any other.
+//! A frame is a four-byte little-endian length followed by one postcard message. The first three requests and
+//! the first reply never change, so that any version can greet, take over from and stop any other.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -15,134 +15,135 @@ use crate::address::Prefix;
 use crate::desired::{EndpointId, GroupId, Name, NetworkId, PortKey, Revision};
 use crate::namespace::NamespaceId;
 
-/// Of the messages after the first ones.
+/// The protocol version, which covers all messages except the fixed first ones.
 pub const VERSION: u32 = 4;
-/// The longest frame. A group of 10,000 backends of two families takes a third of it.
-pub const FRAME_MOST: usize = 4 << 20;
-/// What one update is filled up to before the next is begun.
-pub(crate) const UPDATE_FULL: usize = 256 << 10;
+/// Maximum frame length. A dual-stack group of 10,000 backends takes a third of it.
+pub const MAX_FRAME_LEN: usize = 4 << 20;
+/// Size at which an update is split into another part.
+pub(crate) const UPDATE_PART_LEN: usize = 256 << 10;
 
-const LENGTH: usize = 4;
+const HEADER_LEN: usize = 4;
 
-/// From the network to the process.
+/// A message from `shoald` to `shoal-net`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum Request {
-    /// The first of every connection.
+    /// The first message on every connection.
     Hello {
-        /// The asker's [`VERSION`].
+        /// The sender's [`VERSION`].
         version: u32,
     },
-    /// Everything it holds goes to whoever reads on: see `serve/handover.rs`.
+    /// Hand all state over to the next reader of this socket; see `serve/handover.rs`.
     HandOver,
-    /// It shall end, with all that it does.
+    /// Stop serving and exit.
     End,
-    /// A part of a change.
+    /// One part of an update.
     Update(Update),
-    /// Whether it is alive.
+    /// A liveness check.
     Ping {
-        /// Which time this is.
+        /// The sequence number.
         number: u64,
     },
 }
 
-/// From the process to the network.
+/// A message from `shoal-net` to `shoald`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Reply {
-    /// To a hello.
+    /// The response to a hello.
     Hello {
         /// The process's [`VERSION`].
         version: u32,
         /// Its process id.
         pid: u32,
     },
-    /// A whole change took effect.
+    /// All parts of an update were applied.
     Done {
-        /// Which.
+        /// The update's number.
         number: u64,
-        /// Endpoints that have names now, and the port that they are asked on inside.
+        /// Endpoints that now have DNS, with the resolver's port in their namespace.
         ports: Vec<(EndpointId, u16)>,
-        /// Endpoints that could not be given names, and why.
+        /// Endpoints for which DNS could not be set up, with the reason.
         failures: Vec<(EndpointId, String)>,
     },
-    /// All ports that could not be had, and who has them; said when it changed.
+    /// All ports that could not be bound, with their owners. Sent when the list changes.
     Taken(Vec<(PortKey, String)>),
-    /// It is alive.
+    /// The response to a ping.
     Pong {
-        /// The ping's.
+        /// The ping's sequence number.
         number: u64,
     },
 }
 
-/// A change, or a part of one: what comes with the same key replaces it, and without a value it is gone.
+/// An incremental update, or one part of it. An entry replaces the one with the same key; `None` removes it.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Update {
-    /// The same in all parts.
+    /// The update's number, the same in all parts.
     pub number: u64,
-    /// Whether everything from before is forgotten.
+    /// Whether to discard all previous state.
     pub fresh: bool,
-    /// Whether this is its last part: it takes effect now.
+    /// Whether this is the last part, after which the update is applied.
     pub last: bool,
-    /// Of the tables.
+    /// The revision of the tables.
     pub revision: Revision,
-    /// The subnets of the node's networks, if they changed: nobody outside is asked for names of addresses in them.
+    /// The subnets of the node's networks, if they changed. Reverse lookups in them are not forwarded
+    /// upstream.
     pub pools: Option<Vec<Prefix>>,
-    /// Networks; whether they are internal.
+    /// Networks, and whether each is internal.
     pub networks: Vec<(NetworkId, Option<bool>)>,
-    /// Names.
+    /// DNS records by group.
     pub groups: Vec<(GroupId, Option<GroupNames>)>,
     /// Published ports and their backends.
-    pub ports: Vec<(PortKey, Option<Serving>)>,
-    /// Who asks.
-    pub endpoints: Vec<(EndpointId, Option<Asker>)>,
-    /// WireGuard devices by the name of their link in the router, each with the socket that it is configured by.
+    pub ports: Vec<(PortKey, Option<PortBackends>)>,
+    /// The containers that use the DNS server.
+    pub endpoints: Vec<(EndpointId, Option<DnsClient>)>,
+    /// WireGuard devices by link name in the router, each with the path of its configuration socket.
     pub devices: Vec<(String, Option<PathBuf>)>,
 }
 
-/// Who serves a published port.
+/// The backends of a published port.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Serving {
-    /// Who gets what is new.
+pub struct PortBackends {
+    /// Backends that receive new connections.
     pub backends: Vec<SocketAddr>,
-    /// Who keeps what he has.
+    /// Backends that only keep existing connections.
     pub draining: Vec<SocketAddr>,
 }
 
-/// The names of a group.
+/// The DNS records of a group.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GroupNames {
-    /// Who may ask.
+    /// The network whose members can resolve the names.
     pub network: NetworkId,
-    /// Names and what they stand for.
+    /// The names and their addresses.
     pub records: Vec<(Name, Vec<IpAddr>)>,
 }
 
-/// A container that asks for names.
+/// A container that uses the DNS server.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Asker {
+pub struct DnsClient {
     /// A path of its network namespace.
     pub namespace: PathBuf,
-    /// Which that was; the path may stand for another one by now.
+    /// The identity of the namespace, because the path may refer to another one by now.
     pub id: NamespaceId,
-    /// Where its names are looked up, in this order: its networks, and what comes before them.
+    /// The networks to search, in order: its own, plus any configured before or after them.
     pub networks: Vec<NetworkId>,
-    /// Its addresses in them.
+    /// Its addresses in those networks.
     pub addresses: Vec<IpAddr>,
-    /// Its own names for others.
+    /// Aliases local to this container.
     pub links: BTreeMap<Name, Name>,
-    /// Asked instead of the host's resolvers.
+    /// Upstream servers to use instead of the host's resolvers.
     pub servers: Vec<IpAddr>,
-    /// The port that it was asked on before, so that who asked there is still answered.
+    /// The resolver's previous port, reused so that clients already sent to it still get responses.
     pub port: Option<u16>,
 }
 
-/// A frame that is none.
+/// An invalid frame.
 #[derive(Debug, thiserror::Error)]
 pub enum FrameError {
-    /// Longer than any.
+    /// The frame exceeds the maximum length.
     #[error("a frame of {0} bytes, expected at most {FRAME_MOST}")]
     Length(usize),
-    /// Not a message.
-    #[error("a frame that is no message")]
+    /// The content is not a valid message.
+    #[error("cannot decode frame")]
     Content(#[source] postcard::Error),
 }
 
@@ -152,51 +153,51 @@ impl From<FrameError> for io::Error {
     }
 }
 
-/// A message as it goes out.
-pub fn frame(message: &impl Serialize) -> Result<Vec<u8>, FrameError> {
-    let bytes = postcard::to_extend(message, vec![0; LENGTH]).map_err(FrameError::Content)?;
-    let length = bytes.len() - LENGTH;
-    frame_length(length)?;
+/// Encodes a message as a frame.
+pub fn encode_frame(message: &impl Serialize) -> Result<Vec<u8>, FrameError> {
+    let bytes = postcard::to_extend(message, vec![0; HEADER_LEN]).map_err(FrameError::Content)?;
+    let length = bytes.len() - HEADER_LEN;
+    check_frame_length(length)?;
     let mut bytes = bytes;
     let header = u32::try_from(length).unwrap_or(u32::MAX).to_le_bytes();
-    bytes[..LENGTH].copy_from_slice(&header);
+    bytes[..HEADER_LEN].copy_from_slice(&header);
     Ok(bytes)
 }
 
-fn frame_length(length: usize) -> Result<(), FrameError> {
-    if length > FRAME_MOST {
+fn check_frame_length(length: usize) -> Result<(), FrameError> {
+    if length > MAX_FRAME_LEN {
         return Err(FrameError::Length(length));
     }
     Ok(())
 }
 
-/// Bytes as they come in, until they are whole messages.
+/// Buffers incoming bytes and decodes complete frames.
 #[derive(Debug, Default)]
-pub struct Frames {
+pub struct FrameDecoder {
     bytes: Vec<u8>,
 }
 
-impl Frames {
-    /// Where what comes in is added.
+impl FrameDecoder {
+    /// Returns the buffer to append received bytes to.
     pub fn input(&mut self) -> &mut Vec<u8> {
         &mut self.bytes
     }
 
-    /// The next whole message. After an error nothing more is to be had from the connection.
+    /// Returns the next complete message, if any. After an error the connection is unusable.
     pub fn take<T: DeserializeOwned>(&mut self) -> Result<Option<T>, FrameError> {
-        let Some(header) = self.bytes.first_chunk::<LENGTH>() else {
+        let Some(header) = self.bytes.first_chunk::<HEADER_LEN>() else {
             return Ok(None);
         };
         let length = usize::try_from(u32::from_le_bytes(*header)).unwrap_or(usize::MAX);
-        frame_length(length)?;
-        let Some(content) = self.bytes.get(LENGTH..LENGTH + length) else {
+        check_frame_length(length)?;
+        let Some(content) = self.bytes.get(HEADER_LEN..HEADER_LEN + length) else {
             return Ok(None);
         };
         let message = postcard::from_bytes(content).map_err(FrameError::Content)?;
-        self.bytes.drain(..LENGTH + length);
+        self.bytes.drain(..HEADER_LEN + length);
         if self.bytes.is_empty() {
-            // One large update is no reason to keep its room.
-            self.bytes.shrink_to(LENGTH);
+            // Release the memory of a large update.
+            self.bytes.shrink_to(HEADER_LEN);
         }
         Ok(Some(message))
     }
@@ -204,7 +205,7 @@ impl Frames {
 
 #[cfg(test)]
 mod tests {
-    use super::{FRAME_MOST, Frames, GroupNames, Reply, Request, Update, frame};
+    use super::{FrameDecoder, GroupNames, MAX_FRAME_LEN, Reply, Request, Update, encode_frame};
     use proptest::prelude::*;
 
     fn update() -> Request {
@@ -226,19 +227,19 @@ mod tests {
     }
 
     #[test]
-    fn the_first_messages_never_change() {
-        let bytes = |message: &Request| frame(message).unwrap();
+    fn first_messages_are_stable() {
+        let bytes = |message: &Request| encode_frame(message).unwrap();
         assert_eq!(bytes(&Request::Hello { version: 1 }), [2, 0, 0, 0, 0, 1]);
         assert_eq!(bytes(&Request::HandOver), [1, 0, 0, 0, 1]);
         assert_eq!(bytes(&Request::End), [1, 0, 0, 0, 2]);
-        let hello = frame(&Reply::Hello { version: 1, pid: 2 }).unwrap();
+        let hello = encode_frame(&Reply::Hello { version: 1, pid: 2 }).unwrap();
         assert_eq!(hello, [3, 0, 0, 0, 0, 1, 2]);
     }
 
     #[test]
-    fn a_frame_is_bounded_before_it_is_read() {
-        let mut frames = Frames::default();
-        let length = u32::try_from(FRAME_MOST + 1).unwrap();
+    fn rejects_oversized_frame() {
+        let mut frames = FrameDecoder::default();
+        let length = u32::try_from(MAX_FRAME_LEN + 1).unwrap();
         frames.input().extend_from_slice(&length.to_le_bytes());
         assert!(
             frames
@@ -247,15 +248,15 @@ mod tests {
                 .to_string()
                 .contains("at most")
         );
-        assert!(frame(&vec![0_u8; FRAME_MOST + 1]).is_err());
+        assert!(encode_frame(&vec![0_u8; MAX_FRAME_LEN + 1]).is_err());
     }
 
     proptest! {
         #[test]
         fn messages_come_out_whole_however_they_arrive(cuts in proptest::collection::vec(1_usize..40, 1..60)) {
             let expect = [Request::Hello { version: 1 }, update(), Request::End];
-            let sent: Vec<u8> = expect.iter().flat_map(|m| frame(m).unwrap()).collect();
-            let (mut frames, mut heard, mut rest) = (Frames::default(), Vec::new(), &sent[..]);
+            let sent: Vec<u8> = expect.iter().flat_map(|m| encode_frame(m).unwrap()).collect();
+            let (mut frames, mut heard, mut rest) = (FrameDecoder::default(), Vec::new(), &sent[..]);
             for cut in cuts.into_iter().chain([sent.len()]) {
                 let (now, later) = rest.split_at(cut.min(rest.len()));
                 frames.input().extend_from_slice(now);
@@ -269,13 +270,13 @@ mod tests {
 
         #[test]
         fn any_bytes_are_a_message_or_an_error(bytes in proptest::collection::vec(any::<u8>(), 0..300)) {
-            let mut frames = Frames::default();
+            let mut frames = FrameDecoder::default();
             let length = u32::try_from(bytes.len()).unwrap();
             frames.input().extend_from_slice(&length.to_le_bytes());
             frames.input().extend_from_slice(&bytes);
             if let Ok(message) = frames.take::<Request>() {
-                let again = frame(&message.unwrap()).unwrap();
-                let mut frames = Frames { bytes: again };
+                let again = encode_frame(&message.unwrap()).unwrap();
+                let mut frames = FrameDecoder { bytes: again };
                 prop_assert!(frames.take::<Request>().unwrap().is_some());
             }
         }

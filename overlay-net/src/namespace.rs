@@ -1,7 +1,7 @@
-//! Network namespaces: made, pinned by a bind mount, opened, entered for the length of one call.
+//! Creates, pins, opens and temporarily enters network namespaces.
 //!
-//! Only threads that belong to this crate enter another namespace. A thread that could not come back would do its
-//! next work in the wrong place, so it is ended on the spot.
+//! Only this crate's threads enter another namespace. If a thread cannot return, the process aborts, because
+//! that thread's later work would happen in the wrong namespace.
 
 use std::fs::{self, File};
 use std::io;
@@ -15,14 +15,14 @@ use rustix::io::Errno;
 use rustix::mount::{MountPropagationFlags, UnmountFlags};
 use serde::{Deserialize, Serialize};
 
-/// A network namespace, kept alive while this is.
+/// A handle that keeps a network namespace alive.
 #[derive(Debug, Clone)]
 pub struct Namespace {
     descriptor: Arc<OwnedFd>,
     id: NamespaceId,
 }
 
-/// What tells namespaces apart for as long as one of them lives.
+/// Identifies a namespace for as long as it exists.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct NamespaceId {
     device: u64,
@@ -30,8 +30,8 @@ pub struct NamespaceId {
 }
 
 impl NamespaceId {
-    /// Of the namespace that a file stands for; nothing of it is held.
-    pub fn of(path: &Path) -> io::Result<Self> {
+    /// Returns the id of the namespace at `path` without keeping it alive.
+    pub fn from_path(path: &Path) -> io::Result<Self> {
         let metadata = fs::metadata(path)?;
         Ok(Self {
             device: metadata.dev(),
@@ -40,7 +40,7 @@ impl NamespaceId {
     }
 }
 
-/// A namespace could not be made, opened or entered.
+/// An error from creating, opening or entering a namespace.
 #[derive(Debug, thiserror::Error)]
 #[error("{step} {path}")]
 pub struct NamespaceError {
@@ -51,13 +51,14 @@ pub struct NamespaceError {
 }
 
 impl NamespaceError {
-    /// Whether this process or the machine has too much open to tell.
+    /// Returns whether the process or machine ran out of descriptors or memory, so that the namespace may
+    /// well exist.
     pub fn is_exhaustion(&self) -> bool {
         let raw = self.source.raw_os_error().map(Errno::from_raw_os_error);
         matches!(raw, Some(Errno::MFILE | Errno::NFILE | Errno::NOMEM))
     }
 
-    /// Whether there is no such namespace (any more).
+    /// Returns whether the namespace does not exist.
     pub fn is_gone(&self) -> bool {
         let raw = self.source.raw_os_error().map(Errno::from_raw_os_error);
         self.source.kind() == io::ErrorKind::NotFound || raw == Some(Errno::SRCH)
@@ -65,12 +66,12 @@ impl NamespaceError {
 }
 
 impl Namespace {
-    /// The calling thread's own.
+    /// Opens the calling thread's namespace.
     pub fn current() -> Result<Self, NamespaceError> {
         Self::open(Path::new("/proc/thread-self/ns/net"))
     }
 
-    /// The one that a file stands for: `/proc/PID/ns/net`, or a bind mount of such a file.
+    /// Opens the namespace at `path`: `/proc/PID/ns/net`, or a bind mount of such a file.
     pub fn open(path: &Path) -> Result<Self, NamespaceError> {
         let file = File::open(path).map_err(failed("open the network namespace", path))?;
         let metadata = file
@@ -90,11 +91,11 @@ impl Namespace {
         })
     }
 
-    /// Makes a new one that lasts as long as the file that it is mounted on.
+    /// Creates a namespace and pins it at `path`.
     pub fn create(path: &Path) -> Result<Self, NamespaceError> {
         let made = on_own_thread(path, |path| {
             unshare(CloneFlags::CLONE_NEWNET)
-                .map_err(|errno| failed("make a network namespace for", path)(errno.into()))?;
+                .map_err(|errno| failed("create a network namespace for", path)(errno.into()))?;
             let namespace = Self::current()?;
             namespace.pin(path)?;
             Ok(namespace)
@@ -102,41 +103,41 @@ impl Namespace {
         Ok(made)
     }
 
-    /// Makes a new one that lasts as long as something holds it.
+    /// Creates a namespace that exists as long as something references it.
     pub fn unnamed() -> Result<Self, NamespaceError> {
         on_own_thread(Path::new("a container"), |path| {
             unshare(CloneFlags::CLONE_NEWNET)
-                .map_err(|errno| failed("make a network namespace for", path)(errno.into()))?;
+                .map_err(|errno| failed("create a network namespace for", path)(errno.into()))?;
             Self::current()
         })
     }
 
-    /// Mounts it on a file, so that it outlives every process.
+    /// Bind-mounts the namespace on `path`, so that it outlives all processes.
     pub fn pin(&self, path: &Path) -> Result<(), NamespaceError> {
-        File::create(path).map_err(failed("make a file for the network namespace", path))?;
+        File::create(path).map_err(failed("create a file for the network namespace", path))?;
         let own = format!(
             "/proc/self/fd/{}",
             std::os::fd::AsRawFd::as_raw_fd(&self.descriptor)
         );
         rustix::mount::mount_bind(own.as_str(), path)
             .map_err(errno("mount the network namespace on", path))?;
-        // Unmounting it in another mount namespace, say a container's, must not reach this one.
+        // Keep an unmount in another mount namespace, such as a container's, from propagating here.
         rustix::mount::mount_change(path, MountPropagationFlags::PRIVATE)
             .map_err(errno("mount the network namespace on", path))
     }
 
-    /// Which one it is.
+    /// Returns the namespace's id.
     pub fn id(&self) -> NamespaceId {
         self.id
     }
 
-    /// Runs a call inside, on the calling thread.
+    /// Runs `call` inside the namespace, on the calling thread.
     pub fn enter<T>(&self, call: impl FnOnce() -> T) -> Result<T, NamespaceError> {
         let inside = Path::new("of an endpoint");
-        let home = Self::current()?;
+        let original = Self::current()?;
         setns(self.descriptor.as_fd(), CloneFlags::CLONE_NEWNET)
             .map_err(|errno| failed("enter the network namespace", inside)(errno.into()))?;
-        let _back = Back(home);
+        let _guard = RestoreGuard(original);
         Ok(call())
     }
 }
@@ -147,22 +148,22 @@ impl AsFd for Namespace {
     }
 }
 
-/// Takes the thread back home, also when the call inside panicked.
-struct Back(Namespace);
+/// Returns the thread to its original namespace, even if the call panics.
+struct RestoreGuard(Namespace);
 
-impl Drop for Back {
+impl Drop for RestoreGuard {
     fn drop(&mut self) {
         if setns(self.0.descriptor.as_fd(), CloneFlags::CLONE_NEWNET).is_err() {
-            tracing::error!("a thread could not leave a network namespace and ends the process");
+            tracing::error!("cannot return to the original network namespace; aborting");
             std::process::abort();
         }
     }
 }
 
-/// Removes the file of a pinned namespace, which lasts on only as long as something else holds it.
+/// Unmounts and removes a pinned namespace's file. The namespace lives on while something else references it.
 pub fn unpin(path: &Path) -> Result<(), NamespaceError> {
     match rustix::mount::unmount(path, UnmountFlags::DETACH) {
-        // Not a mount point, or not there.
+        // Not a mount point, or missing.
         Ok(()) | Err(Errno::INVAL | Errno::NOENT) => {}
         Err(error) => return Err(errno("unmount the network namespace", path)(error)),
     }
@@ -174,7 +175,7 @@ pub fn unpin(path: &Path) -> Result<(), NamespaceError> {
     }
 }
 
-/// A thread that made a namespace for itself must not be used for anything else.
+/// Runs `make` on a new thread, because a thread that unshared its namespace cannot be reused.
 fn on_own_thread<T: Send>(
     path: &Path,
     make: impl FnOnce(&Path) -> Result<T, NamespaceError> + Send,
@@ -182,7 +183,7 @@ fn on_own_thread<T: Send>(
     let result = std::thread::scope(|scope| scope.spawn(|| make(path)).join());
     result.unwrap_or_else(|_panic| {
         let ended = io::Error::other("its thread panicked");
-        Err(failed("make a network namespace for", path)(ended))
+        Err(failed("create a network namespace for", path)(ended))
     })
 }
 

@@ -1,8 +1,8 @@
-//! Netlink as the rest of the crate speaks it: batches of messages in one send, answers counted, dumps read whole.
+//! Netlink transport: batched requests, error responses and dumps.
 //!
-//! Knows headers and attributes, not what they mean: `nft`, `rtnl` and `conntrack` do. A socket belongs to the
-//! namespace that its thread was in when it was opened, and stays there. The kernel works a request off within the
-//! send itself, so that every answer is there when the send returns: nothing here ever waits.
+//! Handles headers and attributes; `nft`, `rtnl` and `conntrack` give them meaning. A socket stays in the
+//! namespace in which it was opened. The kernel processes a request during the send call, so all responses
+//! are available when that returns and nothing here blocks.
 
 mod attributes;
 mod batch;
@@ -11,5 +11,5 @@ mod socket;
 
 pub use attributes::{Attributes, attributes, u16_be, u16_ne, u32_be, u32_ne};
 pub use batch::{Batch, Fill, Message};
-pub use listener::{Heard, Listener};
+pub use listener::{Listener, Notification};
 pub use socket::{Failure, NetlinkError, Protocol, Socket};

@@ -1,8 +1,8 @@
-//! nftables without the `nft` program: tables as values, transactions, dumps.
+//! An nftables client that needs no `nft` program: tables as values, transactions and dumps.
 //!
-//! [`Operation`]s are encoded into one netlink batch, which the kernel carries out whole or not at all;
-//! [`TableState`] is what a dump of a table gives, in the same terms. A rule carries a hash of its own expressions
-//! as its comment, so that a dump tells which rules are there without understanding them.
+//! [`Operation`]s are encoded into one netlink batch, which the kernel applies atomically. [`TableState`] is
+//! a table's dump in the same types. Each rule carries a hash of its expressions as its comment, so that
+//! rules can be compared without decoding them.
 
 mod dump;
 mod expression;
@@ -12,9 +12,9 @@ mod transaction;
 mod value;
 pub(crate) mod wire;
 
-pub use dump::{ChainState, ForeignChain, ForeignRule, RuleState, SetState, TableState, Way};
+pub use dump::{ChainState, ForeignChain, ForeignRule, LinkMatch, RuleState, SetState, TableState};
 pub use expression::{Compare, Expression, Fib, KIND_LOCAL, Meta, Register};
 pub(crate) use operation::concatenated;
-pub use operation::{Base, ChainType, Operation, Rule, SetDefinition, SetValue, TableFamily, TableName};
+pub use operation::{BaseChain, ChainType, Operation, Rule, SetDefinition, SetValue, TableFamily, TableName};
 pub use transaction::{NftSocket, encode};
 pub use value::{Data, Family, Hook, Key, Verdict, Word};

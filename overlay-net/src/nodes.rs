@@ -1,10 +1,11 @@
-//! Speaks with the networks of the cluster's other nodes, by UDP through the tunnels that containers' packets take.
+//! The I/O layer of the node-to-node protocol, which runs over UDP through the same tunnels as container
+//! traffic.
 //!
-//! A task of its own, which decides nothing: `talk` does. Its socket is in the router's namespace and on the tunnel's link
-//! alone, so that it hears nodes and nobody else. Without IPv6 in the router there is no such socket, and nobody waits.
+//! `protocol` makes the decisions. Each task's socket is in the router's namespace and bound to a tunnel
+//! link, so only other nodes can reach it. The protocol needs IPv6 in the router.
 
+mod protocol;
 mod quality;
-mod talk;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::pending;
@@ -17,133 +18,135 @@ use std::time::{Duration, Instant};
 use tokio::net::UdpSocket;
 use tokio::sync::{mpsc, oneshot, watch};
 
+pub(crate) use self::protocol::CONFIRM_TIMEOUT;
+pub use self::protocol::Unreachable;
+use self::protocol::{Condition, Input, MTU_STEPS, Message, NodeProtocol, Output};
 pub use self::quality::Defect;
-pub(crate) use self::talk::PATIENCE;
-pub use self::talk::Silence;
-use self::talk::{Input, Matter, Message, Output, STEPS, Talk};
 use crate::desired::{Tables, Tunnel};
 use crate::engine::NetStatus;
 use crate::namespace::Namespace;
 use crate::nft::Family;
-use crate::plan::mesh::is_in_the_mesh;
-use crate::plan::tunnel::{INNER_LINK, TUNNEL_LINK, in_the_mesh, next_hop};
+use crate::plan::mesh::is_mesh_address;
+use crate::plan::tunnel::{INNER_LINK, TUNNEL_LINK, mesh_address, next_hop};
 use crate::rtnl::{LinkState, RouteSocket};
 
-/// Matters that come while the task is at work; more wait.
-const QUEUE: usize = 256;
-/// The longest datagram: a question about the addresses of one node's containers.
-const LONGEST: usize = 60_000;
-/// Addresses in one question. At 17 bytes each they fit into the shortest packet between nodes, which is never fragmented.
-const ADDRESSES_PER_QUESTION: usize = 60;
+/// Capacity of the request queue. Callers wait when it is full.
+const QUEUE_CAPACITY: usize = 256;
+/// Size of the receive buffer: an upper bound on the length of a datagram.
+const MAX_DATAGRAM_LEN: usize = 60_000;
+/// Maximum number of addresses per request. At 17 bytes each, they fit the smallest MTU between nodes; the
+/// packets are never fragmented.
+const ADDRESSES_PER_REQUEST: usize = 60;
 /// The link's MTU is read again before a round of probes, but not for each node of the round.
 const MTU_AGE: Duration = Duration::from_millis(200);
 
-/// The way to the task, which ends with it.
+/// A handle to the protocol tasks. Dropping it stops them.
 #[derive(Debug)]
 pub(crate) struct Nodes {
     tables: watch::Sender<Arc<Tables>>,
-    matters: mpsc::Sender<ToSettle>,
-    /// That to the task of the mesh, which knows no tables.
-    within: mpsc::Sender<ToSettle>,
+    plain_requests: mpsc::Sender<NodeRequest>,
+    /// Requests for the task of the mesh path, which has no backend tables.
+    mesh_requests: mpsc::Sender<NodeRequest>,
 }
 
 #[derive(Debug)]
-struct ToSettle {
-    /// Nothing: how the ways to the others are.
-    about: Option<Matter>,
-    settled: oneshot::Sender<()>,
+struct NodeRequest {
+    /// The condition to confirm. `None` probes the paths to all nodes.
+    condition: Option<Condition>,
+    done_tx: oneshot::Sender<()>,
 }
 
-/// The two ways to other nodes; each is tried by itself.
+/// The two paths to other nodes. Each has its own task.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Way {
-    /// The tunnel between the hosts. Nodes agree with each other on it.
+enum Transport {
+    /// The plain VXLAN tunnel. Conditions on the tables are confirmed over this path.
     Plain,
-    /// The one within the encrypted mesh.
+    /// The VXLAN tunnel inside the encrypted mesh.
     Mesh,
 }
 
 struct Task {
-    way: Way,
-    /// As they are in force, by the nodes' own addresses.
+    transport: Transport,
+    /// The applied tables, with the nodes' advertised addresses.
     tables: Arc<Tables>,
     /// The file that the router's namespace is mounted on.
     router: PathBuf,
-    talk: Talk,
+    protocol: NodeProtocol,
     socket: Option<Socket>,
-    /// The MTU of the tunnel's link, which follows the host's, and when it was read.
+    /// The MTU of the tunnel link, which follows the host's, and when it was read.
     mtu: Option<(u32, Instant)>,
     waiting: BTreeMap<u64, oneshot::Sender<()>>,
     ticket: u64,
-    narrow: watch::Sender<Narrow>,
-    /// Gets the backends that other nodes are about to stop, and the tables still have.
+    path_mtus: watch::Sender<PathMtus>,
+    /// Receives the backends that other nodes are about to stop and that are still active in the tables.
     leaving: mpsc::Sender<Vec<IpAddr>>,
-    tell: watch::Sender<NetStatus>,
+    status_tx: watch::Sender<NetStatus>,
 }
 
-/// The longest packets that get through to nodes, where these are shorter than the tunnel's link takes.
-pub(crate) type Narrow = BTreeMap<IpAddr, u32>;
+/// The path MTU to each node for which it is below the tunnel link's MTU.
+pub(crate) type PathMtus = BTreeMap<IpAddr, u32>;
 
 struct Socket {
     socket: UdpSocket,
-    /// The number of the tunnel's link.
+    /// The index of the tunnel link.
     link: u32,
     tunnel: Tunnel,
 }
 
-/// Headers of IPv6 and UDP.
-const HEADERS: u32 = 48;
+/// Length of the IPv6 and UDP headers.
+const HEADERS_LEN: u32 = 48;
 
 impl Nodes {
-    /// Starts the task with the tables that are in force.
+    /// Starts the tasks with the applied tables.
     pub(crate) fn start(
         router: PathBuf,
         tables: Arc<Tables>,
-        narrow: watch::Sender<Narrow>,
+        path_mtus: watch::Sender<PathMtus>,
         leaving: mpsc::Sender<Vec<IpAddr>>,
-        tell: watch::Sender<NetStatus>,
+        status_tx: watch::Sender<NetStatus>,
     ) -> Self {
         let (sender, receiver) = watch::channel(tables);
-        let (matters, queue) = mpsc::channel(QUEUE);
-        let task = |way| Task {
-            way,
+        let (plain_requests, queue) = mpsc::channel(QUEUE_CAPACITY);
+        let task = |transport| Task {
+            transport,
             tables: Arc::default(),
             router: router.clone(),
-            talk: Talk::default(),
+            protocol: NodeProtocol::default(),
             socket: None,
             mtu: None,
             waiting: BTreeMap::new(),
             ticket: 0,
-            narrow: narrow.clone(),
+            path_mtus: path_mtus.clone(),
             leaving: leaving.clone(),
-            tell: tell.clone(),
+            status_tx: status_tx.clone(),
         };
-        let (within, tests) = mpsc::channel(QUEUE);
-        tokio::spawn(task(Way::Mesh).run(receiver.clone(), tests));
-        tokio::spawn(task(Way::Plain).run(receiver, queue));
+        let (mesh_requests, tests) = mpsc::channel(QUEUE_CAPACITY);
+        tokio::spawn(task(Transport::Mesh).run(receiver.clone(), tests));
+        tokio::spawn(task(Transport::Plain).run(receiver, queue));
         Self {
             tables: sender,
-            matters,
-            within,
+            plain_requests,
+            mesh_requests,
         }
     }
 
-    /// The kernel has these tables.
-    pub(crate) fn in_force(&self, tables: Arc<Tables>) {
+    /// Notifies the tasks that the kernel now has these tables.
+    pub(crate) fn set_applied(&self, tables: Arc<Tables>) {
         self.tables.send_replace(tables);
     }
 
-    /// Waits until no other node gives new connections to these addresses, for `PATIENCE` at most.
+    /// Waits up to `CONFIRM_TIMEOUT` until no other node sends new connections to these addresses.
     pub(crate) async fn leave(&self, mut addresses: Vec<IpAddr>) {
         let tables = Arc::clone(&self.tables.borrow());
         addresses.retain(|address| tables.is_reached_from_other_nodes(*address));
         if addresses.is_empty() {
             return;
         }
-        // Connections that were given before may still wait to be encrypted. Answers through the mesh queue behind them.
-        let flush_mesh = || ask(&self.within, Some(Matter::Unserved(Vec::new())));
+        // Packets of earlier connections may still be waiting for encryption. A response through the mesh
+        // queues behind them.
+        let flush_mesh = || submit_and_wait(&self.mesh_requests, Some(Condition::Unserved(Vec::new())));
         // Both paths are tried together first, so that an absent node costs one timeout instead of two.
-        tokio::join!(self.settle(Matter::Unserved, &addresses), flush_mesh());
+        tokio::join!(self.confirm(Condition::Unserved, &addresses), flush_mesh());
         flush_mesh().await;
     }
 
@@ -151,72 +154,75 @@ impl Nodes {
     pub(crate) async fn arrive(&self, mut addresses: Vec<IpAddr>) {
         let tables = Arc::clone(&self.tables.borrow());
         addresses.retain(|address| tables.shared_network(*address).is_some());
-        self.settle(Matter::Mine, &addresses).await;
+        self.confirm(Condition::Mine, &addresses).await;
     }
 
-    async fn settle(&self, about: fn(Vec<IpAddr>) -> Matter, addresses: &[IpAddr]) {
+    async fn confirm(&self, condition: fn(Vec<IpAddr>) -> Condition, addresses: &[IpAddr]) {
         if self.tables.borrow().others.tunnel().is_none() {
             return;
         }
-        let mut answers = Vec::new();
-        for part in addresses.chunks(ADDRESSES_PER_QUESTION) {
-            answers.push(submit(&self.matters, Some(about(part.to_vec()))).await);
+        let mut responses = Vec::new();
+        for part in addresses.chunks(ADDRESSES_PER_REQUEST) {
+            responses.push(submit(&self.plain_requests, Some(condition(part.to_vec()))).await);
         }
-        for answer in answers {
-            let _ended = answer.await;
+        for response in responses {
+            let _ended = response.await;
         }
     }
 
-    /// Tries the ways to all other nodes. The status says how they are when this returns.
-    pub(crate) async fn test(&self) {
-        tokio::join!(ask(&self.matters, None), ask(&self.within, None));
+    /// Probes the paths to all other nodes. On return, the status contains the results.
+    pub(crate) async fn probe_all(&self) {
+        tokio::join!(
+            submit_and_wait(&self.plain_requests, None),
+            submit_and_wait(&self.mesh_requests, None)
+        );
     }
 }
 
-async fn ask(task: &mpsc::Sender<ToSettle>, about: Option<Matter>) {
-    let _ended = submit(task, about).await.await;
+async fn submit_and_wait(task: &mpsc::Sender<NodeRequest>, condition: Option<Condition>) {
+    let _ended = submit(task, condition).await.await;
 }
 
-/// Queues a matter. The receiver fails if the task has ended, and then no node can be asked.
-async fn submit(task: &mpsc::Sender<ToSettle>, about: Option<Matter>) -> oneshot::Receiver<()> {
-    let (settled, answer) = oneshot::channel();
-    let _ended = task.send(ToSettle { about, settled }).await;
-    answer
+/// Queues a request. The returned receiver fails if the task has exited.
+async fn submit(task: &mpsc::Sender<NodeRequest>, condition: Option<Condition>) -> oneshot::Receiver<()> {
+    let (done_tx, response) = oneshot::channel();
+    let _ended = task.send(NodeRequest { condition, done_tx }).await;
+    response
 }
 
 impl Task {
-    async fn run(mut self, mut tables: watch::Receiver<Arc<Tables>>, mut queue: mpsc::Receiver<ToSettle>) {
+    async fn run(mut self, mut tables: watch::Receiver<Arc<Tables>>, mut queue: mpsc::Receiver<NodeRequest>) {
         tables.mark_changed();
-        let mut bytes = vec![0; LONGEST];
+        let mut bytes = vec![0; MAX_DATAGRAM_LEN];
         loop {
-            let deadline = self.talk.next_deadline();
+            let deadline = self.protocol.next_deadline();
             let input = tokio::select! {
                 changed = tables.changed() => match changed {
-                    Ok(()) => self.take_tables(&tables.borrow_and_update().clone()),
+                    Ok(()) => self.set_tables(&tables.borrow_and_update().clone()),
                     Err(_closed) => return,
                 },
-                matter = queue.recv() => match matter {
-                    Some(matter) => self.take_matter(matter),
+                request = queue.recv() => match request {
+                    Some(request) => self.accept_request(request),
                     None => return,
                 },
-                said = receive(self.socket.as_ref(), &mut bytes) => match self.understand(&bytes, said) {
+                received = receive(self.socket.as_ref(), &mut bytes) => match self.decode(&bytes, received) {
                     Some(input) => input,
                     None => continue,
                 },
-                () = until(deadline) => Input::Wake,
+                () = sleep_until(deadline) => Input::Wake,
             };
-            for output in self.talk.handle(input, Instant::now()) {
+            for output in self.protocol.handle(input, Instant::now()) {
                 self.perform(output).await;
             }
         }
     }
 
-    fn take_tables(&mut self, tables: &Arc<Tables>) -> Input {
+    fn set_tables(&mut self, tables: &Arc<Tables>) -> Input {
         self.tables = Arc::clone(tables);
-        let tables = match self.way {
-            Way::Plain => Arc::clone(tables),
-            Way::Mesh => Arc::new(Tables {
-                others: tables.others.within(),
+        let tables = match self.transport {
+            Transport::Plain => Arc::clone(tables),
+            Transport::Mesh => Arc::new(Tables {
+                others: tables.others.inside_mesh(),
                 ..Tables::default()
             }),
         };
@@ -227,117 +233,130 @@ impl Task {
         Input::Tables(tables)
     }
 
-    fn take_matter(&mut self, matter: ToSettle) -> Input {
+    fn accept_request(&mut self, request: NodeRequest) -> Input {
         self.ticket += 1;
-        self.waiting.insert(self.ticket, matter.settled);
+        self.waiting.insert(self.ticket, request.done_tx);
         let ticket = self.ticket;
-        match matter.about {
-            Some(about) => Input::Settle { ticket, about },
-            None => Input::Test { ticket },
+        match request.condition {
+            Some(condition) => Input::Confirm {
+                ticket,
+                about: condition,
+            },
+            None => Input::Check { ticket },
         }
     }
 
-    /// What is no message of a node's is nothing.
-    fn understand(&mut self, bytes: &[u8], said: io::Result<(usize, IpAddr)>) -> Option<Input> {
-        let (length, from) = match said {
-            Ok(said) => said,
+    /// Decodes a datagram. Returns `None` unless it is a valid message from a known node.
+    fn decode(&mut self, bytes: &[u8], received: io::Result<(usize, IpAddr)>) -> Option<Input> {
+        let (length, from) = match received {
+            Ok(received) => received,
             Err(error) => {
-                tracing::debug!(%error, "the socket to other nodes is opened anew");
+                tracing::debug!(%error, "reopening the socket to other nodes");
                 self.socket = None;
                 return None;
             }
         };
-        let from = self.talk.node_with(|node| next_hop(node, Family::V6) == from)?;
-        let (message, _filling) = postcard::take_from_bytes(bytes.get(..length)?).ok()?;
+        let from = self
+            .protocol
+            .find_node(|node| next_hop(node, Family::V6) == from)?;
+        let (message, _padding) = postcard::take_from_bytes(bytes.get(..length)?).ok()?;
         Some(Input::Message { from, message })
     }
 
     async fn perform(&mut self, output: Output) {
         match output {
             Output::Send { to, message } => self.send(to, &message).await,
-            Output::Settled { ticket } => {
-                if let Some(settled) = self.waiting.remove(&ticket) {
-                    // Whoever asked may have stopped waiting.
-                    let _heard = settled.send(());
+            Output::Done { ticket } => {
+                if let Some(done_tx) = self.waiting.remove(&ticket) {
+                    // The caller may have stopped waiting.
+                    let _sent = done_tx.send(());
                 }
             }
-            Output::Late { nodes, about } => self.name_late(nodes, &about),
-            // What finds the queue full is said again.
+            Output::TimedOut {
+                nodes,
+                about: condition,
+            } => self.log_timeout(nodes, &condition),
+            // If the queue is full, the other node retransmits its request.
             Output::Leaving(addresses) => drop(self.leaving.try_send(addresses)),
-            Output::Silent(silent) => {
+            Output::Unreachable(silent) => {
                 let port = self.port();
                 let silent = silent.into_iter();
                 let silent: BTreeMap<_, _> = silent
-                    .filter_map(|(node, silence)| Some((self.outside(node)?, silence)))
+                    .filter_map(|(node, silence)| Some((self.advertised_address(node)?, silence)))
                     .collect();
-                self.tell
-                    .send_if_modified(|status| status.take_silent(port, silent));
+                self.status_tx
+                    .send_if_modified(|status| status.update_unreachable(port, silent));
             }
-            Output::Defective(defective) => {
+            Output::Degraded(defective) => {
                 let port = self.port();
                 let defective = defective.into_iter();
                 let defective: BTreeMap<_, _> = defective
-                    .filter_map(|(node, defect)| Some((self.outside(node)?, defect)))
+                    .filter_map(|(node, defect)| Some((self.advertised_address(node)?, defect)))
                     .collect();
-                self.tell
-                    .send_if_modified(|status| status.take_defective(port, defective));
+                self.status_tx
+                    .send_if_modified(|status| status.update_degraded(port, defective));
             }
-            Output::Narrow(shorter) => {
+            Output::MtuReductions(reductions) => {
                 let Some((mtu, _)) = self.mtu else { return };
-                let narrow = shorter.into_iter();
-                let narrow: Narrow = narrow
-                    .map(|(node, less)| (node, mtu.saturating_sub(less)))
+                let path_mtus = reductions.into_iter();
+                let path_mtus: PathMtus = path_mtus
+                    .map(|(node, reduction)| (node, mtu.saturating_sub(reduction)))
                     .collect();
-                let within = self.way == Way::Mesh;
-                self.tell
-                    .send_if_modified(|status| status.take_narrow(within, narrow.clone(), mtu));
-                self.narrow.send_modify(|all| {
-                    all.retain(|node, _| is_in_the_mesh(*node) != within);
-                    all.extend(narrow);
+                let in_mesh = self.transport == Transport::Mesh;
+                self.status_tx
+                    .send_if_modified(|status| status.update_path_mtus(in_mesh, path_mtus.clone(), mtu));
+                self.path_mtus.send_modify(|all| {
+                    all.retain(|node, _| is_mesh_address(*node) != in_mesh);
+                    all.extend(path_mtus);
                 });
             }
         }
     }
 
-    /// Whoever looks for the cause of a refused connection finds it in the log.
-    fn name_late(&self, nodes: BTreeSet<IpAddr>, about: &Matter) {
-        let nodes: Vec<_> = nodes.into_iter().filter_map(|node| self.outside(node)).collect();
-        let (addresses, what) = match about {
-            Matter::Unserved(none) if none.is_empty() => {
-                (none, "still have encrypted connections on their way here")
+    /// Logs the nodes that did not confirm in time, which helps to explain a refused connection.
+    fn log_timeout(&self, nodes: BTreeSet<IpAddr>, condition: &Condition) {
+        let nodes: Vec<_> = nodes
+            .into_iter()
+            .filter_map(|node| self.advertised_address(node))
+            .collect();
+        let (addresses, consequence) = match condition {
+            Condition::Unserved(none) if none.is_empty() => {
+                (none, "still have encrypted connections in flight to this node")
             }
-            Matter::Unserved(addresses) => {
-                (addresses, "still send connections to containers that are stopped")
-            }
-            Matter::Mine(addresses) => (addresses, "not reach new containers yet"),
+            Condition::Unserved(addresses) => (addresses, "still send connections to stopped containers"),
+            Condition::Mine(addresses) => (addresses, "not reach new containers yet"),
         };
-        tracing::warn!(?nodes, ?addresses, "nodes did not answer in time, and may {what}");
+        tracing::warn!(
+            ?nodes,
+            ?addresses,
+            "nodes did not respond in time, and may {consequence}"
+        );
     }
 
-    /// The UDP port that this way needs between the hosts.
+    /// Returns the UDP port that this transport uses between hosts.
     fn port(&self) -> u16 {
         let others = &self.tables.others;
-        match self.way {
-            Way::Plain => others.tunnel.map_or(0, |tunnel| tunnel.port),
-            Way::Mesh => others.mesh.map_or(0, |mesh| mesh.port),
+        match self.transport {
+            Transport::Plain => others.tunnel.map_or(0, |tunnel| tunnel.port),
+            Transport::Mesh => others.mesh.map_or(0, |mesh| mesh.port),
         }
     }
 
-    /// A node's own address.
-    fn outside(&self, node: IpAddr) -> Option<IpAddr> {
-        match self.way {
-            Way::Plain => Some(node),
-            Way::Mesh => {
+    /// Maps a node's address on this transport to its advertised address.
+    fn advertised_address(&self, node: IpAddr) -> Option<IpAddr> {
+        match self.transport {
+            Transport::Plain => Some(node),
+            Transport::Mesh => {
                 let mut peers = self.tables.others.peers().map(|(own, ..)| own);
-                peers.find(|own| in_the_mesh(*own) == node)
+                peers.find(|own| mesh_address(*own) == node)
             }
         }
     }
 
-    /// What cannot be sent is lost, as on the way: it is said again.
+    /// Sends a message. A failure is treated like packet loss: the protocol retransmits.
     async fn send(&mut self, to: IpAddr, message: &Message) {
         if self.socket.is_none() {
-            let tunnel = self.talk.tunnel();
+            let tunnel = self.protocol.tunnel();
             self.socket = tunnel.and_then(|tunnel| self.open(tunnel));
         }
         if matches!(message, Message::Test { step: None, .. }) {
@@ -350,9 +369,11 @@ impl Task {
         let sent = match postcard::to_stdvec(message) {
             Ok(mut bytes) => {
                 if let Message::Test { step: Some(step), .. } = message {
-                    // What follows a message is not read.
-                    let less = STEPS.get(usize::from(*step)).copied().unwrap_or_default();
-                    let length = self.mtu.map_or(0, |(mtu, _)| mtu.saturating_sub(HEADERS + less));
+                    // Pad the probe. The receiver ignores bytes after the message.
+                    let reduction = MTU_STEPS.get(usize::from(*step)).copied().unwrap_or_default();
+                    let length = self
+                        .mtu
+                        .map_or(0, |(mtu, _)| mtu.saturating_sub(HEADERS_LEN + reduction));
                     bytes.resize(usize::try_from(length).unwrap_or_default().max(bytes.len()), 0);
                 }
                 socket.socket.send_to(&bytes, to).await.map(drop)
@@ -360,7 +381,7 @@ impl Task {
             Err(error) => Err(io::Error::other(error)),
         };
         if let Err(error) = sent {
-            tracing::debug!(%error, "a node cannot be spoken to");
+            tracing::debug!(%error, "cannot send to a node");
             self.socket = None;
         }
     }
@@ -379,16 +400,16 @@ impl Task {
     }
 
     fn link(&self) -> &'static str {
-        match self.way {
-            Way::Plain => TUNNEL_LINK,
-            Way::Mesh => INNER_LINK,
+        match self.transport {
+            Transport::Plain => TUNNEL_LINK,
+            Transport::Mesh => INNER_LINK,
         }
     }
 
     fn open(&self, tunnel: Tunnel) -> Option<Socket> {
         let opened = open(&self.router, self.link(), tunnel);
         opened
-            .inspect_err(|error| tracing::debug!(%error, "no socket to other nodes"))
+            .inspect_err(|error| tracing::debug!(%error, "cannot open the socket to other nodes"))
             .ok()
     }
 }
@@ -403,7 +424,7 @@ fn open(router: &std::path::Path, link: &str, tunnel: Tunnel) -> io::Result<Sock
         let link = link.map_err(io::Error::other)?.ok_or(io::ErrorKind::NotFound)?;
         let socket = std::net::UdpSocket::bind(SocketAddrV6::new(own, tunnel.port, 0, link.index))?;
         socket.set_nonblocking(true)?;
-        crate::sys::send_whole(&socket)?;
+        crate::sys::disable_fragmentation(&socket)?;
         Ok((socket, link))
     };
     let (socket, link) = router.enter(inside).map_err(io::Error::other)??;
@@ -424,7 +445,7 @@ async fn receive(socket: Option<&Socket>, bytes: &mut [u8]) -> io::Result<(usize
     }
 }
 
-pub(crate) async fn until(deadline: Option<Instant>) {
+pub(crate) async fn sleep_until(deadline: Option<Instant>) {
     match deadline {
         Some(deadline) => tokio::time::sleep_until(deadline.into()).await,
         None => pending().await,

@@ -1,122 +1,125 @@
-//! What there is: links, addresses, routes, neighbours, tables and settings, as far as this crate minds them.
+//! The observed kernel state: the links, addresses, routes, neighbours, nftables and sysctls that this crate
+//! manages.
 //!
-//! Filled from the kernel by the engine, and carried forward by [`Observed::apply`] as if the kernel had done what a
-//! plan says: so that a plan can be checked, and the next one made, without looking again.
+//! The engine reads it from the kernel. [`Observed::apply`] then simulates each change, so that plans can be
+//! checked and the next one computed without reading the kernel again.
 
 mod apply;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-pub use apply::Impossible;
+pub use apply::InvalidChange;
 
 use crate::address::Prefix;
 use crate::desired::EndpointId;
 use crate::nft::{Family, ForeignChain, TableState};
 use crate::plan::Setting;
-use crate::rtnl::{Forwarding, LinkAddress, LinkState, MarkRule, MarkedRoute, Neighbour, Route, Via};
+use crate::rtnl::{FdbEntry, LinkAddress, LinkState, MarkRule, MarkedRoute, Neighbour, Route, Via};
 use crate::wireguard::{DeviceState, Kind};
 
-/// One of the two namespaces that are always there.
+/// One of the two permanent namespaces.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Side {
-    /// The host's.
+    /// The host's namespace.
     Host,
-    /// The router's.
+    /// The router's namespace.
     Router,
 }
 
-/// Any of the namespaces.
+/// Any namespace that a plan can change.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Where {
-    /// The host's or the router's.
+pub enum Location {
+    /// The host's or the router's namespace.
     Side(Side),
-    /// An endpoint's.
+    /// An endpoint's namespace.
     Endpoint(EndpointId),
 }
 
-/// The state of everything.
+/// The observed state of all namespaces.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Observed {
-    /// The host's links.
-    pub host: Place,
-    /// The router's links.
-    pub router: Place,
-    /// Endpoints whose namespace is there.
-    pub endpoints: BTreeMap<EndpointId, Place>,
-    /// Tables of ours.
+    /// The host's namespace.
+    pub host: NamespaceState,
+    /// The router's namespace.
+    pub router: NamespaceState,
+    /// The endpoints whose namespace exists.
+    pub endpoints: BTreeMap<EndpointId, NamespaceState>,
+    /// Shoal's nftables tables.
     pub tables: BTreeMap<(Side, Family), TableState>,
-    /// Chains of others in the host.
+    /// Other tools' chains in the host.
     pub foreign: Vec<ForeignChain>,
-    /// Families of which `iptables-legacy` drops what passes through the host from or to our link.
+    /// The families in which `iptables-legacy` drops packets forwarded from or to our link.
     pub legacy: BTreeSet<Family>,
-    /// Whether the kernel has conntrack timeout policies (`CONFIG_NF_CONNTRACK_TIMEOUT`).
+    /// Whether the kernel supports conntrack timeout policies (`CONFIG_NF_CONNTRACK_TIMEOUT`).
     pub timeout_policies: bool,
-    /// Which WireGuard this node has; none if it has no key.
+    /// The WireGuard implementation, or `None` if the node has no key.
     pub wireguard: Option<Kind>,
-    /// What the WireGuard device has, if it is there and answers.
+    /// The state of the WireGuard device, if it exists and responds.
     pub mesh: Option<DeviceState>,
-    /// Settings of the kernel that matter, by what they are now. What is not in it does not exist there.
+    /// The current values of the relevant sysctls. A missing entry means that the sysctl does not exist.
     pub settings: BTreeMap<(Side, Setting), String>,
 }
 
-/// The links of one namespace and what belongs to them.
+/// The links, addresses, routes and neighbours of one namespace.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Place {
-    /// By their number.
+pub struct NamespaceState {
+    /// The links by index.
     pub links: BTreeMap<u32, LinkState>,
     /// All addresses.
     pub addresses: BTreeSet<LinkAddress>,
-    /// Routes of ours.
+    /// Routes created by Shoal.
     pub routes: BTreeSet<Route>,
-    /// Routes of others.
-    pub others_routes: BTreeSet<Route>,
-    /// Permanent neighbours.
+    /// Routes created by the kernel or other programs.
+    pub foreign_routes: BTreeSet<Route>,
+    /// Permanent neighbour entries.
     pub neighbours: BTreeSet<Neighbour>,
-    /// In the router: a tunnel's entries.
-    pub forwardings: BTreeSet<Forwarding>,
-    /// In the router: rules of ours that lead to tables of their own.
+    /// The FDB entries of the tunnels (router only).
+    pub forwardings: BTreeSet<FdbEntry>,
+    /// Shoal's policy routing rules (router only).
     pub mark_rules: BTreeSet<MarkRule>,
-    /// In the router: the default routes of those tables.
+    /// The default routes in the tables that those rules select (router only).
     pub marked_routes: BTreeSet<MarkedRoute>,
-    /// In an endpoint: links on which IPv6 is switched off, and [`NEW_LINKS`] if it is on those that are yet to be made.
+    /// The links with IPv6 disabled, including [`NEW_LINKS`] if it is disabled by default (endpoints only).
     pub without_v6: BTreeSet<String>,
 }
 
-/// What the kernel calls links that are yet to be made, in its settings.
+/// The name under which sysctls hold the defaults for new links.
 pub const NEW_LINKS: &str = "default";
 
 impl Observed {
-    /// One of the two places.
-    pub fn side(&self, side: Side) -> &Place {
+    /// Returns the state of the host or the router.
+    pub fn side(&self, side: Side) -> &NamespaceState {
         match side {
             Side::Host => &self.host,
             Side::Router => &self.router,
         }
     }
 
-    /// A place, if it is there.
-    pub fn place(&self, place: &Where) -> Option<&Place> {
-        match place {
-            Where::Side(side) => Some(self.side(*side)),
-            Where::Endpoint(id) => self.endpoints.get(id),
+    /// Returns the state of a namespace, if it exists.
+    pub fn namespace(&self, location: &Location) -> Option<&NamespaceState> {
+        match location {
+            Location::Side(side) => Some(self.side(*side)),
+            Location::Endpoint(id) => self.endpoints.get(id),
         }
     }
 
-    /// Whether the kernel speaks IPv6 on that side.
+    /// Returns whether IPv6 is enabled in that namespace.
     pub fn has_v6(&self, side: Side) -> bool {
         self.settings
-            .get(&(side, Setting::NoV6))
+            .get(&(side, Setting::DisableV6))
             .is_some_and(|value| value == "0")
     }
 
-    /// A number for a new link of the router, `after` others that are about to be made. No link of the host has it either:
-    /// some of the router's are made from there, and kernels before 6.13 then look for the number in the host.
-    pub fn free_number(&self, after: u32) -> u32 {
-        let [host, router] = [&self.host, &self.router].map(|place| place.free_index(after));
+    /// Returns an index for a new router link, skipping `after` links that are already planned.
+    ///
+    /// The index is also free in the host: some router links are created from there, and kernels before 6.13
+    /// then check the index in the host's namespace.
+    pub fn free_router_index(&self, after: u32) -> u32 {
+        let [host, router] = [&self.host, &self.router].map(|state| state.free_index(after));
         host.max(router)
     }
 
-    /// The families that a side speaks.
+    /// Returns the address families enabled in that namespace.
     pub fn families(&self, side: Side) -> &'static [Family] {
         if self.has_v6(side) {
             &Family::ALL
@@ -126,20 +129,20 @@ impl Observed {
     }
 }
 
-impl Place {
-    /// The link of a name.
-    pub fn named(&self, name: &str) -> Option<&LinkState> {
+impl NamespaceState {
+    /// Returns the link with this name.
+    pub fn link_by_name(&self, name: &str) -> Option<&LinkState> {
         self.links.values().find(|link| link.name == name)
     }
 
-    /// The link that was marked so.
-    pub fn marked(&self, alias: &str) -> Option<&LinkState> {
+    /// Returns the link with this alias.
+    pub fn link_by_alias(&self, alias: &str) -> Option<&LinkState> {
         self.links.values().find(|link| link.alias == alias)
     }
 
-    /// The routes of ours to one destination: the kernel has one at most.
+    /// Returns Shoal's routes to a destination. The kernel has at most one.
     pub fn routes_to(&self, to: Prefix) -> impl Iterator<Item = &Route> {
-        // The first that there can be, as routes are ordered.
+        // The lowest possible route to this destination in sort order.
         let first = Route {
             to,
             via: Via::Link(0),
@@ -148,7 +151,7 @@ impl Place {
         self.routes.range(first..).take_while(move |route| route.to == to)
     }
 
-    /// A number that no link has, `after` others that are about to be made.
+    /// Returns an unused link index, skipping `after` links that are already planned.
     pub fn free_index(&self, after: u32) -> u32 {
         self.links.keys().next_back().copied().unwrap_or(1) + 1 + after
     }

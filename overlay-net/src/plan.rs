@@ -1,10 +1,10 @@
-//! What has to change so that what there is becomes what is desired. Pure: neither looks nor acts.
+//! Computes the changes that turn the observed state into the desired state. Pure: does no I/O.
 //!
-//! The order of the changes is part of the plan. New ways are there before anything is sent on them, and old ones go
-//! after nothing is sent on them any more: a packet on its way meets either the old state or the new one, whole.
+//! The order of the changes matters (make before break). New paths exist before traffic is switched to them,
+//! and old ones are removed afterwards, so a packet in flight sees either the complete old state or the
+//! complete new one.
 
-mod across;
-pub(crate) mod crossed;
+mod cross_node;
 mod data_ports;
 mod endpoints;
 mod firewall;
@@ -13,12 +13,13 @@ mod from_host;
 mod host;
 mod links;
 pub(crate) mod mesh;
-mod parts;
+pub(crate) mod overlap;
 mod router;
 mod ruleset;
 mod scope;
 mod settings;
 mod slots;
+mod subinterfaces;
 pub(crate) mod tunnel;
 
 use std::collections::BTreeSet;
@@ -32,87 +33,88 @@ pub(crate) use settings::{of_host as settings_of_host, of_router as settings_of_
 
 use crate::desired::{Desired, EndpointId, Tag};
 use crate::nft::{Family, Operation, TableName, TableState};
-use crate::observed::{Observed, Side, Where};
+use crate::observed::{Location, Observed, Side};
 use crate::rtnl::Request;
 use crate::wireguard::PeerChange;
 
-/// One change. Those of a plan are carried out one after the other; each may be repeated.
+/// One step of a plan. Steps are executed in order, and each can be repeated.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Change {
-    /// A setting of the kernel gets another value.
+    /// Sets a sysctl.
     Setting {
-        /// Where.
+        /// The namespace.
         side: Side,
-        /// Which.
+        /// The sysctl.
         setting: Setting,
-        /// The value.
+        /// The new value.
         value: &'static str,
     },
-    /// Links and what belongs to them, in one send.
+    /// Sends a batch of rtnetlink requests.
     Links {
-        /// Where.
-        place: Where,
-        /// In this order.
-        requests: Vec<Request<Where>>,
+        /// The namespace.
+        location: Location,
+        /// The requests in order.
+        requests: Vec<Request<Location>>,
     },
-    /// A transaction.
+    /// Commits an nftables transaction.
     Tables {
-        /// Where.
+        /// The namespace.
         side: Side,
-        /// In this order.
+        /// The operations in order.
         operations: Vec<(TableName, Operation)>,
     },
-    /// Peers of the encrypted mesh, and their addresses.
+    /// Changes WireGuard peers and their allowed IPs.
     Peers(Vec<PeerChange>),
-    /// The connections of these addresses are over: what the kernel remembers of them goes.
-    Forget {
-        /// The addresses of backends that have stopped.
+    /// Flushes the conntrack entries of stopped backends.
+    FlushConntrack {
+        /// The addresses of the stopped backends.
         addresses: BTreeSet<IpAddr>,
     },
 }
 
-/// What of a plan belongs into the tables of one family and side, by when it has to happen.
+/// The nftables operations for one family and namespace, split into consecutive transactions.
 #[derive(Debug, Default)]
 struct Phases {
-    /// New ways, which nothing takes yet.
+    /// Creates new objects that no packet uses yet.
     make: Vec<Operation>,
-    /// From the old ways to the new.
+    /// Switches traffic from the old objects to the new ones.
     switch: Vec<Operation>,
-    /// Old ways, which nothing takes any more.
+    /// Removes old objects that are no longer used.
     clear: Vec<Operation>,
-    /// The table is made anew, so that making and switching have to be one.
-    whole: bool,
-    /// Addresses that were taken out.
-    gone: BTreeSet<IpAddr>,
+    /// The table is being recreated, so `make` and `switch` must be one transaction.
+    recreate: bool,
+    /// The addresses that were removed.
+    removed: BTreeSet<IpAddr>,
 }
 
-/// The changes that are left to make, in their order; none if there is nothing to do.
+/// Returns the remaining changes in order. The result is empty if the state has converged.
 pub fn plan(tag: &Tag, desired: &Desired, observed: &Observed, scope: &Scope) -> Vec<Change> {
     let mut changes = settings::plan(tag, desired, observed);
     links::plan(tag, desired, observed, scope, &mut changes);
-    let mut made = 0;
-    mesh::plan(tag, desired, observed, scope, &mut made, &mut changes);
-    tunnel::plan(tag, desired, observed, scope, &mut made, &mut changes);
-    endpoints::plan(tag, desired, observed, scope, made, &mut changes);
-    let mut gone = tables(tag, desired, observed, scope, &mut changes);
+    let mut new_links = 0;
+    mesh::plan(tag, desired, observed, scope, &mut new_links, &mut changes);
+    tunnel::plan(tag, desired, observed, scope, &mut new_links, &mut changes);
+    endpoints::plan(tag, desired, observed, scope, new_links, &mut changes);
+    let mut gone = plan_tables(tag, desired, observed, scope, &mut changes);
     foreign::plan(tag, observed, &mut changes);
     gone.extend(tunnel::clear(tag, desired, observed, scope, &mut changes));
     mesh::clear(desired, observed, scope, &mut changes);
-    forget(desired, gone, &mut changes);
+    plan_flush(desired, gone, &mut changes);
     endpoints::clear(tag, desired, observed, scope, &mut changes);
-    parts::clear(tag, desired, observed, scope, &mut changes);
+    subinterfaces::clear(tag, desired, observed, scope, &mut changes);
     changes
 }
 
-/// The transactions that take backends that are gone out of the router's table of one family, whoever is left in it.
-pub(crate) fn without(
+/// Returns the transactions that remove the `gone` backends from one router table, without needing the
+/// desired state.
+pub(crate) fn remove_backends(
     tag: &Tag,
     family: Family,
     gone: &BTreeSet<IpAddr>,
-    there: &TableState,
+    current: &TableState,
 ) -> impl Iterator<Item = Vec<(TableName, Operation)>> {
     let name = table(tag, family);
-    let phases = router::without(tag, family, gone, there);
+    let phases = router::remove_backends(tag, family, gone, current);
     let steps = [phases.make, phases.switch, phases.clear].into_iter();
     let named = move |operation| (name.clone(), operation);
     steps
@@ -121,33 +123,34 @@ pub(crate) fn without(
 }
 
 impl Change {
-    /// The endpoint whose links these are, if it is one's alone and made or changed where it is.
+    /// Returns the endpoint that this change belongs to, if it creates or changes a link in an endpoint's
+    /// namespace.
     pub(crate) fn endpoint(&self) -> Option<&EndpointId> {
         match self {
             Self::Links {
-                place: Where::Endpoint(id),
+                location: Location::Endpoint(id),
                 ..
             } => Some(id),
             Self::Links { requests, .. } => requests.iter().find_map(|request| match request {
                 Request::AddVeth {
-                    namespace: Where::Endpoint(id),
+                    namespace: Location::Endpoint(id),
                     ..
                 }
-                | Request::AddPart {
-                    namespace: Where::Endpoint(id),
+                | Request::AddSubinterface {
+                    namespace: Location::Endpoint(id),
                     ..
                 } => Some(id),
                 _ => None,
             }),
-            Self::Setting { .. } | Self::Tables { .. } | Self::Peers(_) | Self::Forget { .. } => None,
+            Self::Setting { .. } | Self::Tables { .. } | Self::Peers(_) | Self::FlushConntrack { .. } => None,
         }
     }
 
-    /// Whether this needs one of these links of the router.
-    pub(crate) fn is_about(&self, links: &BTreeSet<u32>) -> bool {
+    /// Returns whether this change needs one of these router links.
+    pub(crate) fn needs_any_link(&self, links: &BTreeSet<u32>) -> bool {
         match self {
             Self::Links {
-                place: Where::Side(Side::Router),
+                location: Location::Side(Side::Router),
                 requests,
             } => requests
                 .iter()
@@ -156,8 +159,9 @@ impl Change {
         }
     }
 
-    /// Whether this is about the encrypted mesh alone, whose link this is: all else goes on if it fails.
-    pub(crate) fn is_of_mesh(&self, link: Option<u32>) -> bool {
+    /// Returns whether this change affects only the mesh, whose link has index `link`. The rest of the plan
+    /// continues if such a change fails.
+    pub(crate) fn is_mesh_only(&self, link: Option<u32>) -> bool {
         match self {
             Self::Peers(_) => true,
             Self::Links { requests, .. } => requests.iter().all(|request| match request {
@@ -168,11 +172,11 @@ impl Change {
         }
     }
 
-    /// Links that this makes in the router, by their numbers.
-    pub(crate) fn new_links_of_the_router(&self) -> impl Iterator<Item = u32> {
+    /// Returns the indexes of the veth links that this change creates in the router.
+    pub(crate) fn new_router_links(&self) -> impl Iterator<Item = u32> {
         let requests = match self {
             Self::Links {
-                place: Where::Side(Side::Router),
+                location: Location::Side(Side::Router),
                 requests,
             } => requests.as_slice(),
             _ => &[],
@@ -184,15 +188,15 @@ impl Change {
     }
 }
 
-/// The link of this Shoal in the host.
+/// Returns the name of the host's link to the router.
 pub fn host_link(tag: &Tag) -> String {
     format!("shoal-{tag}")
 }
 
-/// The router's end of it.
+/// The name of the router's end of that link.
 pub(crate) const ROUTER_LINK: &str = "host";
 
-/// The tables of this Shoal, wherever they are.
+/// Returns the name of Shoal's table, which is the same in the host and the router.
 pub(crate) fn table(tag: &Tag, family: Family) -> TableName {
     TableName {
         family: family.into(),
@@ -200,7 +204,7 @@ pub(crate) fn table(tag: &Tag, family: Family) -> TableName {
     }
 }
 
-fn tables(
+fn plan_tables(
     tag: &Tag,
     desired: &Desired,
     observed: &Observed,
@@ -210,7 +214,7 @@ fn tables(
     let each = |side, plan: &dyn Fn(Family) -> Phases| -> Vec<(TableName, Phases)> {
         let families = observed.families(side).iter();
         families
-            .map(|family| (table(tag, *family), plan(*family).settled()))
+            .map(|family| (table(tag, *family), plan(*family).merge_if_recreated()))
             .collect()
     };
     let routers = each(Side::Router, &|family| {
@@ -230,13 +234,14 @@ fn tables(
             changes.push(Change::Tables { side, operations });
         }
     };
-    // The router knows a published port before the host sends anything there, and as long as it may.
+    // The router must handle a published port before the host forwards it, and until the host has stopped
+    // doing so.
     put(Side::Router, 0, &routers);
     put(Side::Router, 1, &routers);
     (0..3).for_each(|step| put(Side::Host, step, &hosts));
     put(Side::Router, 2, &routers);
     let all = routers.into_iter().chain(hosts);
-    all.flat_map(|(_, phases)| phases.gone).collect()
+    all.flat_map(|(_, phases)| phases.removed).collect()
 }
 
 impl Phases {
@@ -248,9 +253,9 @@ impl Phases {
         }
     }
 
-    /// A table that is made anew has to be whole at once.
-    fn settled(mut self) -> Self {
-        if self.whole {
+    /// Merges `switch` into `make` if the table is being recreated, so that it is complete at once.
+    fn merge_if_recreated(mut self) -> Self {
+        if self.recreate {
             let switch = std::mem::take(&mut self.switch);
             self.make.extend(switch);
         }
@@ -258,14 +263,14 @@ impl Phases {
     }
 }
 
-/// Of the addresses that were taken out somewhere, those that are no backends any more.
-fn forget(desired: &Desired, gone: BTreeSet<IpAddr>, changes: &mut Vec<Change>) {
+/// Adds a conntrack flush for the removed addresses that are no longer a backend of anything.
+fn plan_flush(desired: &Desired, gone: BTreeSet<IpAddr>, changes: &mut Vec<Change>) {
     let addresses: BTreeSet<IpAddr> = gone
         .into_iter()
         .filter(|a| !desired.tables.has_backend(*a))
         .collect();
     if !addresses.is_empty() {
-        changes.push(Change::Forget { addresses });
+        changes.push(Change::FlushConntrack { addresses });
     }
 }
 

@@ -1,14 +1,13 @@
-//! `shoal-net` as the network has it in hand: started, told what shall be, started again when it dies, replaced when
-//! another build of it is there.
+//! Manages the `shoal-net` process: starts it, sends it the desired state, restarts it when it dies, and
+//! replaces it when another build is installed.
 //!
-//! It is told differences from what it was told last, or everything when nothing is known of it. Decides nothing about
-//! what it is told.
+//! Updates are diffs against the last acknowledged state, or the full state if that is unknown.
 
+mod connection;
 mod diff;
-mod end;
-mod link;
-mod patience;
 mod start;
+mod stop;
+mod timeout;
 
 use std::collections::BTreeMap;
 use std::future::pending;
@@ -19,96 +18,102 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep_until};
 
-use self::diff::Told;
+use self::connection::ProcessConnection;
+use self::diff::ProcessState;
 pub(crate) use self::diff::without_ports;
-pub(crate) use self::end::{NAME, NAME_OF_OLD, all as end};
-use self::link::Link;
+pub(crate) use self::stop::{DRAINING_NAME, NAME, stop_all as end};
 use crate::desired::{EndpointId, PortKey, Tables, Tag};
-use crate::engine::{NamesState, REASON_MOST, line};
-use crate::message::{Asker, Reply, Request, VERSION};
+use crate::engine::{MAX_REASON_LEN, NamesState, sanitize_line};
+use crate::message::{DnsClient, Reply, Request, VERSION};
 use crate::plan::mesh::MESH_LINK;
 
-/// How often it is asked whether it is alive.
-const PING: Duration = Duration::from_secs(1);
-/// Attempts in a row: the first may find a process that is about to die.
-const ATTEMPTS: usize = 2;
-/// Between attempts to have it back.
-const RETRY: Duration = Duration::from_millis(300);
-/// So many starts within [`DYING_WINDOW`] mean that it dies of what it is told.
-const DYING: usize = 6;
-const DYING_WINDOW: Duration = Duration::from_secs(10);
-const DYING_RETRY: Duration = Duration::from_secs(5);
-/// Until it is asked again to serve a container that it could not.
-const NAMELESS_RETRY: Duration = Duration::from_secs(1);
+/// Interval between liveness pings.
+const PING_INTERVAL: Duration = Duration::from_secs(1);
+/// Number of immediate attempts to sync. The first may reach a process that is about to die.
+const SYNC_ATTEMPTS: usize = 2;
+/// Delay between attempts to restart the process.
+const RETRY_INTERVAL: Duration = Duration::from_millis(300);
+/// Number of starts within [`CRASH_LOOP_WINDOW`] that indicates a crash loop.
+const CRASH_LOOP_STARTS: usize = 6;
+const CRASH_LOOP_WINDOW: Duration = Duration::from_secs(10);
+const CRASH_LOOP_BACKOFF: Duration = Duration::from_secs(5);
+/// Delay before retrying the DNS setup of a container.
+const DNS_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Where it is, and what it is told.
+/// The connection to `shoal-net` and the state sent to it.
 #[derive(Debug)]
 pub(crate) struct Process {
-    place: Place,
-    link: Option<Link>,
-    /// What it was told, if that is known.
-    told: Option<Told>,
-    /// What it shall be told.
-    wanted: Told,
-    /// Where it takes the settings of the encrypted mesh's device, if the kernel has none.
+    config: ProcessConfig,
+    link: Option<ProcessConnection>,
+    /// The state that the process has acknowledged, if known.
+    acked: Option<ProcessState>,
+    /// The state that the process should have.
+    desired: ProcessState,
+    /// The configuration socket of the userspace mesh device, if the kernel has no WireGuard.
     mesh: Option<PathBuf>,
     number: u64,
     taken: BTreeMap<PortKey, String>,
-    /// Containers that it could not serve, and why.
-    nameless: BTreeMap<EndpointId, String>,
+    /// Containers whose DNS setup failed, with the reason.
+    dns_failures: BTreeMap<EndpointId, String>,
     down: Option<String>,
     starts: Vec<Instant>,
     retry_at: Option<Instant>,
     ping_at: Instant,
-    /// Why it has to be brought back, if that was found out.
+    /// The reason why the process must be restarted, if one was detected.
     gone: Option<String>,
-    /// It hears nothing any more.
+    /// Whether the process has stopped responding.
     hangs: bool,
 }
 
-/// What was waited for.
+/// An event returned by [`Process::wait`].
 #[derive(Debug)]
-pub(crate) enum Said {
-    /// It said something.
+pub(crate) enum ProcessEvent {
+    /// The process sent a message.
     Reply(Reply),
-    /// It has said nothing for a while.
-    Nothing,
-    /// What it could not do is to be tried again.
-    Again,
-    /// It has to be brought back.
+    /// The process has been silent long enough to ping it.
+    PingDue,
+    /// Failed work is due for a retry.
+    RetryDue,
+    /// The process must be restarted.
     Gone(String),
 }
 
-/// Where its files are.
+/// The tag and paths with which `shoal-net` runs.
 #[derive(Debug, Clone)]
-pub(crate) struct Place {
+pub(crate) struct ProcessConfig {
     pub(crate) tag: Tag,
-    /// What it is told of besides: the router's namespace.
+    /// The file that the router's namespace is mounted on.
     pub(crate) router: PathBuf,
     pub(crate) program: PathBuf,
     pub(crate) socket: PathBuf,
     pub(crate) log: PathBuf,
 }
 
-/// What came of telling it.
-pub(crate) type Outcome = Result<BTreeMap<EndpointId, String>, String>;
+/// The result of a sync: the containers whose DNS setup failed, or the reason why the sync failed.
+pub(crate) type SyncResult = Result<BTreeMap<EndpointId, String>, String>;
 
 impl Process {
-    /// One that runs these WireGuard devices, named by their links in the router, each with the socket that configures it; and
-    /// that of the encrypted mesh while there is one, if there is a socket for it.
-    pub(crate) fn new(place: Place, devices: BTreeMap<String, PathBuf>, mesh: Option<PathBuf>) -> Self {
+    /// Creates a handle without starting the process.
+    ///
+    /// `devices` maps router link names to the configuration sockets of WireGuard devices to run. If `mesh`
+    /// is set, the process also runs the mesh's device while there is a mesh.
+    pub(crate) fn new(
+        config: ProcessConfig,
+        devices: BTreeMap<String, PathBuf>,
+        mesh: Option<PathBuf>,
+    ) -> Self {
         Self {
-            place,
+            config,
             mesh,
             link: None,
-            told: None,
-            wanted: Told {
+            acked: None,
+            desired: ProcessState {
                 devices,
-                ..Told::default()
+                ..ProcessState::default()
             },
             number: 0,
             taken: BTreeMap::new(),
-            nameless: BTreeMap::new(),
+            dns_failures: BTreeMap::new(),
             down: None,
             starts: Vec::new(),
             retry_at: None,
@@ -118,80 +123,84 @@ impl Process {
         }
     }
 
-    /// Has it hold the ports of these tables and answer names from them: the ports that could be had are known
-    /// afterwards.
-    pub(crate) async fn serve(&mut self, tables: &Arc<Tables>) -> Outcome {
-        self.wanted.names = Arc::clone(tables);
-        self.hold(tables).await
+    /// Sends the ports and DNS records of these tables. Afterwards, `taken` lists the ports that could not be
+    /// bound.
+    pub(crate) async fn serve(&mut self, tables: &Arc<Tables>) -> SyncResult {
+        self.desired.names = Arc::clone(tables);
+        self.set_ports(tables).await
     }
 
-    /// Holds the ports of these tables.
-    pub(crate) async fn hold(&mut self, tables: &Arc<Tables>) -> Outcome {
-        self.wanted.ports = Arc::clone(tables);
+    /// Sends the published ports of these tables.
+    pub(crate) async fn set_ports(&mut self, tables: &Arc<Tables>) -> SyncResult {
+        self.desired.ports = Arc::clone(tables);
         if let Some(socket) = &self.mesh {
-            // A node alone needs no device.
+            // A single node needs no device.
             match tables.others.mesh() {
-                Some(_) => drop(self.wanted.devices.insert(MESH_LINK.to_owned(), socket.clone())),
-                None => drop(self.wanted.devices.remove(MESH_LINK)),
+                Some(_) => drop(self.desired.devices.insert(MESH_LINK.to_owned(), socket.clone())),
+                None => drop(self.desired.devices.remove(MESH_LINK)),
             }
         }
-        self.bring().await
+        self.sync().await
     }
 
-    /// Answers names from these tables.
-    pub(crate) async fn answer(&mut self, tables: &Arc<Tables>) -> Outcome {
-        self.wanted.names = Arc::clone(tables);
-        self.bring().await
+    /// Sends the DNS records of these tables.
+    pub(crate) async fn set_names(&mut self, tables: &Arc<Tables>) -> SyncResult {
+        self.desired.names = Arc::clone(tables);
+        self.sync().await
     }
 
-    /// Lets a container ask, without telling yet.
-    pub(crate) fn add(&mut self, id: EndpointId, asker: Asker) {
+    /// Adds a DNS client. It is sent with the next sync.
+    pub(crate) fn add(&mut self, id: EndpointId, client: DnsClient) {
         let port = self
-            .wanted
+            .desired
             .endpoints
             .get(&id)
-            .filter(|before| before.id == asker.id);
+            .filter(|before| before.id == client.id);
         let port = port.and_then(|before| before.port);
-        self.wanted.endpoints.insert(id, Asker { port, ..asker });
+        self.desired.endpoints.insert(id, DnsClient { port, ..client });
     }
 
-    /// Lets a container ask no more; false if it never could.
+    /// Removes a DNS client. Returns false if it was not registered.
     pub(crate) fn remove(&mut self, id: &EndpointId) -> bool {
-        self.nameless.remove(id);
-        self.wanted.endpoints.remove(id).is_some()
+        self.dns_failures.remove(id);
+        self.desired.endpoints.remove(id).is_some()
     }
 
-    /// Makes it know what it shall, started first if it is not there; says which containers it could not serve.
-    pub(crate) async fn bring(&mut self) -> Outcome {
+    /// Sends the desired state, starting the process if necessary. Returns the containers whose DNS setup
+    /// failed.
+    pub(crate) async fn sync(&mut self) -> SyncResult {
         if self.gone.take().is_some() {
             self.link = None;
         }
         let mut result = Err(String::new());
-        for _ in 0..ATTEMPTS {
-            result = self.try_to_bring().await;
+        for _ in 0..SYNC_ATTEMPTS {
+            result = self.try_sync().await;
             if result.is_ok() {
                 break;
             }
             self.link = None;
         }
-        self.down = result.as_ref().err().map(|why| line(why, REASON_MOST));
+        self.down = result
+            .as_ref()
+            .err()
+            .map(|reason| sanitize_line(reason, MAX_REASON_LEN));
         self.retry_at = if self.down.is_some() {
-            Some(self.next_try())
-        } else if self.nameless.is_empty() {
+            Some(self.next_retry())
+        } else if self.dns_failures.is_empty() {
             None
         } else {
-            Some(Instant::now() + NAMELESS_RETRY)
+            Some(Instant::now() + DNS_RETRY_INTERVAL)
         };
-        if let Some(why) = &self.down {
-            tracing::error!(why, "shoal-net does not serve; trying again");
+        if let Some(reason) = &self.down {
+            tracing::error!(reason, "shoal-net is unavailable; retrying");
         }
         result
     }
 
-    /// The next thing that it says, or that happens to it. Nothing is lost when it is not waited for.
-    pub(crate) async fn wait(&mut self) -> Said {
-        if let Some(why) = &self.gone {
-            return Said::Gone(why.clone());
+    /// Waits for the next event. Cancel safe.
+    pub(crate) async fn wait(&mut self) -> ProcessEvent {
+        if let Some(reason) = &self.gone {
+            return ProcessEvent::Gone(reason.clone());
         }
         let retry_at = self.retry_at;
         let retry = async move {
@@ -202,35 +211,36 @@ impl Process {
         };
         let Some(link) = &mut self.link else {
             retry.await;
-            return Said::Gone("it was not there".to_owned());
+            return ProcessEvent::Gone("not running".to_owned());
         };
         tokio::select! {
             biased;
-            said = link.next() => said.map_or_else(|error| Said::Gone(error.to_string()), Said::Reply),
-            () = sleep_until(self.ping_at) => Said::Nothing,
-            () = retry => Said::Again,
+            event = link.next() => event.map_or_else(|error| ProcessEvent::Gone(error.to_string()), ProcessEvent::Reply),
+            () = sleep_until(self.ping_at) => ProcessEvent::PingDue,
+            () = retry => ProcessEvent::RetryDue,
         }
     }
 
-    /// Takes what was waited for; whether the ports that could not be had changed.
-    pub(crate) async fn heard(&mut self, said: Said) -> bool {
+    /// Handles an event. Returns whether the set of ports that could not be bound changed.
+    pub(crate) async fn handle_event(&mut self, event: ProcessEvent) -> bool {
         let before = self.taken.clone();
-        match said {
-            Said::Reply(reply) => self.take(reply),
-            // Whoever has nobody to serve any more does not bring it back.
-            Said::Nothing => self.gone = self.ping().await.err(),
-            // When it fails, it is tried again, and the status says so.
-            Said::Again => drop(self.bring().await),
-            Said::Gone(why) => {
-                tracing::warn!(why, "shoal-net is gone; starting it again");
+        match event {
+            ProcessEvent::Reply(reply) => self.record_reply(reply),
+            // Only record a failure here. The next `wait` reports it, so a supervisor that is shutting down
+            // does not restart the process.
+            ProcessEvent::PingDue => self.gone = self.ping().await.err(),
+            // A failure is reported in the status and retried.
+            ProcessEvent::RetryDue => drop(self.sync().await),
+            ProcessEvent::Gone(reason) => {
+                tracing::warn!(reason, "shoal-net is gone; restarting it");
                 self.link = None;
-                drop(self.bring().await);
+                drop(self.sync().await);
             }
         }
         before != self.taken
     }
 
-    /// Asks whether it is alive.
+    /// Checks that the process responds.
     async fn ping(&mut self) -> Result<(), String> {
         self.number += 1;
         let number = self.number;
@@ -240,73 +250,75 @@ impl Process {
     }
 
     async fn send(&mut self, request: &Request) -> Result<(), String> {
-        let link = self.link.as_mut().ok_or("it is gone")?;
+        let link = self.link.as_mut().ok_or("not connected to shoal-net")?;
         let sent = link.send(request).await;
-        self.judge(sent)
+        self.check_io(sent)
     }
 
-    /// What it says next.
+    /// Receives the next reply.
     async fn reply(&mut self) -> Result<Reply, String> {
-        let link = self.link.as_mut().ok_or("it is gone")?;
-        let reply = link.next_attended().await;
-        let reply = self.judge(reply)?;
-        self.take(reply.clone());
+        let link = self.link.as_mut().ok_or("not connected to shoal-net")?;
+        let reply = link.next_with_timeout().await;
+        let reply = self.check_io(reply)?;
+        self.record_reply(reply.clone());
         Ok(reply)
     }
 
-    fn judge<T>(&mut self, result: io::Result<T>) -> Result<T, String> {
+    fn check_io<T>(&mut self, result: io::Result<T>) -> Result<T, String> {
         result.map_err(|error| {
             self.hangs = error.kind() == io::ErrorKind::TimedOut;
-            let log = self.place.log.display();
-            format!("shoal-net does not do what it is asked: {error}; see {log}")
+            let log = self.config.log.display();
+            format!("request to shoal-net failed: {error}; see {log}")
         })
     }
 
-    /// Whatever it says, it is alive.
-    fn take(&mut self, reply: Reply) {
-        self.ping_at = Instant::now() + PING;
+    /// Records a reply. Any reply also counts as a sign of life.
+    fn record_reply(&mut self, reply: Reply) {
+        self.ping_at = Instant::now() + PING_INTERVAL;
         match reply {
             Reply::Taken(taken) => self.taken = taken.into_iter().collect(),
-            // Also what it did without having been asked.
-            Reply::Done { ports, .. } => self.note_ports(&ports),
+            // This may be unsolicited, after the process has reopened sockets.
+            Reply::Done { ports, .. } => self.record_ports(&ports),
             Reply::Hello { .. } | Reply::Pong { .. } => {}
         }
     }
 
-    /// The ports of these tables that could not be had, and why.
+    /// Returns the desired ports that could not be bound, with the reason.
     pub(crate) fn taken(&self) -> BTreeMap<PortKey, String> {
-        let wanted = &self.wanted.ports.ports;
-        let taken = self.taken.iter().filter(|(key, _)| wanted.contains_key(key));
-        taken.map(|(key, why)| (*key, why.clone())).collect()
+        let desired = &self.desired.ports.ports;
+        let taken = self.taken.iter().filter(|(key, _)| desired.contains_key(key));
+        taken.map(|(key, reason)| (*key, reason.clone())).collect()
     }
 
-    /// The containers that it could not serve, and why.
-    pub(crate) fn nameless(&self) -> &BTreeMap<EndpointId, String> {
-        &self.nameless
+    /// Returns the containers whose DNS setup failed, with the reason.
+    pub(crate) fn dns_failures(&self) -> &BTreeMap<EndpointId, String> {
+        &self.dns_failures
     }
 
-    /// How it is.
+    /// Returns the state of the process.
     pub(crate) fn state(&self) -> NamesState {
         match (&self.down, &self.link) {
-            (Some(why), _) => NamesState::Down { why: why.clone() },
+            (Some(reason), _) => NamesState::Down {
+                reason: reason.clone(),
+            },
             (None, Some(link)) => NamesState::Serving { pid: link.pid() },
             (None, None) => NamesState::Starting,
         }
     }
 
-    async fn try_to_bring(&mut self) -> Outcome {
+    async fn try_sync(&mut self) -> SyncResult {
         if self.link.is_none() {
-            self.told = None;
+            self.acked = None;
             let link = self.open().await.map_err(|error| error.to_string())?;
             self.link = Some(link);
         }
-        let parts = self.wanted.since(self.told.as_ref(), self.number + 1);
+        let parts = self.desired.diff(self.acked.as_ref(), self.number + 1);
         if parts.is_empty() {
             return Ok(BTreeMap::new());
         }
         self.number += 1;
-        self.told = None;
-        let told = self.wanted.clone();
+        self.acked = None;
+        let acked = self.desired.clone();
         let number = self.number;
         for part in parts {
             self.send(&Request::Update(part)).await?;
@@ -319,95 +331,99 @@ impl Process {
             } = self.reply().await?
                 && done == number
             {
-                self.told = Some(told);
-                self.note_ports(&ports);
-                return Ok(self.note_failures(failures));
+                self.acked = Some(acked);
+                self.record_ports(&ports);
+                return Ok(self.record_failures(failures));
             }
         }
     }
 
-    /// Which ports containers ask on.
-    fn note_ports(&mut self, ports: &[(EndpointId, u16)]) {
+    /// Records the resolver port of each container.
+    fn record_ports(&mut self, ports: &[(EndpointId, u16)]) {
         let Self {
-            wanted,
-            told,
-            nameless,
+            desired,
+            acked,
+            dns_failures,
             ..
         } = self;
         for (id, port) in ports {
-            nameless.remove(id);
-            let told = told.as_mut().and_then(|told| told.endpoints.get_mut(id));
-            for asker in wanted.endpoints.get_mut(id).into_iter().chain(told) {
-                asker.port = Some(*port);
+            dns_failures.remove(id);
+            let acked = acked.as_mut().and_then(|acked| acked.endpoints.get_mut(id));
+            for client in desired.endpoints.get_mut(id).into_iter().chain(acked) {
+                client.port = Some(*port);
             }
         }
     }
 
-    /// Which containers are to be told again.
-    fn note_failures(&mut self, failures: Vec<(EndpointId, String)>) -> BTreeMap<EndpointId, String> {
+    /// Records failed containers, so that the next sync sends them again.
+    fn record_failures(&mut self, failures: Vec<(EndpointId, String)>) -> BTreeMap<EndpointId, String> {
         let failures: BTreeMap<EndpointId, String> = failures.into_iter().collect();
-        for (id, why) in &failures {
-            if let Some(told) = &mut self.told {
-                told.endpoints.remove(id);
+        for (id, reason) in &failures {
+            if let Some(acked) = &mut self.acked {
+                acked.endpoints.remove(id);
             }
-            let why = line(why, REASON_MOST);
-            if self.nameless.get(id) != Some(&why) {
-                tracing::warn!(%id, why, "a container has no names; trying again");
+            let reason = sanitize_line(reason, MAX_REASON_LEN);
+            if self.dns_failures.get(id) != Some(&reason) {
+                tracing::warn!(%id, reason, "cannot set up DNS for a container; retrying");
             }
-            self.nameless.insert(id.clone(), why);
+            self.dns_failures.insert(id.clone(), reason);
         }
         failures
     }
 
-    /// The process that is there, if it is of this build, or a new one.
-    async fn open(&mut self) -> io::Result<Link> {
-        let there = if std::mem::take(&mut self.hangs) {
+    /// Connects to the running process if it is this build. Otherwise replaces it or starts a new one.
+    async fn open(&mut self) -> io::Result<ProcessConnection> {
+        let existing = if std::mem::take(&mut self.hangs) {
             Err(io::ErrorKind::TimedOut.into())
         } else {
-            Link::open(&self.place.socket, &end::pids(&self.place)).await
+            ProcessConnection::open(&self.config.socket, &stop::pids(&self.config)).await
         };
-        if let Err(error) = &there
+        if let Err(error) = &existing
             && error.kind() == io::ErrorKind::TimedOut
         {
-            tracing::error!("shoal-net hangs; it is replaced");
-            end::hanging(&self.place)?;
+            tracing::error!("shoal-net hangs; replacing it");
+            stop::kill_serving(&self.config)?;
         }
-        if let Ok(link) = there {
-            let same = start::is_program(link.pid(), &self.place.program);
+        if let Ok(link) = existing {
+            let same = start::is_program(link.pid(), &self.config.program);
             if same && link.version() == VERSION {
                 return Ok(link);
             }
-            tracing::info!("shoal-net is of another build; it is replaced");
-            let successor = match start::beside(&self.place, &link) {
+            tracing::info!("shoal-net is from another build; replacing it");
+            let successor = match start::start_successor(&self.config, &link) {
                 Err(error) if link.version() == VERSION => {
-                    tracing::error!(%error, "shoal-net cannot be replaced; the one that is there goes on");
+                    tracing::error!(%error, "cannot replace shoal-net; keeping the running process");
                     return Ok(link);
                 }
                 Err(error) => return Err(error),
                 Ok(successor) => successor,
             };
             self.starts.push(Instant::now());
-            match start::hand_over(&self.place, link, successor).await {
+            match start::hand_over(&self.config, link, successor).await {
                 Ok(link) if link.pid() == successor => return Ok(link),
                 Ok(link) if link.version() == VERSION => {
-                    let log = self.place.log.display();
-                    tracing::error!(%log, "the new shoal-net ended before it took over; the one that is there goes on");
+                    let log = self.config.log.display();
+                    tracing::error!(%log, "the new shoal-net exited before taking over; keeping the running process");
                     return Ok(link);
                 }
-                Ok(_older) => tracing::error!("the new shoal-net ended before it took over"),
-                Err(error) => tracing::error!(%error, "shoal-net could not be replaced without a gap"),
+                Ok(_older) => tracing::error!("the new shoal-net exited before taking over"),
+                Err(error) => tracing::error!(%error, "cannot replace shoal-net without interruption"),
             }
         }
-        // One that does not answer is in the way.
-        end::serving(&self.place)?;
+        // Stop any unresponsive process first.
+        stop::stop_serving(&self.config)?;
         self.starts.push(Instant::now());
-        start::fresh(&self.place).await
+        start::start_fresh(&self.config).await
     }
 
-    fn next_try(&mut self) -> Instant {
+    fn next_retry(&mut self) -> Instant {
         let now = Instant::now();
-        self.starts.retain(|start| now - *start < DYING_WINDOW);
-        let dying = self.starts.len() >= DYING;
-        now + if dying { DYING_RETRY } else { RETRY }
+        self.starts.retain(|start| now - *start < CRASH_LOOP_WINDOW);
+        let crash_looping = self.starts.len() >= CRASH_LOOP_STARTS;
+        now + if crash_looping {
+            CRASH_LOOP_BACKOFF
+        } else {
+            RETRY_INTERVAL
+        }
     }
 }

@@ -1,12 +1,12 @@
-//! Links, addresses, routes and neighbours: requests in batches, and dumps.
+//! An rtnetlink client for links, addresses, routes and neighbours: batched requests and dumps.
 //!
-//! What Shoal makes is marked: links by an alias, routes by a protocol number of their own, neighbours by being
-//! permanent.
+//! Shoal's objects are recognizable: links by their alias, routes by a protocol number, and neighbours by
+//! being permanent.
 
 mod classifier;
 mod dump;
-mod part;
 mod request;
+mod subinterface;
 mod tunnel;
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -14,102 +14,103 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 pub(crate) use classifier::Classifiers;
 pub use dump::RouteSocket;
 pub(crate) use dump::read_route;
-pub use part::{PartLink, VlanLink};
 pub use request::{Request, VethEnd};
-pub use tunnel::{Forwarding, MarkRule, MarkedRoute, MeshLink, TunnelLink};
+pub use subinterface::{SubinterfaceLink, VlanLink};
+pub use tunnel::{FdbEntry, MarkRule, MarkedRoute, MeshLink, TunnelLink};
 
 use crate::address::{Mac, Prefix};
 use crate::netlink::NetlinkError;
 
-/// `rtm_protocol` of routes made by Shoal: none of the registered ones.
-pub const ROUTES_OF_SHOAL: u8 = 83;
+/// The `rtm_protocol` of Shoal's routes. The value is not registered to any other software.
+pub const RTPROT_SHOAL: u8 = 83;
 
-/// A link as the kernel has it.
+/// A link as dumped from the kernel.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LinkState {
-    /// The kernel's number of it.
+    /// The interface index.
     pub index: u32,
-    /// Its name.
+    /// The interface name.
     pub name: String,
-    /// `veth`, `vxlan`, …; empty for what the machine came with.
+    /// The link type, such as `veth` or `vxlan`. Empty for physical devices and loopback.
     pub kind: String,
-    /// What [`Request::AddVeth`] called it.
+    /// The alias, as set by [`Request::FileStamp`].
     pub alias: String,
-    /// Its own address.
+    /// The MAC address.
     pub mac: Option<Mac>,
-    /// The longest packet.
+    /// The MTU.
     pub mtu: u32,
-    /// Whether it is up.
+    /// Whether the link is administratively up.
     pub up: bool,
-    /// Whether it can carry packets: it is up and so is its other end. The kernel sees to that a little after both
-    /// were brought up, and drops what is sent before.
-    pub carries: bool,
-    /// The id here of the namespace that its other end is in.
-    pub other_end: Option<u32>,
+    /// Whether the link is operationally up. The kernel sets this shortly after both ends are up, and drops
+    /// packets until then.
+    pub has_carrier: bool,
+    /// The local id of the peer's namespace.
+    pub peer_nsid: Option<u32>,
 }
 
-/// An address of a link.
+/// An address assigned to a link.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct LinkAddress {
-    /// The link.
+    /// The link's index.
     pub link: u32,
     /// The address.
     pub address: IpAddr,
-    /// The subnet's length.
+    /// The prefix length.
     pub length: u8,
 }
 
 /// A route of the main table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Route {
-    /// Where to.
+    /// The destination.
     pub to: Prefix,
-    /// What happens with packets.
+    /// The next hop or action.
     pub via: Via,
-    /// The source address of what this machine itself sends there.
+    /// The preferred source address for locally generated packets.
     pub source: Option<IpAddr>,
 }
 
-/// What happens with packets of a route.
+/// The next hop or action of a route.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Via {
-    /// Sent out by a link, to the neighbour with the destination's own address.
+    /// Directly on this link.
     Link(u32),
-    /// Sent to a neighbour on a link, whatever addresses the link has.
+    /// Through an on-link gateway, regardless of the link's addresses.
     Gateway(u32, IpAddr),
-    /// The same, with the longest packet that gets through on that way.
-    Narrow(u32, IpAddr, u32),
+    /// Like [`Via::Gateway`], with a route MTU.
+    GatewayWithMtu(u32, IpAddr, u32),
     /// Like [`Via::Gateway`], with a high metric: other programs can still add a route to the same destination.
     Fallback(u32, IpAddr),
-    /// Answered with "unreachable".
+    /// Rejected as unreachable.
     Unreachable,
 }
 
 impl Via {
-    /// The link that packets leave by.
+    /// Returns the index of the output link.
     pub fn link(&self) -> Option<u32> {
         match self {
-            Self::Link(link) | Self::Gateway(link, _) | Self::Narrow(link, ..) | Self::Fallback(link, _) => {
-                Some(*link)
-            }
+            Self::Link(link)
+            | Self::Gateway(link, _)
+            | Self::GatewayWithMtu(link, ..)
+            | Self::Fallback(link, _) => Some(*link),
             Self::Unreachable => None,
         }
     }
 }
 
-/// A permanent neighbour: nothing has to be asked to find it.
+/// A permanent neighbour entry, which needs no ARP or NDP.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Neighbour {
-    /// The link.
+    /// The link's index.
     pub link: u32,
-    /// Its address.
+    /// The IP address.
     pub address: IpAddr,
-    /// Its link address.
+    /// The MAC address.
     pub mac: Mac,
 }
 
-/// An address as the kernel writes it.
-fn address_of(bytes: &[u8]) -> Option<IpAddr> {
+/// Parses an address attribute.
+fn parse_address(bytes: &[u8]) -> Option<IpAddr> {
     match bytes.len() {
         4 => bytes.first_chunk::<4>().map(|b| Ipv4Addr::from(*b).into()),
         16 => bytes.first_chunk::<16>().map(|b| Ipv6Addr::from(*b).into()),
@@ -117,8 +118,9 @@ fn address_of(bytes: &[u8]) -> Option<IpAddr> {
     }
 }
 
-/// A refusal of a request that only says that the object is as asked for, or gone as asked for.
-pub(crate) fn is_fine(errno: rustix::io::Errno, adding: bool) -> bool {
+/// Returns whether an error only means that the object already exists (when adding) or is already gone (when
+/// removing).
+pub(crate) fn is_already_done(errno: rustix::io::Errno, adding: bool) -> bool {
     use rustix::io::Errno;
     if adding {
         errno == Errno::EXIST
@@ -130,5 +132,5 @@ pub(crate) fn is_fine(errno: rustix::io::Errno, adding: bool) -> bool {
     }
 }
 
-/// Short for results of this module.
+/// The result type of this module.
 pub type Result<T> = std::result::Result<T, NetlinkError>;

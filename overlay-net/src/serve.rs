@@ -1,18 +1,19 @@
-//! What `shoal-net` does: names for containers, published ports on the loopback device, ports held against others.
+//! The main loop of `shoal-net`: serves DNS to containers, binds published ports and proxies them on the
+//! loopback device.
 //!
-//! One thread, one loop: it is told what shall be by one network at a time and goes on without one. The kernel's part
-//! is not its business, nor what the tables mean: but while no network is there, nobody else takes out who is gone.
+//! It is single-threaded, takes updates from one `shoald` at a time, and keeps serving without one. It
+//! changes the router's tables only to remove dead backends while `shoald` is not connected.
 
 pub mod answer;
+mod bind;
 mod control;
 mod endpoint;
+mod exited;
 mod forward;
-mod gone;
 mod handover;
-mod hold;
-mod inside;
 pub mod names;
 mod ports;
+mod redirect;
 mod resolvers;
 mod tcp_proxy;
 mod udp_proxy;
@@ -34,122 +35,123 @@ use self::control::{Connection, Control};
 use self::endpoint::{Endpoint, Shared};
 use self::forward::Forwarder;
 use self::handover::Item;
-use self::inside::Sockets;
 use self::ports::Ports;
+use self::redirect::Sockets;
 use self::wireguard::Devices;
 use crate::desired::{EndpointId, PortKey, Tag};
-use crate::message::{Asker, Reply, Request, Update, VERSION};
-use crate::process::{NAME, NAME_OF_OLD};
+use crate::message::{DnsClient, Reply, Request, Update, VERSION};
+use crate::process::{DRAINING_NAME, NAME};
 
-/// How often it is looked whether containers are gone and ports are free: what a container leaves is kept alive by our
-/// sockets for so long, if nobody says that it ended.
-const LOOK: Duration = Duration::from_secs(1);
-/// In so many looks all containers have had theirs: one costs some 0.1 ms.
-const PARTS_OF_LOOK: usize = 3;
-/// A change of a cluster of 5,000 services takes some 40 parts.
-const PARTS_MOST: usize = 256;
-/// Of what is said without having been asked: changes are numbered from one.
-const NO_CHANGE: u64 = 0;
+/// Interval between checks for exited containers and freed ports. Unless `shoald` reports the exit, our
+/// sockets keep a container's namespace alive this long.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// Number of checks over which the DNS redirects of all containers are verified. Each container takes about
+/// 0.1 ms.
+const CHECKS_PER_SWEEP: usize = 3;
+/// Maximum number of parts in one update. A cluster with 5,000 services needs about 40.
+const MAX_UPDATE_PARTS: usize = 256;
+/// The update number of unsolicited replies. Real updates start at 1.
+const UNSOLICITED: u64 = 0;
 const RESOLV_CONF: &str = "/etc/resolv.conf";
 
-/// How a process begins.
+/// How the process starts.
 #[derive(Debug)]
 pub enum Start {
-    /// With nothing but the socket that it is told by.
+    /// With only the listening control socket.
     Fresh(UnixListener),
-    /// With what its predecessor sends by this connection.
+    /// With the state that a predecessor sends over this connection.
     TakeOver(UnixStream),
 }
 
-/// The kernel's part of the network.
+/// Identifies the router that this process belongs to.
 #[derive(Debug)]
 pub struct Router {
-    /// The mark of this Shoal.
+    /// The installation's tag.
     pub tag: Tag,
     /// The file that the router's namespace is mounted on.
     pub path: PathBuf,
 }
 
-/// Everything that the process has.
-struct Serve {
+/// The state of the process.
+struct Server {
     shared: Rc<Shared>,
     endpoints: BTreeMap<EndpointId, Endpoint>,
-    /// From a predecessor, until they are asked for.
-    adopted: BTreeMap<EndpointId, (Asker, Sockets)>,
+    /// Sockets received from a predecessor, until an update claims them.
+    adopted: BTreeMap<EndpointId, (DnsClient, Sockets)>,
     ports: Ports,
-    /// Whose sockets were closed by force and could not be opened again yet.
-    deaf: BTreeMap<EndpointId, Asker>,
-    /// Parts of a change that is not whole yet.
+    /// Clients whose sockets were forcibly closed and could not be reopened yet.
+    broken: BTreeMap<EndpointId, DnsClient>,
+    /// The parts of an incomplete update.
     parts: Vec<Update>,
-    told: BTreeMap<PortKey, String>,
-    /// Addresses of containers that are gone, until the network says so too or they are taken out without it.
+    reported_taken: BTreeMap<PortKey, String>,
+    /// Addresses of exited containers, until `shoald` removes them or this process does.
     gone: BTreeMap<EndpointId, Vec<IpAddr>>,
     router: Router,
-    /// Encrypted ways to other nodes, where the kernel has none.
+    /// Userspace WireGuard devices, for kernels without WireGuard.
     devices: Devices,
-    /// The last container whose way to us was looked after; none begins anew.
-    looked_at: Option<EndpointId>,
+    /// The last container whose DNS redirect was checked. `None` restarts from the first.
+    last_checked: Option<EndpointId>,
 }
 
-/// Why the loop ends.
-enum End {
-    Asked,
-    /// The successor's connection.
-    Followed(UnixStream),
+/// The reason why the loop ends.
+enum ExitReason {
+    Requested,
+    /// Holds the connection to the successor.
+    HandedOver(UnixStream),
 }
 
-/// Serves until it is told to end, or a successor took over and all that was under way is done.
+/// Serves until asked to exit, or until a successor has taken over and all connections have drained.
 pub async fn run(start: Start, router: Router) -> io::Result<()> {
-    let (tell, stop) = watch::channel(false);
+    let (stop_tx, stop) = watch::channel(false);
     let forwarder = Rc::new(Forwarder::new(Path::new(RESOLV_CONF)));
-    let mut serve = Serve {
+    let mut server = Server {
         shared: Rc::new(Shared::new(forwarder, stop.clone())),
         endpoints: BTreeMap::new(),
         adopted: BTreeMap::new(),
-        deaf: BTreeMap::new(),
+        broken: BTreeMap::new(),
         ports: Ports::new(stop),
         parts: Vec::new(),
-        told: BTreeMap::new(),
+        reported_taken: BTreeMap::new(),
         gone: BTreeMap::new(),
         router,
         devices: Devices::default(),
-        looked_at: None,
+        last_checked: None,
     };
     let (listener, predecessor) = match start {
         Start::Fresh(listener) => (listener, None),
-        Start::TakeOver(from) => (serve.take_over(&from)?, Some(from)),
+        Start::TakeOver(from) => (server.take_over(&from)?, Some(from)),
     };
     let mut control = Control::new(listener)?;
-    let end = serve.until_the_end(&mut control).await?;
+    let end = server.main_loop(&mut control).await?;
     match end {
-        End::Asked => {
+        ExitReason::Requested => {
             if let Some(predecessor) = predecessor {
-                control::end(predecessor);
+                control::request_exit(predecessor);
             }
             Ok(())
         }
-        End::Followed(successor) => {
+        ExitReason::HandedOver(successor) => {
             drop(control);
-            tell.send_replace(true);
-            serve.drain(successor, predecessor).await
+            stop_tx.send_replace(true);
+            server.drain(successor, predecessor).await
         }
     }
 }
 
-impl Serve {
+impl Server {
     fn take_over(&mut self, from: &UnixStream) -> io::Result<UnixListener> {
         let mut control = None;
-        for (item, descriptors) in handover::take(from)? {
+        for (item, descriptors) in handover::receive_all(from)? {
             let mut descriptors = descriptors.into_iter();
             match item {
                 Item::Control => control = descriptors.next().map(UnixListener::from),
-                Item::Endpoint(id, asker) => {
+                Item::Endpoint(id, client) => {
                     if let (Some(udp), Some(tcp)) = (descriptors.next(), descriptors.next()) {
                         let sockets = Sockets {
                             udp: udp.into(),
                             tcp: tcp.into(),
                         };
-                        self.adopted.insert(id, (asker, sockets));
+                        self.adopted.insert(id, (client, sockets));
                     }
                 }
                 Item::Port(key, _) => self.ports.adopt(key, descriptors.collect()),
@@ -160,49 +162,49 @@ impl Serve {
                 }
             }
         }
-        control.ok_or_else(|| io::Error::other("the predecessor did not hand its socket over"))
+        control.ok_or_else(|| io::Error::other("the predecessor did not hand over its control socket"))
     }
 
-    async fn until_the_end(&mut self, control: &mut Control) -> io::Result<End> {
-        let mut look = tokio::time::interval(LOOK);
-        look.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    async fn main_loop(&mut self, control: &mut Control) -> io::Result<ExitReason> {
+        let mut check = tokio::time::interval(CHECK_INTERVAL);
+        check.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             tokio::select! {
                 biased;
                 request = control.next() => match request? {
                     Request::Hello { version } => {
-                        tracing::info!(version, "a network has come");
+                        tracing::info!(version, "shoald connected");
                         self.parts.clear();
                         let pid = std::process::id();
                         control.reply(&Reply::Hello { version: VERSION, pid }).await;
-                        self.tell_taken(control, true).await;
+                        self.report_taken(control, true).await;
                     }
-                    Request::Update(part) => self.part(part, control).await,
+                    Request::Update(part) => self.receive_part(part, control).await,
                     Request::Ping { number } => control.reply(&Reply::Pong { number }).await,
-                    Request::End => return Ok(End::Asked),
+                    Request::End => return Ok(ExitReason::Requested),
                     Request::HandOver => {
                         if let Some(successor) = self.hand_over(control)? {
-                            return Ok(End::Followed(successor));
+                            return Ok(ExitReason::HandedOver(successor));
                         }
                     }
                 },
-                _ = look.tick() => {
-                    self.forget_the_gone(control.is_alone());
+                _ = check.tick() => {
+                    self.remove_exited(control.is_disconnected());
                     if let Some(reopened) = self.reopen() {
                         control.reply(&reopened).await;
                     }
-                    self.restore_names();
+                    self.restore_redirects();
                     self.devices.restore(&self.router.path);
                     if self.ports.retry() {
-                        self.tell_taken(control, false).await;
+                        self.report_taken(control, false).await;
                     }
                 }
             }
         }
     }
 
-    /// Takes a part; with the last one the change takes effect.
-    async fn part(&mut self, part: Update, control: &mut Control) {
+    /// Buffers one part of an update, and applies the update after its last part.
+    async fn receive_part(&mut self, part: Update, control: &mut Control) {
         let last = part.last.then_some(part.number);
         if self
             .parts
@@ -211,8 +213,8 @@ impl Serve {
         {
             self.parts.clear();
         }
-        if self.parts.len() >= PARTS_MOST {
-            tracing::error!("a change has more than {PARTS_MOST} parts, and is refused");
+        if self.parts.len() >= MAX_UPDATE_PARTS {
+            tracing::error!("rejecting an update with more than {MAX_UPDATE_PARTS} parts");
             control.close();
             return;
         }
@@ -222,7 +224,7 @@ impl Serve {
         for part in &parts {
             self.shared.names.borrow_mut().apply(part);
         }
-        let whole = parts.first().is_some_and(|first| first.fresh);
+        let full = parts.first().is_some_and(|first| first.fresh);
         let mut ports = Vec::new();
         let mut endpoints = Vec::new();
         let mut devices = Vec::new();
@@ -231,37 +233,37 @@ impl Serve {
             endpoints.extend(part.endpoints);
             devices.extend(part.devices);
         }
-        self.devices.apply(&self.router.path, devices, whole);
-        self.ports.apply(ports, whole);
-        let done = self.change_endpoints(number, endpoints, whole);
-        self.tell_taken(control, false).await;
+        self.devices.apply(&self.router.path, devices, full);
+        self.ports.apply(ports, full);
+        let done = self.change_endpoints(number, endpoints, full);
+        self.report_taken(control, false).await;
         control.reply(&done).await;
     }
 
     fn change_endpoints(
         &mut self,
         number: u64,
-        changes: Vec<(EndpointId, Option<Asker>)>,
-        whole: bool,
+        changes: Vec<(EndpointId, Option<DnsClient>)>,
+        full: bool,
     ) -> Reply {
         let (mut ports, mut failures) = (Vec::new(), Vec::new());
-        if whole {
+        if full {
             let keep: BTreeSet<_> = changes.iter().map(|(id, _)| id.clone()).collect();
             self.endpoints.retain(|id, _| keep.contains(id));
             self.adopted.retain(|id, _| keep.contains(id));
-            self.deaf.retain(|id, _| keep.contains(id));
+            self.broken.retain(|id, _| keep.contains(id));
             self.gone.clear();
         }
-        for (id, asker) in changes {
-            self.deaf.remove(&id);
+        for (id, client) in changes {
+            self.broken.remove(&id);
             self.gone.remove(&id);
-            let Some(asker) = asker else {
+            let Some(client) = client else {
                 self.endpoints.remove(&id);
                 continue;
             };
-            match self.endpoint(&id, asker) {
+            match self.serve_endpoint(&id, client) {
                 Ok(port) => ports.push((id, port)),
-                Err(why) => failures.push((id, why)),
+                Err(reason) => failures.push((id, reason)),
             }
         }
         Reply::Done {
@@ -271,11 +273,11 @@ impl Serve {
         }
     }
 
-    fn endpoint(&mut self, id: &EndpointId, asker: Asker) -> Result<u16, String> {
+    fn serve_endpoint(&mut self, id: &EndpointId, client: DnsClient) -> Result<u16, String> {
         if let Some(known) = self.endpoints.get(id)
-            && known.asker().id == asker.id
+            && known.client().id == client.id
         {
-            known.change(asker);
+            known.set_client(client);
             return Ok(known.port());
         }
         self.endpoints.remove(id);
@@ -283,73 +285,77 @@ impl Serve {
         let adopted = self
             .adopted
             .remove(id)
-            .filter(|(known, sockets)| known.id == asker.id && usable(sockets));
+            .filter(|(known, sockets)| known.id == client.id && usable(sockets));
         let sockets = match adopted {
             Some((_, sockets)) => sockets,
-            None => inside::open(&asker).map_err(|error| chain(&error))?,
+            None => redirect::open(&client).map_err(|error| error_chain(&error))?,
         };
-        let endpoint = Endpoint::serve(&self.shared, asker, sockets).map_err(|error| error.to_string())?;
+        let endpoint = Endpoint::serve(&self.shared, client, sockets).map_err(|error| error.to_string())?;
         let port = endpoint.port();
         self.endpoints.insert(id.clone(), endpoint);
         Ok(port)
     }
 
-    /// Opens sockets that were closed by force again; says which, and on which port they are now.
+    /// Reopens forcibly closed sockets. Returns a reply with their new ports, if there are any.
     fn reopen(&mut self) -> Option<Reply> {
-        let deaf = self.endpoints.extract_if(.., |_, endpoint| endpoint.is_deaf());
-        self.deaf.extend(deaf.map(|(id, endpoint)| {
+        let broken = self.endpoints.extract_if(.., |_, endpoint| endpoint.is_broken());
+        self.broken.extend(broken.map(|(id, endpoint)| {
             let port = Some(endpoint.port());
-            let asker = endpoint.asker();
-            (id, Asker { port, ..asker })
+            let client = endpoint.client();
+            (id, DnsClient { port, ..client })
         }));
         let mut ports = Vec::new();
-        for (id, asker) in std::mem::take(&mut self.deaf) {
-            match self.endpoint(&id, asker.clone()) {
+        for (id, client) in std::mem::take(&mut self.broken) {
+            match self.serve_endpoint(&id, client.clone()) {
                 Ok(port) => {
-                    tracing::warn!(%id, "opened the sockets again that somebody had closed by force");
+                    tracing::warn!(%id, "reopened DNS sockets that were forcibly closed");
                     ports.push((id, port));
                 }
-                Err(why) => {
-                    tracing::warn!(%id, why, "the sockets for names cannot be opened again");
-                    self.deaf.insert(id, asker);
+                Err(reason) => {
+                    tracing::warn!(%id, reason, "cannot reopen DNS sockets");
+                    self.broken.insert(id, client);
                 }
             }
         }
         (!ports.is_empty()).then_some(Reply::Done {
-            number: NO_CHANGE,
+            number: UNSOLICITED,
             ports,
             failures: Vec::new(),
         })
     }
 
-    /// Looks after the way to us in some containers, another part of them each time: what somebody in one deletes is
-    /// back within three looks or four.
-    fn restore_names(&mut self) {
-        let count = self.endpoints.len().div_ceil(PARTS_OF_LOOK);
-        let after = self.looked_at.take();
+    /// Verifies the DNS redirect in the next group of containers. A redirect that a container deletes is
+    /// restored within three or four checks.
+    fn restore_redirects(&mut self) {
+        let count = self.endpoints.len().div_ceil(CHECKS_PER_SWEEP);
+        let after = self.last_checked.take();
         let from = after.map_or(Bound::Unbounded, Bound::Excluded);
         let some = self.endpoints.range((from, Bound::Unbounded)).take(count);
         for (id, endpoint) in some {
-            match inside::restore(&endpoint.asker(), endpoint.port()) {
+            match redirect::restore(&endpoint.client(), endpoint.port()) {
                 Ok(false) => {}
-                Ok(true) => tracing::warn!(%id, "put back the way to names that somebody had taken away"),
+                Ok(true) => tracing::warn!(%id, "restored a deleted DNS redirect"),
                 Err(error) => {
-                    tracing::warn!(%id, error = chain(&error), "the way to names cannot be seen to");
+                    tracing::warn!(%id, error = error_chain(&error), "cannot verify the DNS redirect");
                 }
             }
-            self.looked_at = Some(id.clone());
+            self.last_checked = Some(id.clone());
         }
     }
 
-    async fn tell_taken(&mut self, control: &mut Control, anyway: bool) {
-        if anyway || self.told != *self.ports.taken() {
-            self.told = self.ports.taken().clone();
-            let all = self.told.iter().map(|(key, why)| (*key, why.clone()));
+    async fn report_taken(&mut self, control: &mut Control, force: bool) {
+        if force || self.reported_taken != *self.ports.taken() {
+            self.reported_taken = self.ports.taken().clone();
+            let all = self
+                .reported_taken
+                .iter()
+                .map(|(key, reason)| (*key, reason.clone()));
             control.reply(&Reply::Taken(all.collect())).await;
         }
     }
 
-    /// Gives everything to whoever reads this connection on; none if that failed, and then this one goes on.
+    /// Sends all sockets to the successor over the current connection. Returns `None` if that fails, and this
+    /// process keeps serving.
     fn hand_over(&mut self, control: &mut Control) -> io::Result<Option<UnixStream>> {
         let Some(to) = control.take_connection().map(Connection::into_std).transpose()? else {
             return Ok(None);
@@ -358,34 +364,34 @@ impl Serve {
         let listener = control.listener();
         let mut all = vec![(Item::Control, vec![listener])];
         for (id, endpoint) in &self.endpoints {
-            let item = Item::Endpoint(id.clone(), endpoint.asker());
+            let item = Item::Endpoint(id.clone(), endpoint.client());
             all.push((item, endpoint.descriptors().to_vec()));
         }
         for (key, sockets) in self.ports.descriptors() {
             all.push((Item::Port(key, sockets.len()), sockets));
         }
         all.extend(stopped.items());
-        // Before anything is given: whoever ends the process that serves, since its successor does not, finds it by its
-        // name, and must leave one alone that has only its connections left.
-        rustix::thread::set_name(NAME_OF_OLD)?;
-        match handover::give(&to, all).and_then(|()| handover::until_read(&to)) {
+        // Rename before handing over. If the successor fails, `shoald` stops the serving process by name, and
+        // must not match one that is only draining.
+        rustix::thread::set_name(DRAINING_NAME)?;
+        match handover::send_all(&to, all).and_then(|()| handover::wait_until_read(&to)) {
             Ok(()) => Ok(Some(to)),
             Err(error) => {
                 rustix::thread::set_name(NAME)?;
-                tracing::error!(%error, "the successor could not be given what it needs");
+                tracing::error!(%error, "handover to the successor failed");
                 self.devices.resume(stopped);
                 Ok(None)
             }
         }
     }
 
-    /// Sees to its end what is under way, while the successor has everything else.
+    /// Finishes the work in progress after the successor has taken over.
     async fn drain(self, successor: UnixStream, predecessor: Option<UnixStream>) -> io::Result<()> {
         tracing::info!("a successor has taken over");
-        // Nothing is held by who only has connections left: a port that the successor lets go of is free then.
+        // Release all sockets, so that a port is free as soon as the successor closes it.
         drop(self.adopted);
-        let mut tasks: Vec<_> = self.endpoints.into_values().map(Endpoint::let_go).collect();
-        tasks.extend(self.ports.let_go());
+        let mut tasks: Vec<_> = self.endpoints.into_values().map(Endpoint::into_tasks).collect();
+        tasks.extend(self.ports.into_tasks());
         let rest = async {
             for mut tasks in tasks {
                 while tasks.join_next().await.is_some() {}
@@ -393,9 +399,9 @@ impl Serve {
         };
         tokio::select! {
             () = rest => Ok(()),
-            asked = control::told_to_end(successor) => {
+            asked = control::wait_for_exit_request(successor) => {
                 if let Some(predecessor) = predecessor {
-                    control::end(predecessor);
+                    control::request_exit(predecessor);
                 }
                 asked
             }
@@ -403,7 +409,7 @@ impl Serve {
     }
 }
 
-pub(crate) fn chain(error: &dyn std::error::Error) -> String {
+pub(crate) fn error_chain(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut source = error.source();
     while let Some(cause) = source {

@@ -1,8 +1,8 @@
-//! Sockets of processes: those of a connection whose other end has stopped are ended, so that a client that only
-//! waits hears of it as well.
+//! Socket diagnostics: closes client sockets whose backend has stopped, so that idle clients notice, and
+//! lists pending handshakes.
 //!
-//! Called by the engine in the namespace of the client. A kernel without this (`INET_DIAG_DESTROY`) leaves such
-//! clients to their own timeouts. Also lists the handshakes that a server's kernel has under way.
+//! Runs in the namespace of the sockets. On a kernel without `INET_DIAG_DESTROY`, such clients wait for their
+//! own timeouts.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
@@ -18,7 +18,7 @@ const LIST: u16 = 20;
 const HALF_OPEN: u32 = 1 << 3;
 /// Length of `struct inet_diag_req_v2`.
 const REQUEST_LENGTH: usize = 56;
-/// Where `struct inet_diag_msg` has the ports and addresses of both ends.
+/// The offsets of both ends' ports and addresses in `struct inet_diag_msg`.
 const ENDS: std::ops::Range<usize> = 4..40;
 /// `SOCK_DESTROY`.
 const DESTROY: u16 = 21;
@@ -28,15 +28,15 @@ const TCP: u8 = 6;
 /// A connection as its client sees it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Connection {
-    /// The client's end.
+    /// The client's address.
     pub(crate) from: SocketAddr,
-    /// What it connected to: a VIP, or a backend itself.
+    /// The address that the client connected to: a VIP or a backend.
     pub(crate) to: SocketAddr,
 }
 
-/// Ends the client's socket of each of these connections, in the calling thread's namespace. Those that are not there
-/// have ended by themselves.
-pub(crate) fn end(connections: &[Connection]) -> Result<(), NetlinkError> {
+/// Destroys the client sockets of these connections in the calling thread's namespace. Ignores those that are
+/// already closed.
+pub(crate) fn destroy(connections: &[Connection]) -> Result<(), NetlinkError> {
     let mut batch = Batch::new();
     for connection in connections {
         batch.message(DESTROY, 0, &request(connection), |_| {});
@@ -48,8 +48,7 @@ pub(crate) fn end(connections: &[Connection]) -> Result<(), NetlinkError> {
     }
 }
 
-/// The ends, in the kernel's bytes, of the connections whose SYN is answered and whose handshake is not complete, in the
-/// calling thread's namespace.
+/// Returns the raw addresses and ports of the connections in `SYN_RECV` in the calling thread's namespace.
 pub(crate) fn half_open() -> Result<BTreeSet<Vec<u8>>, NetlinkError> {
     let mut socket = Socket::open(Protocol::SocketDiag)?;
     let mut all = BTreeSet::new();
@@ -63,11 +62,11 @@ pub(crate) fn half_open() -> Result<BTreeSet<Vec<u8>>, NetlinkError> {
     Ok(all)
 }
 
-/// `struct inet_diag_req_v2`.
+/// Encodes a `struct inet_diag_req_v2`.
 fn request(connection: &Connection) -> Vec<u8> {
     let Connection { from, to } = connection;
     let mut bytes = vec![Family::of(from.ip()).number(), TCP, 0, 0];
-    // In any state.
+    // Any state.
     bytes.extend_from_slice(&u32::MAX.to_ne_bytes());
     bytes.extend_from_slice(&from.port().to_be_bytes());
     bytes.extend_from_slice(&to.port().to_be_bytes());
@@ -79,7 +78,7 @@ fn request(connection: &Connection) -> Vec<u8> {
         }
         bytes.extend_from_slice(&field);
     }
-    // By any link; whichever socket it is.
+    // Any interface, and no socket cookie.
     bytes.extend_from_slice(&0_u32.to_ne_bytes());
     bytes.extend_from_slice(&[0xff; 8]);
     bytes

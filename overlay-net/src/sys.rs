@@ -1,10 +1,7 @@
-//! What the kernel offers on sockets and no safe wrapper does: options of netlink sockets, and the tables of
-//! `iptables-legacy`, which are read as options of any socket, how much of what was sent waits, and waiting for clients
-//! without accepting them.
-//!
-//! Called where a netlink socket is opened, by `xtables`, and where a process is controlled and hands over.
+//! Socket calls that have no safe wrapper: netlink options, the path MTU mode, the `getsockopt` interface of
+//! `iptables-legacy`, the send queue length, and readiness of a listener without accepting.
 
-#![expect(unsafe_code, reason = "no safe wrapper knows these socket options")]
+#![expect(unsafe_code, reason = "these socket options have no safe wrapper")]
 
 pub mod memory;
 
@@ -20,28 +17,27 @@ use tokio::io::unix::AsyncFd;
 /// `SOL_NETLINK` options that this crate sets.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum NetlinkOption {
-    /// Hear the notifications of every namespace that has an id in the socket's own one.
+    /// Receive notifications from every namespace that has an id in the socket's own.
     ListenAllNamespaces,
-    /// Error answers carry a text.
-    ExtendedAnswers,
-    /// Error answers do not repeat the request: a batch may be half a megabyte.
-    CapAnswers,
-    /// Dump requests are filtered by what their header says.
+    /// Include a text in error responses.
+    ExtendedAck,
+    /// Omit the request from error responses. A batch may be half a megabyte.
+    CapAck,
+    /// Filter dumps by the fields of the request header.
     StrictCheck,
 }
 
-/// Switches one option on.
+/// Enables an option.
 pub(crate) fn set_netlink_option(socket: impl AsFd, option: NetlinkOption) -> Result<(), Errno> {
     let name = match option {
         NetlinkOption::ListenAllNamespaces => libc::NETLINK_LISTEN_ALL_NSID,
-        NetlinkOption::ExtendedAnswers => libc::NETLINK_EXT_ACK,
-        NetlinkOption::CapAnswers => libc::NETLINK_CAP_ACK,
+        NetlinkOption::ExtendedAck => libc::NETLINK_EXT_ACK,
+        NetlinkOption::CapAck => libc::NETLINK_CAP_ACK,
         NetlinkOption::StrictCheck => libc::NETLINK_GET_STRICT_CHK,
     };
     let on: libc::c_int = 1;
     let length = libc::socklen_t::try_from(size_of::<libc::c_int>()).unwrap_or_default();
-    // SAFETY: the descriptor is open for as long as it is borrowed, and the option's value is an int that lives
-    // until the call returns.
+    // SAFETY: the borrowed descriptor is open, and the value is an int that outlives the call.
     let result = unsafe {
         libc::setsockopt(
             socket.as_fd().as_raw_fd(),
@@ -54,19 +50,18 @@ pub(crate) fn set_netlink_option(socket: impl AsFd, option: NetlinkOption) -> Re
     if result == 0 { Ok(()) } else { Err(last_error()) }
 }
 
-/// Registers a listening socket with the runtime, which tells when a client waits.
-pub(crate) fn registered(listener: UnixListener) -> io::Result<AsyncFd<UnixListener>> {
-    // SAFETY: a listener has one descriptor, which is open and the same until the listener is dropped.
+/// Registers a listener with the runtime, to wait for connections without accepting them.
+pub(crate) fn register_listener(listener: UnixListener) -> io::Result<AsyncFd<UnixListener>> {
+    // SAFETY: the listener owns one descriptor, which stays open and unchanged until it is dropped.
     let registered = unsafe { AsyncFd::register_with_interest(listener, Interest::READABLE) };
     Ok(registered?)
 }
 
-/// Has datagrams over IPv6 sent in one piece or not at all, whatever is known of the way (`IPV6_PMTUDISC_PROBE`).
-pub(crate) fn send_whole(socket: impl AsFd) -> Result<(), Errno> {
+/// Disables fragmentation of IPv6 datagrams and ignores the cached path MTU (`IPV6_PMTUDISC_PROBE`).
+pub(crate) fn disable_fragmentation(socket: impl AsFd) -> Result<(), Errno> {
     let probe: libc::c_int = libc::IPV6_PMTUDISC_PROBE;
     let length = libc::socklen_t::try_from(size_of::<libc::c_int>()).unwrap_or_default();
-    // SAFETY: the descriptor is open for as long as it is borrowed, and the option's value is an int that lives
-    // until the call returns.
+    // SAFETY: the borrowed descriptor is open, and the value is an int that outlives the call.
     let result = unsafe {
         libc::setsockopt(
             socket.as_fd().as_raw_fd(),
@@ -79,16 +74,17 @@ pub(crate) fn send_whole(socket: impl AsFd) -> Result<(), Errno> {
     if result == 0 { Ok(()) } else { Err(last_error()) }
 }
 
-/// What of a table of `iptables-legacy` is read, by numbers that both families have.
+/// A socket option that reads an `iptables-legacy` table. The numbers are the same for both families.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum FilterOption {
-    /// `IPT_SO_GET_INFO`: where its chains are, and how long it is.
+    /// `IPT_SO_GET_INFO`: the offsets of the table's chains, and its size.
     Info,
-    /// `IPT_SO_GET_ENTRIES`: all of it.
+    /// `IPT_SO_GET_ENTRIES`: all rules.
     Entries,
 }
 
-/// Fills a buffer, at whose beginning the table is named, with what is asked for; says how much of it is filled.
+/// Reads an option into `buffer`, which must start with the table's name. Returns the number of bytes
+/// written.
 pub(crate) fn get_filter_option(
     socket: impl AsFd,
     family: AddressFamily,
@@ -105,8 +101,8 @@ pub(crate) fn get_filter_option(
         FilterOption::Entries => 65,
     };
     let mut length = libc::socklen_t::try_from(buffer.len()).map_err(|_too_long| Errno::INVAL)?;
-    // SAFETY: the descriptor is open for as long as it is borrowed; the kernel writes at most as many bytes as the
-    // length says, and that many belong to the buffer.
+    // SAFETY: the borrowed descriptor is open, and the kernel writes at most `length` bytes, which is the
+    // size of the buffer.
     let result = unsafe {
         libc::getsockopt(
             socket.as_fd().as_raw_fd(),
@@ -123,11 +119,10 @@ pub(crate) fn get_filter_option(
     }
 }
 
-/// How much of what was sent by a socket of this machine's own was not read yet (`SIOCOUTQ`).
-pub(crate) fn unread(socket: impl AsFd) -> Result<usize, Errno> {
+/// Returns the amount of data sent on a Unix socket that the peer has not read yet (`SIOCOUTQ`).
+pub(crate) fn unread_bytes(socket: impl AsFd) -> Result<usize, Errno> {
     let mut bytes: libc::c_int = 0;
-    // SAFETY: the descriptor is open for as long as it is borrowed, and this request writes one int, which lives until
-    // the call returns.
+    // SAFETY: the borrowed descriptor is open, and the ioctl writes one int, which outlives the call.
     let result = unsafe { libc::ioctl(socket.as_fd().as_raw_fd(), libc::TIOCOUTQ, &raw mut bytes) };
     if result == 0 {
         Ok(usize::try_from(bytes).unwrap_or_default())

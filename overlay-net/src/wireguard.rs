@@ -1,9 +1,8 @@
-//! The device of the encrypted mesh between nodes: the kernel's WireGuard, or that of a process that speaks WireGuard's
-//! protocol for settings (UAPI) on a socket.
+//! Configures the mesh's WireGuard device: the kernel's, or a userspace one through the UAPI socket.
 //!
-//! Plans are made of [`PeerChange`]s; the engine carries them out here. Allowed addresses come and go in small portions and
-//! are never replaced as a list, since packets would be lost meanwhile. An address that is given to another peer moves in
-//! one step, and one that nobody has any more goes by way of a spare peer, which every WireGuard understands.
+//! Plans contain [`PeerChange`]s, which the engine executes here. Allowed IPs are changed incrementally,
+//! because replacing the list would lose packets. An address moves between peers in one step. To remove one,
+//! it is moved to a temporary peer that is then deleted, which works with every WireGuard implementation.
 
 mod device;
 mod kernel;
@@ -20,67 +19,67 @@ pub(crate) use device::{Device, DeviceError};
 pub use key::{KeyError, PrivateKey, PublicKey};
 pub use keys::Keys;
 
-/// Which WireGuard a node has.
+/// A WireGuard implementation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
-    /// The kernel's.
+    /// The kernel module.
     Kernel,
-    /// That of `shoal-net`.
+    /// The userspace device in `shoal-net`.
     Userspace,
 }
 
-/// What a node's end of the mesh needs.
+/// The configuration of a node's WireGuard device.
 #[derive(Debug, Clone)]
-pub struct End {
-    /// The node's own keys.
+pub struct MeshConfig {
+    /// The node's keys.
     pub keys: Keys,
-    /// Where the device in userspace takes its settings.
+    /// The UAPI socket of the userspace device.
     pub socket: PathBuf,
 }
 
-/// One change of a device. Each may be repeated.
+/// An idempotent change to a device.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum PeerChange {
-    /// It has this node's key and listens on this UDP port.
+    /// Sets this node's key and the UDP port.
     Listen(u16),
-    /// There is a peer, and it is reached there.
+    /// Adds a peer, or sets its endpoint.
     Add(PublicKey, SocketAddr),
-    /// What is for this address goes to that peer, and what comes from it may come from it: nobody else has it any more.
+    /// Assigns an allowed IP to a peer, removing it from any other.
     Allow(PublicKey, IpAddr),
-    /// The address is nobody's.
+    /// Removes an allowed IP from its peer.
     Withdraw(IpAddr),
-    /// The peer is gone.
+    /// Removes a peer.
     Remove(PublicKey),
 }
 
-/// What a device has.
+/// The state of a device.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct DeviceState {
-    /// The UDP port that it listens on; none while it does not have this node's key.
+    /// The listen port, or `None` if the device does not have this node's key.
     pub port: Option<u16>,
-    /// Its peers.
+    /// The peers by public key.
     pub peers: BTreeMap<PublicKey, PeerState>,
 }
 
 /// One peer of a device.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct PeerState {
-    /// Where it was said to be: it may have been heard from elsewhere since, and is left there.
+    /// The configured endpoint. The peer may have roamed since, which is not corrected.
     pub endpoint: Option<SocketAddr>,
-    /// The addresses that are its own.
+    /// The allowed IPs.
     pub addresses: BTreeSet<IpAddr>,
 }
 
-/// Whether the kernel has WireGuard.
-pub(crate) fn is_in_the_kernel() -> bool {
+/// Returns whether the kernel has WireGuard.
+pub(crate) fn kernel_has_wireguard() -> bool {
     kernel::is_available()
 }
 
-/// When peers last agreed about keys.
+/// The time of each peer's latest handshake.
 pub(crate) type Handshakes = BTreeMap<PublicKey, SystemTime>;
 
 impl DeviceState {
-    /// The peer that has an address.
+    /// Returns the peer that has this allowed IP.
     pub(crate) fn peer_of(&self, address: IpAddr) -> Option<&PublicKey> {
         let mut peers = self.peers.iter();
         peers
@@ -88,7 +87,7 @@ impl DeviceState {
             .map(|(key, _)| key)
     }
 
-    /// As the device does it; a peer that is not there is made.
+    /// Applies a change as the device would, creating the peer if necessary.
     pub(crate) fn apply(&mut self, change: &PeerChange) {
         match change {
             PeerChange::Listen(port) => self.port = Some(*port),

@@ -1,8 +1,8 @@
-//! What `iptables-legacy` does with packets that pass through: it keeps its rules apart from nftables, where nobody
-//! else sees them.
+//! Checks whether `iptables-legacy` drops forwarded packets. Its rules are separate from nftables and
+//! invisible there.
 //!
-//! Looked at for the list of problems and never changed: the kernel takes such tables as a whole only, and who else is
-//! about to change one would lose what he does. Asked only for tables that are there, since asking makes them.
+//! The result is only reported, never fixed: the kernel replaces these tables as a whole, which could discard
+//! another program's concurrent change. Only existing tables are queried, because a query creates the table.
 
 use std::fs;
 
@@ -15,35 +15,37 @@ use crate::sys::{FilterOption, get_filter_option};
 
 const TABLE: &str = "filter";
 /// `XT_TABLE_MAXNAMELEN`.
-const TABLE_NAME: usize = 32;
-/// `struct ipt_getinfo`: the name, the hooks, where each begins and where its policy is, how many rules, how long.
-const INFO: usize = TABLE_NAME + 13 * 4;
-const INFO_BEGINS: usize = TABLE_NAME + 4;
+const TABLE_NAME_LEN: usize = 32;
+/// Size of `struct ipt_getinfo`: name, valid hooks, offsets of each hook's first rule and policy, rule count,
+/// table size.
+const INFO_LEN: usize = TABLE_NAME_LEN + 13 * 4;
+const INFO_BEGINS: usize = TABLE_NAME_LEN + 4;
 const INFO_POLICIES: usize = INFO_BEGINS + 5 * 4;
-const INFO_SIZE: usize = INFO - 4;
+const INFO_SIZE: usize = INFO_LEN - 4;
 /// `NF_INET_FORWARD`.
 const FORWARD: usize = 2;
-/// `struct ipt_get_entries` before its rules.
-const ENTRIES: usize = TABLE_NAME + 8;
-/// Longer tables, of some 100,000 rules, are not read.
-const SIZE_MOST: usize = 32 << 20;
-/// The table may change between the two questions.
+/// Size of `struct ipt_get_entries` without its rules.
+const ENTRIES: usize = TABLE_NAME_LEN + 8;
+/// Larger tables, of about 100,000 rules, are not read.
+const MAX_TABLE_SIZE: usize = 32 << 20;
+/// The table may change between the two queries.
 const ATTEMPTS: usize = 3;
 const TARGET_NAME: usize = 29;
 const TARGET_DATA: usize = 32;
-/// The longest name of a link, and the zero behind it.
+/// Maximum length of a link name, including its NUL.
 const LINK_NAME: usize = 16;
 
 const DROP: i32 = -1;
 const ACCEPT: i32 = -2;
 const RETURN: i32 = -5;
 
-/// Where things are in a rule of a family: `struct ipt_entry`, `struct ip6t_entry`.
+/// Field offsets in `struct ipt_entry` or `struct ip6t_entry`.
 struct Layout {
-    /// What packets it is for, and the first of two names of links in it.
+    /// The size of the IP match at the start of the rule. `links` is the offset of its two link names.
     conditions: usize,
     links: usize,
-    /// Where its further conditions begin, and where it is said where they end; the length of the rule follows.
+    /// The size of the fixed part, after which extra matches begin. `target` is the offset of the
+    /// `target_offset` field, which the rule's length follows.
     head: usize,
     target: usize,
 }
@@ -65,10 +67,10 @@ const fn layout(family: Family) -> Layout {
     }
 }
 
-/// Whether packets from or to a link are dropped on their way through the calling thread's namespace, as far as that
-/// can be told.
+/// Returns whether forwarded packets from or to `link` are dropped in the calling thread's namespace, as far
+/// as that can be determined.
 pub(crate) fn blocks(family: Family, link: &str) -> Result<bool, Errno> {
-    if !is_there(family) {
+    if !table_exists(family) {
         return Ok(false);
     }
     let kind = match family {
@@ -77,18 +79,18 @@ pub(crate) fn blocks(family: Family, link: &str) -> Result<bool, Errno> {
     };
     let socket = socket_with(kind, SocketType::DGRAM, SocketFlags::CLOEXEC, None)?;
     for _ in 0..ATTEMPTS {
-        let mut info = named(INFO);
+        let mut info = named_buffer(INFO_LEN);
         get_filter_option(&socket, kind, FilterOption::Info, &mut info)?;
         let number = |at: usize| {
             info.get(at..)
                 .and_then(u32_ne)
                 .and_then(|n| usize::try_from(n).ok())
         };
-        let Some(size) = number(INFO_SIZE).filter(|size| *size <= SIZE_MOST) else {
+        let Some(size) = number(INFO_SIZE).filter(|size| *size <= MAX_TABLE_SIZE) else {
             return Err(Errno::FBIG);
         };
-        let mut entries = named(ENTRIES + size);
-        entries[TABLE_NAME..TABLE_NAME + 4].copy_from_slice(&info[INFO_SIZE..INFO]);
+        let mut entries = named_buffer(ENTRIES + size);
+        entries[TABLE_NAME_LEN..TABLE_NAME_LEN + 4].copy_from_slice(&info[INFO_SIZE..INFO_LEN]);
         match get_filter_option(&socket, kind, FilterOption::Entries, &mut entries) {
             Ok(_) => {}
             Err(Errno::AGAIN) => continue,
@@ -96,12 +98,12 @@ pub(crate) fn blocks(family: Family, link: &str) -> Result<bool, Errno> {
         }
         let begin = number(INFO_BEGINS + FORWARD * 4).ok_or(Errno::PROTO)?;
         let policy = number(INFO_POLICIES + FORWARD * 4).ok_or(Errno::PROTO)?;
-        return stops(&entries[ENTRIES..], begin..=policy, &layout(family), link).ok_or(Errno::PROTO);
+        return chain_drops(&entries[ENTRIES..], begin..=policy, &layout(family), link).ok_or(Errno::PROTO);
     }
     Err(Errno::AGAIN)
 }
 
-fn is_there(family: Family) -> bool {
+fn table_exists(family: Family) -> bool {
     let list = match family {
         Family::V4 => "/proc/thread-self/net/ip_tables_names",
         Family::V6 => "/proc/thread-self/net/ip6_tables_names",
@@ -110,17 +112,21 @@ fn is_there(family: Family) -> bool {
     names.lines().any(|name| name == TABLE)
 }
 
-fn named(length: usize) -> Vec<u8> {
+fn named_buffer(length: usize) -> Vec<u8> {
     let mut bytes = vec![0; length];
     bytes[..TABLE.len()].copy_from_slice(TABLE.as_bytes());
     bytes
 }
 
-/// Whether a chain ends in a drop of what no rule before it accepts from and to a link. Where its rules lead elsewhere
-/// is not followed.
-fn stops(rules: &[u8], chain: std::ops::RangeInclusive<usize>, layout: &Layout, link: &str) -> Option<bool> {
-    let nothing = vec![0; layout.conditions];
-    let (from, to) = (of_link(layout, link, 0), of_link(layout, link, 1));
+/// Returns whether a chain drops packets before accepting both directions of `link`. Jumps are not followed.
+fn chain_drops(
+    rules: &[u8],
+    chain: std::ops::RangeInclusive<usize>,
+    layout: &Layout,
+    link: &str,
+) -> Option<bool> {
+    let match_all = vec![0; layout.conditions];
+    let (from, to) = (link_match(layout, link, 0), link_match(layout, link, 1));
     let (mut from_accepted, mut to_accepted) = (false, false);
     let mut at = *chain.start();
     while at <= *chain.end() {
@@ -133,7 +139,7 @@ fn stops(rules: &[u8], chain: std::ops::RangeInclusive<usize>, layout: &Layout, 
         if target != layout.head {
             continue;
         }
-        if conditions == nothing {
+        if conditions == match_all {
             match verdict {
                 Verdict::Drop => return Some(true),
                 Verdict::Accept => return Some(false),
@@ -150,30 +156,30 @@ fn stops(rules: &[u8], chain: std::ops::RangeInclusive<usize>, layout: &Layout, 
     None
 }
 
-/// The conditions of a rule that is for packets by a link: 0, those that come in by it; 1, those that go out by it.
-fn of_link(layout: &Layout, link: &str, way: usize) -> Vec<u8> {
+/// Returns the IP match for one link: its input if `direction` is 0, its output if 1.
+fn link_match(layout: &Layout, link: &str, direction: usize) -> Vec<u8> {
     let mut conditions = vec![0; layout.conditions];
     let name = &link.as_bytes()[..link.len().min(LINK_NAME - 1)];
-    let at = layout.links + way * LINK_NAME;
+    let at = layout.links + direction * LINK_NAME;
     conditions[at..at + name.len()].copy_from_slice(name);
-    // The zero behind the name counts as well.
+    // The mask includes the name's NUL.
     let mask = at + 2 * LINK_NAME;
     conditions[mask..=mask + name.len()].fill(0xff);
     conditions
 }
 
-/// What a rule does with a packet that fits.
+/// The action of a matching rule.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Verdict {
     Drop,
     Accept,
     Return,
-    /// It goes on elsewhere, or only takes note.
+    /// A jump, or a target that does not end the chain.
     Other,
 }
 
 impl Verdict {
-    /// `struct xt_entry_target`.
+    /// Parses a `struct xt_entry_target`.
     fn read(target: &[u8]) -> Option<Self> {
         let name = target.get(2..2 + TARGET_NAME)?;
         let name = name.split(|byte| *byte == 0).next()?;
@@ -189,11 +195,11 @@ impl Verdict {
 
 #[cfg(test)]
 mod tests {
-    use super::{ACCEPT, DROP, Layout, RETURN, TARGET_DATA, layout, of_link, stops};
+    use super::{ACCEPT, DROP, Layout, RETURN, TARGET_DATA, chain_drops, layout, link_match};
     use crate::nft::Family;
     use proptest::prelude::*;
 
-    /// A rule as the kernel lists it.
+    /// Encodes a rule as the kernel lists it.
     fn rule(layout: &Layout, conditions: &[u8], further: usize, target: &str, verdict: i32) -> Vec<u8> {
         let mut rule = vec![0; layout.head + further + TARGET_DATA + 8];
         rule[..conditions.len()].copy_from_slice(conditions);
@@ -207,16 +213,17 @@ mod tests {
         rule
     }
 
-    /// Words: `in` and `out` are for our link, `far` is for another, `match` has a further condition.
+    /// Checks a chain in both families. Conditions: `in` and `out` match our link, `far` another link, and
+    /// `match` has an extra match.
     fn check(rules: &[(&str, &str, i32)], policy: i32, expect: bool) {
         for family in Family::ALL {
             let layout = layout(family);
             let mut all = Vec::new();
             for (conditions, target, verdict) in rules {
                 let (conditions, further) = match *conditions {
-                    "in" => (of_link(&layout, "shoal-1", 0), 0),
-                    "out" => (of_link(&layout, "shoal-1", 1), 0),
-                    "far" => (of_link(&layout, "shoal-12", 0), 0),
+                    "in" => (link_match(&layout, "shoal-1", 0), 0),
+                    "out" => (link_match(&layout, "shoal-1", 1), 0),
+                    "far" => (link_match(&layout, "shoal-12", 0), 0),
                     "match" => (Vec::new(), 48),
                     _ => (Vec::new(), 0),
                 };
@@ -224,13 +231,13 @@ mod tests {
             }
             let end = all.len();
             all.extend(rule(&layout, &[], 0, "", policy));
-            let found = stops(&all, 0..=end, &layout, "shoal-1");
+            let found = chain_drops(&all, 0..=end, &layout, "shoal-1");
             assert_eq!(found, Some(expect), "{family:?} {rules:?} {policy}");
         }
     }
 
     #[test]
-    fn what_a_chain_comes_to_is_known() {
+    fn evaluates_chains() {
         let (from, to) = (("in", "", ACCEPT), ("out", "", ACCEPT));
         check(&[], ACCEPT, false);
         check(&[], DROP, true);
@@ -253,7 +260,7 @@ mod tests {
         #[test]
         fn any_bytes_come_to_an_end(bytes in proptest::collection::vec(any::<u8>(), 0..600), end in 0_usize..700) {
             for family in Family::ALL {
-                let _whatever = stops(&bytes, 0..=end, &layout(family), "shoal-1");
+                let _whatever = chain_drops(&bytes, 0..=end, &layout(family), "shoal-1");
             }
         }
     }

@@ -1,6 +1,6 @@
-//! What the fuzz targets try, with random input: bytes from nowhere, and bytes near to what makes sense.
+//! Runs the fuzz bodies with random input and with mutations of valid input.
 //!
-//! `cargo fuzz` finds more in an hour than this in a second; this keeps it compiling and true.
+//! `cargo fuzz` finds more; this keeps the bodies compiling and passing.
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -14,15 +14,15 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample::Index;
 use question_body::question;
-use shoal_overlay_net::message::{GroupNames, Request, Update, frame};
+use shoal_overlay_net::message::{GroupNames, Request, Update, encode_frame};
 
-/// `tasks.web`, IPv4 addresses, with room for a long answer.
+/// An A query for `tasks.web`, with EDNS.
 const QUESTION: &[u8] =
     b"\x00\x07\x01\x00\x00\x01\x00\x00\x00\x00\x00\x01\x05tasks\x03web\x00\x00\x01\x00\x01\
     \x00\x00\x29\x10\x00\x00\x00\x00\x00\x00\x00";
 
-/// An update as it comes by the socket, and an end behind it.
-fn said() -> Vec<u8> {
+/// Returns the frames of an update and an exit request.
+fn valid_frames() -> Vec<u8> {
     let group = GroupNames {
         network: "blue".parse().unwrap(),
         records: vec![("web".parse().unwrap(), vec!["10.0.0.1".parse().unwrap()])],
@@ -38,20 +38,20 @@ fn said() -> Vec<u8> {
         ],
         ..Update::default()
     };
-    let mut bytes = frame(&Request::Update(update)).unwrap();
-    bytes.extend(frame(&Request::End).unwrap());
+    let mut bytes = encode_frame(&Request::Update(update)).unwrap();
+    bytes.extend(encode_frame(&Request::End).unwrap());
     bytes
 }
 
-/// Other bytes at some places, and an end that is missing.
+/// Changes a few bytes and may truncate the input.
 fn damaged(bytes: impl Into<Vec<u8>>) -> impl Strategy<Value = Vec<u8>> {
     let bytes: Vec<u8> = bytes.into();
-    let places = vec((any::<Index>(), any::<u8>()), 0..6);
-    (places, 0_usize..20).prop_map(move |(places, missing)| {
+    let changes = vec((any::<Index>(), any::<u8>()), 0..6);
+    (changes, 0_usize..20).prop_map(move |(changes, missing)| {
         let mut bytes = bytes.clone();
-        for (place, byte) in places {
-            let place = place.index(bytes.len());
-            bytes[place] = byte;
+        for (index, byte) in changes {
+            let index = index.index(bytes.len());
+            bytes[index] = byte;
         }
         bytes.truncate(bytes.len() - missing.saturating_sub(10));
         bytes
@@ -74,7 +74,7 @@ proptest! {
         frames(&bytes);
     }
 
-    /// Almost no bytes begin with a length that is true.
+    /// Random bytes almost never start with a valid length.
     #[test]
     fn any_bytes_in_a_frame(content in vec(any::<u8>(), 0..300)) {
         let mut bytes = u32::try_from(content.len()).unwrap().to_le_bytes().to_vec();
@@ -83,7 +83,7 @@ proptest! {
     }
 
     #[test]
-    fn an_update_with_other_bytes(bytes in damaged(said())) {
+    fn an_update_with_other_bytes(bytes in damaged(valid_frames())) {
         frames(&bytes);
     }
 }

@@ -1,5 +1,7 @@
-//! A device on its own, like `wireguard-go -f`: `device NAME [SOCKET]` makes the link in this network namespace and is
-//! configured at /var/run/wireguard/NAME.sock or SOCKET. Ends when its standard input does.
+//! A standalone device, like `wireguard-go -f`: `device NAME [SOCKET]`.
+//!
+//! Creates the link in the current network namespace, with its UAPI socket at SOCKET or
+//! /var/run/wireguard/NAME.sock. Exits when standard input ends.
 
 use std::io::{self, Read as _};
 use std::os::unix::fs::PermissionsExt as _;
@@ -17,8 +19,8 @@ fn main() -> io::Result<()> {
         || PathBuf::from(format!("/var/run/wireguard/{name}.sock")),
         PathBuf::from,
     );
-    if let Some(folder) = path.parent() {
-        std::fs::create_dir_all(folder)?;
+    if let Some(dir) = path.parent() {
+        std::fs::create_dir_all(dir)?;
     }
     if path.exists() {
         std::fs::remove_file(&path)?;

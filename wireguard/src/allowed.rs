@@ -1,7 +1,6 @@
-//! Allowed IPs: ranges of addresses, each of which belongs to one peer. The longest range that has an address decides.
+//! Allowed IPs: maps address ranges to peers, with longest-prefix matching.
 //!
-//! One table for each length that occurs: a cluster's are few (single addresses and some subnets), however many ranges
-//! there are.
+//! There is one hash table per prefix length in use. A cluster uses few lengths, however many ranges it has.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap};
@@ -11,23 +10,24 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-/// A range of addresses, with all bits behind its length zero.
+/// An IP prefix. Host bits are zero.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Range {
     address: IpAddr,
     length: u8,
 }
 
-/// A text that is no range of addresses.
+/// An error from parsing a [`Range`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("expected an address, a slash and a prefix length, found `{0}`")]
 pub struct RangeError(String);
 
 impl Range {
-    /// The range of this length that has the address; none if no address is that long.
+    /// Returns the prefix of this length that contains `address`, or `None` if the length exceeds the address
+    /// size.
     pub fn new(address: IpAddr, length: u8) -> Option<Self> {
-        let (bits, most) = bits(address);
-        if length > most {
+        let (bits, max_length) = bits(address);
+        if length > max_length {
             return None;
         }
         let bits = masked(bits, length).to_be_bytes();
@@ -57,14 +57,14 @@ impl fmt::Display for Range {
     }
 }
 
-/// Ranges and who has them.
+/// A longest-prefix-match table.
 #[derive(Debug)]
-pub(crate) struct Allowed<V> {
+pub(crate) struct AllowedIps<V> {
     v4: BTreeMap<Reverse<u8>, HashMap<u128, V>>,
     v6: BTreeMap<Reverse<u8>, HashMap<u128, V>>,
 }
 
-impl<V> Default for Allowed<V> {
+impl<V> Default for AllowedIps<V> {
     fn default() -> Self {
         Self {
             v4: BTreeMap::new(),
@@ -73,7 +73,7 @@ impl<V> Default for Allowed<V> {
     }
 }
 
-impl<V> Allowed<V> {
+impl<V> AllowedIps<V> {
     fn family(&mut self, address: IpAddr) -> &mut BTreeMap<Reverse<u8>, HashMap<u128, V>> {
         match address {
             IpAddr::V4(_) => &mut self.v4,
@@ -81,21 +81,21 @@ impl<V> Allowed<V> {
         }
     }
 
-    /// Gives a range to somebody; whoever had it has it no more.
+    /// Assigns a range, replacing its previous owner.
     pub(crate) fn insert(&mut self, range: Range, value: V) {
         let (bits, _) = bits(range.address);
         let table = self.family(range.address).entry(Reverse(range.length));
         table.or_default().insert(bits, value);
     }
 
-    /// Takes a range away, if whoever has it is meant.
-    pub(crate) fn remove(&mut self, range: Range, meant: impl FnOnce(&V) -> bool) {
+    /// Removes a range if its owner satisfies `is_owner`.
+    pub(crate) fn remove(&mut self, range: Range, is_owner: impl FnOnce(&V) -> bool) {
         let (bits, _) = bits(range.address);
         let family = self.family(range.address);
         let Some(table) = family.get_mut(&Reverse(range.length)) else {
             return;
         };
-        if table.get(&bits).is_some_and(meant) {
+        if table.get(&bits).is_some_and(is_owner) {
             table.remove(&bits);
         }
         if table.is_empty() {
@@ -103,7 +103,7 @@ impl<V> Allowed<V> {
         }
     }
 
-    /// Takes all ranges away but those of whoever is kept.
+    /// Keeps only the ranges whose owner satisfies `keep`.
     pub(crate) fn retain(&mut self, mut keep: impl FnMut(&V) -> bool) {
         for family in [&mut self.v4, &mut self.v6] {
             for table in family.values_mut() {
@@ -113,7 +113,7 @@ impl<V> Allowed<V> {
         }
     }
 
-    /// Whose the longest range is that has the address.
+    /// Returns the owner of the longest range that contains `address`.
     pub(crate) fn get(&self, address: IpAddr) -> Option<&V> {
         let (bits, _) = bits(address);
         let family = match address {
@@ -125,7 +125,7 @@ impl<V> Allowed<V> {
             .find_map(|(Reverse(length), table)| table.get(&masked(bits, *length)))
     }
 
-    /// All ranges.
+    /// Iterates over all ranges and their owners.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (Range, &V)> {
         let v4 = self.v4.iter().flat_map(|(length, table)| {
             table.iter().map(move |(bits, value)| {
@@ -143,7 +143,7 @@ impl<V> Allowed<V> {
     }
 }
 
-/// An address as the highest bits of a number, and how many they are.
+/// Returns an address left-aligned in a `u128`, and its width in bits.
 fn bits(address: IpAddr) -> (u128, u8) {
     match address {
         IpAddr::V4(address) => (u128::from(address.to_bits()) << 96, 32),
@@ -157,13 +157,13 @@ fn masked(bits: u128, length: u8) -> u128 {
 
 #[cfg(test)]
 mod tests {
-    use super::{Allowed, Range};
+    use super::{AllowedIps, Range};
     use proptest::prelude::*;
     use std::net::IpAddr;
 
     #[test]
-    fn the_longest_range_decides_and_a_range_has_one_owner() {
-        let mut allowed = Allowed::default();
+    fn longest_prefix_wins_and_has_one_owner() {
+        let mut allowed = AllowedIps::default();
         let cases = [
             ("0.0.0.0/0", 1),
             ("10.0.0.0/8", 2),
@@ -174,7 +174,7 @@ mod tests {
         for (range, owner) in cases {
             allowed.insert(range.parse().unwrap(), owner);
         }
-        let get = |allowed: &Allowed<i32>, address: &str| allowed.get(address.parse().unwrap()).copied();
+        let get = |allowed: &AllowedIps<i32>, address: &str| allowed.get(address.parse().unwrap()).copied();
         for (address, owner) in [
             ("10.1.2.3", Some(3)),
             ("10.1.2.4", Some(2)),
@@ -187,7 +187,7 @@ mod tests {
         }
         allowed.insert("10.1.2.3/32".parse().unwrap(), 2);
         assert_eq!(get(&allowed, "10.1.2.3"), Some(2));
-        // Somebody who has it no more cannot give it away.
+        // A former owner cannot remove the range.
         allowed.remove("10.1.2.3/32".parse().unwrap(), |owner| *owner == 3);
         allowed.remove("10.0.0.0/8".parse().unwrap(), |owner| *owner == 2);
         assert_eq!(get(&allowed, "10.1.2.3"), Some(2));
@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_range_is_refused() {
+    fn rejects_invalid_ranges() {
         for text in [
             "",
             "10.0.0.1",
@@ -218,7 +218,7 @@ mod tests {
             ranges in proptest::collection::vec((any::<u8>(), any::<u8>(), 0_u8..=32), 0..40),
             address in any::<[u8; 2]>(),
         ) {
-            let mut allowed = Allowed::default();
+            let mut allowed = AllowedIps::default();
             let mut list: Vec<(Range, usize)> = Vec::new();
             for (number, (a, b, length)) in ranges.into_iter().enumerate() {
                 let range = Range::new(IpAddr::from([10, a & 3, b & 7, 0]), length).unwrap();

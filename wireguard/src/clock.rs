@@ -1,11 +1,11 @@
-//! The time in milliseconds since the machine started, the same for every process on it: a successor goes on with the
-//! ages of the sessions that it took over.
+//! Clocks. The monotonic one counts from boot and is the same for all processes, so session ages stay valid
+//! across a handover.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use rustix::time::{ClockId, clock_gettime};
 
-/// Milliseconds since the machine started, suspended or not. Never zero, which stands for "not yet".
+/// Returns the milliseconds since boot, including suspend. Never returns zero, which means "not yet".
 pub(crate) fn now() -> u64 {
     let time = clock_gettime(ClockId::Boottime);
     let seconds = u64::try_from(time.tv_sec).unwrap_or_default();
@@ -13,7 +13,7 @@ pub(crate) fn now() -> u64 {
     (seconds * 1000 + nanoseconds / 1_000_000).max(1)
 }
 
-/// Nanoseconds since 1970, by a clock that may be wrong.
+/// Returns the wall clock time in nanoseconds since the Unix epoch.
 pub(crate) fn wall() -> u64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     u64::try_from(since.as_nanos()).unwrap_or(u64::MAX)

@@ -1,8 +1,7 @@
-//! Handshakes and timers of a device: who is a peer, which sessions there are, what is due. WireGuard's paper, sections 5
-//! and 6.
+//! The handshake and timer state machine of a device (WireGuard paper, sections 5 and 6).
 //!
-//! One thread calls it, `device`, with messages and the time; what is to be sent comes back. It never waits and owns no
-//! socket, so tests run whole networks of it.
+//! The control thread in `device` feeds it messages and the time, and sends its outputs. It never blocks and
+//! owns no socket, so tests can simulate whole networks.
 
 mod configure;
 mod save;
@@ -14,57 +13,58 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, PoisonError};
 
 pub(crate) use self::save::SavedControl;
-use crate::cookies::{COOKIE_AGE_MS, Cookie, Jar, MARKS, Marker, REPLY};
+use crate::cookies::{COOKIE_AGE_MS, COOKIE_REPLY_LEN, Cookie, CookieIssuer, MACS_LEN, MacKeys};
 use crate::device::shared::Shared;
 use crate::key::Key;
-use crate::noise::{self, Begun, FIRST, SECOND, Timestamp};
+use crate::noise::{self, INITIATION_LEN, Initiator, RESPONSE_LEN, Timestamp};
 use crate::peer::Peer;
 use crate::session::{HEADER, Session, TAG};
 
-/// Between two attempts, and between two handshakes that are begun with one peer.
-const RETRY_MS: u64 = 5_000;
-/// After so long, whoever does not answer is left alone until there is something new to send.
-const GIVE_UP_MS: u64 = 90_000;
-/// Who received something and has nothing to say says so.
+/// `Rekey-Timeout`: the minimum interval between handshake initiations to one peer.
+const REKEY_TIMEOUT_MS: u64 = 5_000;
+/// `Rekey-Attempt-Time`: after this long without a response, stop retrying until there is new data to send.
+const REKEY_ATTEMPT_TIME_MS: u64 = 90_000;
+/// `Keepalive-Timeout`: send a keepalive after receiving data and sending nothing for this long.
 const KEEPALIVE_MS: u64 = 10_000;
-/// Who sent something and heard nothing begins anew.
-const SILENCE_MS: u64 = KEEPALIVE_MS + RETRY_MS;
-/// A peer whose clock was set back is answered with a handshake of our own, but not more often than this.
-const STALE_MS: u64 = 1_000;
-/// How often it is looked what is due.
-const LOOK_MS: u64 = 1_000;
-/// Sessions of a peer: the one in use, the one before, and the next.
-const SESSIONS_MOST: usize = 3;
-/// Timestamps are coarse, so that they do not tell how fast this machine is: 2^24 ns.
+/// Start a new handshake after sending data and receiving nothing for this long.
+const SILENCE_MS: u64 = KEEPALIVE_MS + REKEY_TIMEOUT_MS;
+/// Minimum interval between handshakes that we initiate in response to stale timestamps, as from a peer whose
+/// clock was set back.
+const STALE_RETRY_MS: u64 = 1_000;
+/// Interval between timer checks.
+const TICK_MS: u64 = 1_000;
+/// Maximum number of sessions per peer: previous, current and next.
+const MAX_SESSIONS: usize = 3;
+/// Timestamp granularity in nanoseconds. It is coarse, so that timestamps do not leak precise timing.
 const STAMP_STEP: u64 = 1 << 24;
-/// Handshake messages in a second that are answered without asking for a cookie. One costs some 0.3 ms.
-const LOAD_MOST: u32 = 200;
-/// Of them from one address, once cookies are asked for.
-const LOAD_EACH: u32 = 20;
+/// Number of handshake messages per second that are processed without a cookie. Each costs about 0.3 ms.
+const MAX_HANDSHAKE_RATE: u32 = 200;
+/// Limit per source address and second, once cookies are required.
+const MAX_RATE_PER_ADDRESS: u32 = 20;
 
-/// Now, by the clock that no one sets and by the one that tells the date.
+/// The current monotonic and wall clock time.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Now {
     pub(crate) ms: u64,
     pub(crate) wall: u64,
 }
 
-/// What is to be done.
+/// An action for the caller.
 #[derive(Debug)]
 pub(crate) enum Output {
     Send(SocketAddr, Vec<u8>),
-    /// A session has begun: packets that waited for it are to be sent, or something empty that says so to the peer.
+    /// A session is ready. Send the queued packets, or a keepalive to confirm the session.
     Ready(Arc<Peer>),
 }
 
-/// Everything but the peers.
+/// The device state other than the peers.
 #[derive(Debug)]
 struct Context {
     shared: Arc<Shared>,
     identity: Option<Identity>,
-    jar: Jar,
+    jar: CookieIssuer,
     load: Load,
-    /// The latest timestamp that was sent, in nanoseconds since 1970: they never go back.
+    /// The latest timestamp sent, in nanoseconds since the Unix epoch. Timestamps always increase.
     stamped: u64,
     outputs: Vec<Output>,
 }
@@ -73,50 +73,50 @@ struct Context {
 struct Identity {
     private: Key,
     public: Key,
-    marker: Marker,
+    marker: MacKeys,
 }
 
-/// Handshake messages of the last second.
+/// Handshake message counts for the current second.
 #[derive(Debug, Default)]
 struct Load {
     since: u64,
     count: u32,
-    each: HashMap<IpAddr, u32>,
+    per_address: HashMap<IpAddr, u32>,
 }
 
 #[derive(Debug)]
-struct Entry {
+struct PeerEntry {
     public: Key,
     peer: Arc<Peer>,
-    marker: Marker,
+    marker: MacKeys,
     preshared: Key,
     keepalive_ms: u64,
-    /// The latest timestamp that it sent.
+    /// The latest timestamp received from the peer.
     latest: Timestamp,
-    begun: Option<Pending>,
-    /// When the last handshake was begun; none yet if zero.
-    began_at: u64,
-    /// What it gave us, and when.
+    pending: Option<PendingHandshake>,
+    /// When the last handshake was initiated, or zero.
+    initiated_at: u64,
+    /// The cookie received from the peer, and when.
     cookie: Option<(Cookie, u64)>,
-    /// The first mark of the last message to it.
-    mark: Cookie,
+    /// The `mac1` of the last message sent to the peer.
+    last_mac1: Cookie,
     sessions: Vec<Arc<Session>>,
 }
 
-/// A handshake that is not answered yet.
+/// An initiated handshake that awaits its response.
 #[derive(Debug)]
-struct Pending {
-    state: Begun,
+struct PendingHandshake {
+    state: Initiator,
     index: u32,
-    /// When the first attempt was made.
+    /// The time of the first attempt.
     since: u64,
 }
 
-/// The handshakes of one device.
+/// The handshake state of one device.
 #[derive(Debug)]
 pub(crate) struct Control {
     context: Context,
-    peers: BTreeMap<Key, Entry>,
+    peers: BTreeMap<Key, PeerEntry>,
 }
 
 impl Control {
@@ -125,7 +125,7 @@ impl Control {
             context: Context {
                 shared,
                 identity: None,
-                jar: Jar::new(random()?, now),
+                jar: CookieIssuer::new(random()?, now),
                 load: Load::default(),
                 stamped: 0,
                 outputs: Vec::new(),
@@ -138,123 +138,135 @@ impl Control {
         !self.peers.is_empty()
     }
 
-    /// What is to be done since it was asked last.
-    pub(crate) fn outputs(&mut self) -> Vec<Output> {
+    /// Takes the pending outputs.
+    pub(crate) fn take_outputs(&mut self) -> Vec<Output> {
         std::mem::take(&mut self.context.outputs)
     }
 
-    /// Takes a message that is no packet. Whatever is wrong with it is ignored: who sent it is not known.
+    /// Handles a handshake or cookie message. Invalid ones are dropped silently, because the sender is not
+    /// authenticated.
     pub(crate) fn handle(&mut self, from: SocketAddr, message: &[u8], now: Now) {
-        const INITIATION: usize = 8 + FIRST + MARKS;
-        const RESPONSE: usize = 12 + SECOND + MARKS;
+        const INITIATION: usize = 8 + INITIATION_LEN + MACS_LEN;
+        const RESPONSE: usize = 12 + RESPONSE_LEN + MACS_LEN;
         let Some((kind, rest)) = message.split_first_chunk::<4>() else {
             return;
         };
         let handled = match (kind, message.len()) {
-            ([1, 0, 0, 0], INITIATION) => self.initiation(from, message, now),
-            ([2, 0, 0, 0], RESPONSE) => self.response(from, message, now),
-            ([3, 0, 0, 0], REPLY) => self.cookie(rest, message, now),
+            ([1, 0, 0, 0], INITIATION) => self.handle_initiation(from, message, now),
+            ([2, 0, 0, 0], RESPONSE) => self.handle_response(from, message, now),
+            ([3, 0, 0, 0], COOKIE_REPLY_LEN) => self.handle_cookie_reply(rest, message, now),
             _ => None,
         };
         if handled.is_none() {
-            tracing::trace!(%from, length = message.len(), "a message was refused");
+            tracing::trace!(%from, length = message.len(), "dropped an invalid message");
         }
     }
 
-    fn initiation(&mut self, from: SocketAddr, message: &[u8], now: Now) -> Option<()> {
+    fn handle_initiation(&mut self, from: SocketAddr, message: &[u8], now: Now) -> Option<()> {
         let context = &mut self.context;
         context.admit(from, message, now.ms)?;
         let private = &context.identity.as_ref()?.private;
         let remote = u32::from_le_bytes(*message[4..].first_chunk()?);
-        let asked = noise::read(private, message[8..].first_chunk()?).ok()?;
-        let entry = self.peers.get_mut(&asked.peer)?;
-        if asked.timestamp <= entry.latest {
-            // Either somebody repeats an old message, or the peer's clock was set back while it was down. Begun from here,
-            // a handshake needs none of its timestamps; it goes to where the peer was, not to whoever repeats.
-            if entry.began_at == 0 || now.ms - entry.began_at >= STALE_MS {
-                entry.begin(context, now);
+        let initiation = noise::read_initiation(private, message[8..].first_chunk()?).ok()?;
+        let entry = self.peers.get_mut(&initiation.peer)?;
+        if initiation.timestamp <= entry.latest {
+            // This is a replay, or the peer's clock was set back while it was down. A handshake that we
+            // initiate needs no timestamp from the peer. Send it to the known endpoint, not to a possible
+            // replayer.
+            if entry.initiated_at == 0 || now.ms - entry.initiated_at >= STALE_RETRY_MS {
+                entry.initiate(context, now);
             }
             return None;
         }
-        entry.latest = asked.timestamp;
-        let local = context.index()?;
-        let (answer, keys) = asked.answer(&entry.preshared).ok()?;
+        entry.latest = initiation.timestamp;
+        let local = context.new_index()?;
+        let (payload, keys) = initiation.respond(&entry.preshared).ok()?;
         let session = Arc::new(Session::new(local, remote, false, keys, now.ms)?);
         let mut response = vec![2, 0, 0, 0];
         response.extend_from_slice(&local.to_le_bytes());
         response.extend_from_slice(&remote.to_le_bytes());
-        response.extend_from_slice(&answer);
-        entry.peer.is_at(from);
-        entry.peer.heard(now.ms);
+        response.extend_from_slice(&payload);
+        entry.peer.set_endpoint(from);
+        entry.peer.mark_alive(now.ms);
         entry.sign_and_send(context, response, from, now.ms);
         entry.install(context, session, now.ms);
         Some(())
     }
 
-    fn response(&mut self, from: SocketAddr, message: &[u8], now: Now) -> Option<()> {
+    fn handle_response(&mut self, from: SocketAddr, message: &[u8], now: Now) -> Option<()> {
         let context = &mut self.context;
         context.admit(from, message, now.ms)?;
         let remote = u32::from_le_bytes(*message[4..].first_chunk()?);
         let local = u32::from_le_bytes(*message[8..].first_chunk()?);
-        let waits = |entry: &&mut Entry| entry.begun.as_ref().is_some_and(|begun| begun.index == local);
+        let waits = |entry: &&mut PeerEntry| {
+            entry
+                .pending
+                .as_ref()
+                .is_some_and(|pending| pending.index == local)
+        };
         let entry = self.peers.values_mut().find(waits)?;
         let keys = entry
-            .begun
+            .pending
             .as_mut()?
             .state
             .finish(message[12..].first_chunk()?)
             .ok()?;
-        entry.begun = None;
+        entry.pending = None;
         let session = Arc::new(Session::new(local, remote, true, keys, now.ms)?);
-        entry.peer.is_at(from);
-        entry.peer.heard(now.ms);
+        entry.peer.set_endpoint(from);
+        entry.peer.mark_alive(now.ms);
         entry.peer.handshake_done(now.wall);
         entry.install(context, Arc::clone(&session), now.ms);
-        entry.peer.send_by(Some(session));
+        entry.peer.set_session(Some(session));
         context.outputs.push(Output::Ready(Arc::clone(&entry.peer)));
         Some(())
     }
 
-    fn cookie(&mut self, rest: &[u8], message: &[u8], now: Now) -> Option<()> {
+    fn handle_cookie_reply(&mut self, rest: &[u8], message: &[u8], now: Now) -> Option<()> {
         let local = u32::from_le_bytes(*rest.first_chunk()?);
-        let named = |entry: &&mut Entry| {
-            let begun = entry.begun.as_ref().is_some_and(|begun| begun.index == local);
-            begun || entry.sessions.iter().any(|session| session.local == local)
+        let is_addressee = |entry: &&mut PeerEntry| {
+            let pending = entry
+                .pending
+                .as_ref()
+                .is_some_and(|pending| pending.index == local);
+            pending || entry.sessions.iter().any(|session| session.local == local)
         };
-        let entry = self.peers.values_mut().find(named)?;
-        let cookie = entry.marker.open(message.first_chunk()?, &entry.mark)?;
+        let entry = self.peers.values_mut().find(is_addressee)?;
+        let cookie = entry.marker.open(message.first_chunk()?, &entry.last_mac1)?;
         entry.cookie = Some((cookie, now.ms));
         Some(())
     }
 
-    /// Begins a handshake with a peer that is at an address which packets of an unknown session came from: this device was
-    /// started anew, and the peer would notice only after 15 seconds of silence. Whoever forges such packets makes it begin
-    /// no more than it would to send something.
-    pub(crate) fn unknown(&mut self, from: SocketAddr, now: Now) {
-        let meant = |entry: &&mut Entry| entry.peer.endpoint() == Some(from);
-        if let Some(entry) = self.peers.values_mut().find(meant)
+    /// Requests a handshake with the peer at `from`, which sent packets of an unknown session.
+    ///
+    /// This happens after a restart of this device; the peer would otherwise notice only after 15 seconds of
+    /// silence. Forged packets cause no more handshakes than outgoing traffic would.
+    pub(crate) fn handle_unknown_session(&mut self, from: SocketAddr, now: Now) {
+        let is_sender = |entry: &&mut PeerEntry| entry.peer.endpoint() == Some(from);
+        if let Some(entry) = self.peers.values_mut().find(is_sender)
             && entry.peer.session(now.ms).is_none()
         {
-            // It begins at the next look, unless it did a moment ago.
-            entry.peer.want_handshake();
+            // The next tick initiates it, unless one was initiated recently.
+            entry.peer.request_handshake();
         }
     }
 
-    /// Does what is due; returns when to look again, if anything will be.
+    /// Runs expired timers. Returns when to call again, or `None` if no timer is active.
     pub(crate) fn tick(&mut self, now: Now) -> Option<u64> {
         let mut active = false;
         for entry in self.peers.values_mut() {
             active |= entry.tick(&mut self.context, now);
         }
-        active.then_some(now.ms + LOOK_MS)
+        active.then_some(now.ms + TICK_MS)
     }
 }
 
 impl Context {
-    /// Lets a handshake message in if its marks are right; under load, only from an address that was proven.
+    /// Accepts a handshake message with a valid `mac1`. Under load it also needs a valid `mac2`; otherwise
+    /// this sends a cookie reply.
     fn admit(&mut self, from: SocketAddr, message: &[u8], now: u64) -> Option<()> {
         let identity = self.identity.as_ref()?;
-        let mark = identity.marker.check(message)?;
+        let mac1 = identity.marker.check(message)?;
         if now.saturating_sub(self.load.since) >= 1000 {
             self.load = Load {
                 since: now,
@@ -262,28 +274,28 @@ impl Context {
             };
         }
         self.load.count += 1;
-        if self.load.count <= LOAD_MOST {
+        if self.load.count <= MAX_HANDSHAKE_RATE {
             return Some(());
         }
         if self.jar.is_stale(now) {
-            self.jar = Jar::new(random().ok()?, now);
+            self.jar = CookieIssuer::new(random().ok()?, now);
         }
         if self.jar.check(message, from) {
-            // Only proven addresses are counted, so they are few.
-            let each = self.load.each.entry(from.ip()).or_default();
+            // Only verified addresses are counted, which bounds the map.
+            let each = self.load.per_address.entry(from.ip()).or_default();
             *each += 1;
-            return (*each <= LOAD_EACH).then_some(());
+            return (*each <= MAX_RATE_PER_ADDRESS).then_some(());
         }
         let receiver = *message[4..].first_chunk()?;
         let reply = identity
             .marker
-            .reply(receiver, random().ok()?, self.jar.cookie(from), &mark)?;
+            .reply(receiver, random().ok()?, self.jar.cookie(from), &mac1)?;
         self.outputs.push(Output::Send(from, reply.to_vec()));
         None
     }
 
-    /// A free index for a session, by which packets name it.
-    fn index(&self) -> Option<u32> {
+    /// Returns an unused session index.
+    fn new_index(&self) -> Option<u32> {
         let sessions = self
             .shared
             .sessions
@@ -297,9 +309,9 @@ impl Context {
         }
     }
 
-    /// Later than all before, also if the clock is not.
+    /// Returns a timestamp later than all previous ones, even if the clock went back.
     fn stamp(&mut self, wall: u64) -> Timestamp {
-        /// What a TAI64N label has for 1970.
+        /// The TAI64N label of the Unix epoch.
         const EPOCH: u64 = (1 << 62) + 10;
         self.stamped = (wall & !(STAMP_STEP - 1)).max(self.stamped + STAMP_STEP);
         let mut stamp = Timestamp::default();
@@ -310,52 +322,55 @@ impl Context {
     }
 }
 
-impl Entry {
+impl PeerEntry {
     fn new(public: &Key) -> Self {
         Self {
             public: public.clone(),
             peer: Arc::default(),
-            marker: Marker::new(public),
+            marker: MacKeys::new(public),
             preshared: Key::ZERO,
             keepalive_ms: 0,
             latest: Timestamp::default(),
-            begun: None,
-            began_at: 0,
+            pending: None,
+            initiated_at: 0,
             cookie: None,
-            mark: Cookie::default(),
+            last_mac1: Cookie::default(),
             sessions: Vec::new(),
         }
     }
 
-    /// Begins a handshake, or begins the one that is not answered anew.
-    fn begin(&mut self, context: &mut Context, now: Now) -> Option<()> {
+    /// Initiates a handshake, or retries the pending one.
+    fn initiate(&mut self, context: &mut Context, now: Now) -> Option<()> {
         let endpoint = self.peer.endpoint()?;
         context.identity.as_ref()?;
         let stamp = context.stamp(now.wall);
-        let index = context.index()?;
+        let index = context.new_index()?;
         let private = &context.identity.as_ref()?.private;
-        let (state, first) = noise::begin(private, &self.public, &self.preshared, &stamp).ok()?;
+        let (state, first) = noise::initiate(private, &self.public, &self.preshared, &stamp).ok()?;
         let mut message = vec![1, 0, 0, 0];
         message.extend_from_slice(&index.to_le_bytes());
         message.extend_from_slice(&first);
-        let since = self.begun.take().map_or(now.ms, |begun| begun.since);
-        self.begun = Some(Pending { state, index, since });
-        self.began_at = now.ms;
-        self.peer.handshake_begun();
+        let since = self.pending.take().map_or(now.ms, |pending| pending.since);
+        self.pending = Some(PendingHandshake { state, index, since });
+        self.initiated_at = now.ms;
+        self.peer.clear_handshake_request();
         self.sign_and_send(context, message, endpoint, now.ms);
         Some(())
     }
 
     fn sign_and_send(&mut self, context: &mut Context, mut message: Vec<u8>, to: SocketAddr, now: u64) {
-        message.resize(message.len() + MARKS, 0);
+        message.resize(message.len() + MACS_LEN, 0);
         let fresh = |(_, since): &&(Cookie, u64)| now.saturating_sub(*since) < COOKIE_AGE_MS;
         let cookie = self.cookie.as_ref().filter(fresh).map(|(cookie, _)| cookie);
-        self.mark = self.marker.sign(&mut message, cookie);
+        self.last_mac1 = self.marker.sign(&mut message, cookie);
         context.outputs.push(Output::Send(to, message));
     }
 
-    /// Lets packets come by a session. It replaces the oldest, and one that the peer began before and never used. If both
-    /// ends begin at the same time, there are two, and each end may take the other one for the latest.
+    /// Registers a session for receiving. It evicts the oldest session, and an unconfirmed one that the peer
+    /// initiated earlier.
+    ///
+    /// If both ends initiate at the same time, both sessions are kept, because each end may regard a
+    /// different one as current.
     fn install(&mut self, context: &Context, session: Arc<Session>, now: u64) {
         let mut sessions = context
             .shared
@@ -367,12 +382,12 @@ impl Entry {
             .iter()
             .filter(|session| session.is_confirmed())
             .count();
-        let mut surplus = (confirmed + 1).saturating_sub(SESSIONS_MOST);
-        let begun_here = session.is_confirmed();
+        let mut surplus = (confirmed + 1).saturating_sub(MAX_SESSIONS);
+        let initiated_here = session.is_confirmed();
         self.sessions.retain(|old| {
             let too_many = old.is_confirmed() && surplus > 0;
             surplus -= usize::from(too_many);
-            let used = old.is_confirmed() || begun_here;
+            let used = old.is_confirmed() || initiated_here;
             let keep = used && !too_many && old.is_alive(now);
             if !keep {
                 old.kill();
@@ -384,18 +399,19 @@ impl Entry {
         self.sessions.push(session);
     }
 
-    /// The device has another key: a new session is due. Until there is one, what the peer sends by the old ones is taken.
-    fn begin_anew(&mut self) {
+    /// Requests a new session after the device's key changed. Until then, packets of the old sessions are
+    /// still accepted.
+    fn rekey(&mut self) {
         if !self.sessions.is_empty() {
-            self.peer.want_handshake();
+            self.peer.request_handshake();
         }
-        self.peer.send_by(None);
-        self.begun = None;
-        self.began_at = 0;
+        self.peer.set_session(None);
+        self.pending = None;
+        self.initiated_at = 0;
     }
 
-    /// Ends its sessions.
-    fn end(&mut self, context: &Context) {
+    /// Ends all sessions of the peer.
+    fn end_sessions(&mut self, context: &Context) {
         let mut sessions = context
             .shared
             .sessions
@@ -405,45 +421,45 @@ impl Entry {
             session.kill();
             sessions.remove(&session.local);
         }
-        self.peer.send_by(None);
-        self.begun = None;
+        self.peer.set_session(None);
+        self.pending = None;
     }
 
-    /// Does what is due; whether anything will be.
+    /// Runs the peer's expired timers. Returns whether any timer is still active.
     fn tick(&mut self, context: &mut Context, now: Now) -> bool {
-        self.forget_old_sessions(context, now.ms);
+        self.remove_expired_sessions(context, now.ms);
         let peer = Arc::clone(&self.peer);
         let session = peer.session(now.ms);
         let past = |since: u64, limit: u64| since != 0 && now.ms.saturating_sub(since) >= limit;
         let since = |time: &std::sync::atomic::AtomicU64| time.load(Ordering::Relaxed);
-        if let Some(begun) = &self.begun {
-            if past(begun.since, GIVE_UP_MS) {
-                self.begun = None;
+        if let Some(pending) = &self.pending {
+            if past(pending.since, REKEY_ATTEMPT_TIME_MS) {
+                self.pending = None;
                 peer.give_up();
-            } else if past(self.began_at, RETRY_MS) {
-                self.begin(context, now);
+            } else if past(self.initiated_at, REKEY_TIMEOUT_MS) {
+                self.initiate(context, now);
             }
         } else {
             let silent = past(since(&peer.times.unanswered), SILENCE_MS);
-            let waiting = session.is_none() && (peer.has_waiting() || self.keepalive_ms > 0);
+            let waiting = session.is_none() && (peer.has_queued() || self.keepalive_ms > 0);
             let due = peer.wants_handshake() || silent || waiting;
-            if due && (self.began_at == 0 || past(self.began_at, RETRY_MS)) {
-                self.begin(context, now);
+            if due && (self.initiated_at == 0 || past(self.initiated_at, REKEY_TIMEOUT_MS)) {
+                self.initiate(context, now);
             }
         }
         if let Some(session) = &session {
             let quiet = since(&peer.times.sent).max(since(&peer.times.received));
             let persistent = self.keepalive_ms > 0 && past(quiet, self.keepalive_ms);
-            if peer.has_waiting() {
+            if peer.has_queued() {
                 context.outputs.push(Output::Ready(Arc::clone(&peer)));
-            } else if persistent || past(since(&peer.times.owing), KEEPALIVE_MS) {
+            } else if persistent || past(since(&peer.times.reply_pending), KEEPALIVE_MS) {
                 context.outputs.extend(keepalive(&peer, session, now.ms));
             }
         }
-        self.begun.is_some() || !self.sessions.is_empty() || self.keepalive_ms > 0 || peer.wants_handshake()
+        self.pending.is_some() || !self.sessions.is_empty() || self.keepalive_ms > 0 || peer.wants_handshake()
     }
 
-    fn forget_old_sessions(&mut self, context: &Context, now: u64) {
+    fn remove_expired_sessions(&mut self, context: &Context, now: u64) {
         if self.sessions.iter().all(|session| session.is_alive(now)) {
             return;
         }
@@ -461,19 +477,19 @@ impl Entry {
         });
         drop(sessions);
         if self.peer.session(now).is_none() {
-            self.peer.send_by(None);
+            self.peer.set_session(None);
         }
     }
 }
 
-/// An empty packet, which says that this end is there and has the keys.
+/// Builds a keepalive: an empty transport packet, which also confirms the session.
 pub(crate) fn keepalive(peer: &Peer, session: &Session, now: u64) -> Option<Output> {
     let endpoint = peer.endpoint()?;
     let mut datagram = vec![0; HEADER + TAG];
     if !session.seal(&mut datagram) {
         return None;
     }
-    peer.sent(session, datagram.len(), false, now);
+    peer.record_sent(session, datagram.len(), false, now);
     Some(Output::Send(endpoint, datagram))
 }
 

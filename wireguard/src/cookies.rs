@@ -1,7 +1,8 @@
-//! What protects a device from handshakes that cost more to check than to send: each carries a mark that only who knows
-//! the receiver's public key can make, and under load a second one, made with a cookie that was sent to its address.
+//! Protection against handshake floods (WireGuard paper, sections 5.4.4 and 5.4.7).
 //!
-//! WireGuard's paper, section 5.4.4 and 5.4.7. Pure but for the random numbers that it is given.
+//! Each handshake message carries `mac1`, which requires the receiver's public key. Under load it also needs
+//! `mac2`, which requires a cookie that was sent to the sender's address. Pure; the caller supplies random
+//! numbers.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -14,25 +15,25 @@ use subtle::ConstantTimeEq as _;
 
 use crate::key::Key;
 
-/// How long a mark is.
-const MARK: usize = 16;
-/// Both marks at the end of a handshake message.
-pub(crate) const MARKS: usize = 2 * MARK;
-/// Of a message that carries a cookie: type, receiver, nonce, encrypted cookie.
-pub(crate) const REPLY: usize = 8 + 24 + 16 + 16;
-/// How long a cookie is good for.
+/// Length of `mac1` and of `mac2`.
+const MAC_LEN: usize = 16;
+/// Length of both MACs at the end of a handshake message.
+pub(crate) const MACS_LEN: usize = 2 * MAC_LEN;
+/// Length of a cookie reply: type, receiver, nonce and encrypted cookie.
+pub(crate) const COOKIE_REPLY_LEN: usize = 8 + 24 + 16 + 16;
+/// Lifetime of a cookie.
 pub(crate) const COOKIE_AGE_MS: u64 = 120_000;
 
-pub(crate) type Cookie = [u8; MARK];
+pub(crate) type Cookie = [u8; MAC_LEN];
 
-/// The keys that are derived from a public key.
+/// The `mac1` key and the cookie encryption key, derived from a public key.
 #[derive(Debug, Clone)]
-pub(crate) struct Marker {
-    mark: [u8; 32],
-    cookie: [u8; 32],
+pub(crate) struct MacKeys {
+    mac1_key: [u8; 32],
+    cookie_key: [u8; 32],
 }
 
-impl Marker {
+impl MacKeys {
     pub(crate) fn new(public: &Key) -> Self {
         let derive = |label: &[u8]| {
             Blake2s256::new()
@@ -42,44 +43,44 @@ impl Marker {
                 .into()
         };
         Self {
-            mark: derive(b"mac1----"),
-            cookie: derive(b"cookie--"),
+            mac1_key: derive(b"mac1----"),
+            cookie_key: derive(b"cookie--"),
         }
     }
 
-    /// Writes the marks at the end of a message to whoever has this public key; returns the first.
+    /// Writes the MACs at the end of a message to this key's owner. Returns `mac1`.
     pub(crate) fn sign(&self, message: &mut [u8], cookie: Option<&Cookie>) -> Cookie {
-        let Some((body, marks)) = message.split_last_chunk_mut::<MARKS>() else {
+        let Some((body, macs)) = message.split_last_chunk_mut::<MACS_LEN>() else {
             return Cookie::default();
         };
-        let first = mac(&self.mark, &[body]);
-        marks[..MARK].copy_from_slice(&first);
+        let first = mac(&self.mac1_key, &[body]);
+        macs[..MAC_LEN].copy_from_slice(&first);
         if let Some(cookie) = cookie {
-            marks[MARK..].copy_from_slice(&mac(cookie, &[body, &first]));
+            macs[MAC_LEN..].copy_from_slice(&mac(cookie, &[body, &first]));
         }
         first
     }
 
-    /// The first mark of a message to whoever has this public key, if it is right.
+    /// Returns the `mac1` of a message to this key's owner, if it is valid.
     pub(crate) fn check(&self, message: &[u8]) -> Option<Cookie> {
-        let (body, marks) = message.split_last_chunk::<MARKS>()?;
-        let first = mac(&self.mark, &[body]);
-        bool::from(first.ct_eq(&marks[..MARK])).then_some(first)
+        let (body, macs) = message.split_last_chunk::<MACS_LEN>()?;
+        let first = mac(&self.mac1_key, &[body]);
+        bool::from(first.ct_eq(&macs[..MAC_LEN])).then_some(first)
     }
 
-    /// The message that brings a cookie to the sender of a message that had this first mark.
+    /// Builds the cookie reply to a message with this `mac1`.
     pub(crate) fn reply(
         &self,
         receiver: [u8; 4],
         nonce: [u8; 24],
         mut cookie: Cookie,
-        mark: &Cookie,
-    ) -> Option<[u8; REPLY]> {
-        let cipher = XChaCha20Poly1305::new(&self.cookie.into());
+        mac1: &Cookie,
+    ) -> Option<[u8; COOKIE_REPLY_LEN]> {
+        let cipher = XChaCha20Poly1305::new(&self.cookie_key.into());
         let tag = cipher
-            .encrypt_in_place_detached(&XNonce::from(nonce), mark, &mut cookie)
+            .encrypt_in_place_detached(&XNonce::from(nonce), mac1, &mut cookie)
             .ok()?;
-        let mut message = [0; REPLY];
+        let mut message = [0; COOKIE_REPLY_LEN];
         message[0] = 3;
         message[4..8].copy_from_slice(&receiver);
         message[8..32].copy_from_slice(&nonce);
@@ -88,29 +89,29 @@ impl Marker {
         Some(message)
     }
 
-    /// The cookie in a message from whoever has this public key; it answers one that had this first mark.
-    pub(crate) fn open(&self, message: &[u8; REPLY], mark: &Cookie) -> Option<Cookie> {
-        let cipher = XChaCha20Poly1305::new(&self.cookie.into());
+    /// Decrypts a cookie reply from this key's owner to a message with this `mac1`.
+    pub(crate) fn open(&self, message: &[u8; COOKIE_REPLY_LEN], mac1: &Cookie) -> Option<Cookie> {
+        let cipher = XChaCha20Poly1305::new(&self.cookie_key.into());
         let nonce = XNonce::clone_from_slice(&message[8..32]);
         let mut cookie = Cookie::default();
         cookie.copy_from_slice(&message[32..48]);
         let tag = Tag::clone_from_slice(&message[48..]);
         cipher
-            .decrypt_in_place_detached(&nonce, mark, &mut cookie, &tag)
+            .decrypt_in_place_detached(&nonce, mac1, &mut cookie, &tag)
             .ok()?;
         Some(cookie)
     }
 }
 
-/// Makes the cookies of a device. They change every two minutes.
+/// Issues a device's cookies. The secret changes every two minutes.
 #[derive(Debug)]
-pub(crate) struct Jar {
+pub(crate) struct CookieIssuer {
     secret: [u8; 32],
     since_ms: u64,
 }
 
-impl Jar {
-    /// With a random secret.
+impl CookieIssuer {
+    /// Creates an issuer from a random secret.
     pub(crate) fn new(secret: [u8; 32], now: u64) -> Self {
         Self {
             secret,
@@ -118,12 +119,12 @@ impl Jar {
         }
     }
 
-    /// Whether it needs a new secret.
+    /// Returns whether the secret has expired.
     pub(crate) fn is_stale(&self, now: u64) -> bool {
         now.saturating_sub(self.since_ms) >= COOKIE_AGE_MS
     }
 
-    /// The one of an address.
+    /// Returns the cookie for an address.
     pub(crate) fn cookie(&self, address: SocketAddr) -> Cookie {
         let port = address.port().to_be_bytes();
         match address.ip() {
@@ -132,9 +133,9 @@ impl Jar {
         }
     }
 
-    /// Whether a message has a second mark, made with the cookie of the address that it is from.
+    /// Returns whether a message has a valid `mac2` for its source address.
     pub(crate) fn check(&self, message: &[u8], from: SocketAddr) -> bool {
-        let Some((signed, second)) = message.split_last_chunk::<MARK>() else {
+        let Some((signed, second)) = message.split_last_chunk::<MAC_LEN>() else {
             return false;
         };
         mac(&self.cookie(from), &[signed]).ct_eq(second).into()
@@ -142,7 +143,7 @@ impl Jar {
 }
 
 fn mac(key: &[u8], parts: &[&[u8]]) -> Cookie {
-    // A key of up to 32 bytes is one.
+    // This fails only for keys longer than 32 bytes.
     let Ok(mut mac) = Blake2sMac::<U16>::new_from_slice(key) else {
         return Cookie::default();
     };
@@ -154,30 +155,30 @@ fn mac(key: &[u8], parts: &[&[u8]]) -> Cookie {
 
 #[cfg(test)]
 mod tests {
-    use super::{Jar, Marker};
+    use super::{CookieIssuer, MacKeys};
     use crate::key::Key;
 
     #[test]
-    fn a_cookie_proves_the_address_that_it_was_sent_to() {
-        let receiver = Marker::new(&Key([9; 32]));
-        let jar = Jar::new([3; 32], 0);
+    fn cookie_is_bound_to_its_address() {
+        let receiver = MacKeys::new(&Key([9; 32]));
+        let jar = CookieIssuer::new([3; 32], 0);
         let from = "192.0.2.1:51820".parse().unwrap();
         let mut message = [5; 148];
         message[116..].fill(0);
-        let mark = receiver.sign(&mut message, None);
-        assert_eq!(receiver.check(&message), Some(mark));
+        let mac1 = receiver.sign(&mut message, None);
+        assert_eq!(receiver.check(&message), Some(mac1));
         assert!(!jar.check(&message, from));
         let reply = receiver
-            .reply([1, 2, 3, 4], [7; 24], jar.cookie(from), &mark)
+            .reply([1, 2, 3, 4], [7; 24], jar.cookie(from), &mac1)
             .unwrap();
         assert_eq!(receiver.open(&reply, &[0; 16]), None);
-        let cookie = receiver.open(&reply, &mark).unwrap();
+        let cookie = receiver.open(&reply, &mac1).unwrap();
         receiver.sign(&mut message, Some(&cookie));
         assert!(jar.check(&message, from));
         assert!(!jar.check(&message, "192.0.2.2:51820".parse().unwrap()));
         message[20] ^= 1;
         assert_eq!(receiver.check(&message), None);
-        assert_eq!(Marker::new(&Key([8; 32])).check(&message), None);
+        assert_eq!(MacKeys::new(&Key([8; 32])).check(&message), None);
         assert!(!jar.is_stale(119_999) && jar.is_stale(120_000));
     }
 }

@@ -1,7 +1,7 @@
-//! A device: its TUN descriptors, its sockets, the threads that move packets, and the thread that makes handshakes and
-//! answers on the UNIX socket by which it is configured.
+//! A WireGuard device: its TUN queues, UDP sockets, worker threads, and the control thread that handles
+//! handshakes and UAPI.
 //!
-//! Its owner opens the TUN device and the UNIX socket, so that each is in the right namespace and has the right mode.
+//! The caller opens the TUN device and the UAPI socket, and so chooses their namespace and permissions.
 
 mod client;
 pub(crate) mod shared;
@@ -22,60 +22,60 @@ use self::client::Client;
 use self::shared::{Event, Shared};
 use crate::clock;
 use crate::control::{Control, Now, Output, SavedControl, keepalive};
-use crate::outgoing::{Outgoing, lost};
+use crate::outgoing::{Outgoing, log_send_error};
 use crate::packet::Outbound;
 use crate::peer::Peer;
 use crate::socket::Udp;
 use crate::uapi::{Request, Settings};
 use crate::worker::Worker;
 
-/// Programs that configure the device at the same time. The latest is refused.
-const CLIENTS_MOST: usize = 16;
-const STACK: usize = 256 << 10;
+/// Maximum number of concurrent UAPI clients. Further ones are disconnected.
+const MAX_CLIENTS: usize = 16;
+const STACK_SIZE: usize = 256 << 10;
 
-/// What a new device is made of.
+/// The resources of a new device.
 #[derive(Debug)]
 pub struct Options {
-    /// All queues of its TUN device ([`crate::tun::open`]); each gets a thread.
+    /// All queues of the TUN device ([`crate::tun::open`]). Each gets a thread.
     pub tun: Vec<OwnedFd>,
-    /// Where it is configured.
+    /// The UAPI socket.
     pub uapi: UnixListener,
 }
 
-/// A running device. It ends when this is dropped.
+/// A running device. Dropping it stops the device.
 #[derive(Debug)]
 pub struct Device {
-    running: Option<JoinHandle<Running>>,
+    running: Option<JoinHandle<ControlThread>>,
     shared: Arc<Shared>,
     tun: Option<Arc<OwnedFd>>,
     stop: Arc<AtomicBool>,
 }
 
-/// Everything that a successor, in this process or another, needs to go on with a device.
+/// The state that a successor, in this or another process, needs to resume a device.
 #[derive(Debug)]
 pub struct Handover {
-    /// To be kept secret: it has the keys.
+    /// The serialized state. It contains keys and must be kept secret.
     pub state: Vec<u8>,
-    /// In the order in which they are needed.
+    /// The UAPI socket, the TUN queues and the UDP sockets, in that order.
     pub descriptors: Vec<OwnedFd>,
 }
 
-/// What a predecessor gave cannot be gone on with.
+/// An error from handing over or resuming a device.
 #[derive(Debug, thiserror::Error)]
 pub enum HandoverError {
-    /// It is of another version, or damaged.
+    /// The state is from another version or corrupt.
     #[error("expected the state of a WireGuard device")]
     State(#[source] postcard::Error),
-    /// There are not as many as the state says.
+    /// The number of descriptors does not match the state.
     #[error("expected {expected} descriptors of a WireGuard device, found {found}")]
     Descriptors {
-        /// How many there should be.
+        /// The number in the state.
         expected: usize,
-        /// How many there are.
+        /// The number received.
         found: usize,
     },
-    /// The system refused something.
-    #[error("go on with a WireGuard device")]
+    /// A system call failed.
+    #[error("resume a WireGuard device")]
     System(#[source] io::Error),
 }
 
@@ -88,14 +88,14 @@ struct Saved {
     control: SavedControl,
 }
 
-/// What the thread of a device has.
+/// The state of the control thread.
 #[derive(Debug)]
-struct Running {
+struct ControlThread {
     shared: Arc<Shared>,
     events: Receiver<Event>,
     control: Control,
     tun: Vec<Arc<OwnedFd>>,
-    /// One for each queue, once there is a port.
+    /// One socket per queue, once a port is bound.
     udp: Vec<Arc<Udp>>,
     workers: Vec<Worker>,
     port: u16,
@@ -106,11 +106,11 @@ struct Running {
 }
 
 impl Device {
-    /// Starts a device that has no key and no peers.
+    /// Starts a device without a key or peers.
     pub fn start(options: Options) -> io::Result<Self> {
         let (shared, events) = Shared::new()?;
         let control = Control::new(Arc::clone(&shared), clock::now())?;
-        Self::run(Running {
+        Self::run(ControlThread {
             shared,
             events,
             control,
@@ -125,14 +125,14 @@ impl Device {
         })
     }
 
-    fn run(mut running: Running) -> io::Result<Self> {
+    fn run(mut running: ControlThread) -> io::Result<Self> {
         running.uapi.set_nonblocking(true)?;
         running.start_workers()?;
         let (shared, stop) = (Arc::clone(&running.shared), Arc::clone(&running.stop));
         let tun = running.tun.first().cloned();
         let thread = std::thread::Builder::new()
             .name("wireguard-keys".to_owned())
-            .stack_size(STACK)
+            .stack_size(STACK_SIZE)
             .spawn(move || {
                 running.serve();
                 running
@@ -145,15 +145,15 @@ impl Device {
         })
     }
 
-    /// Ends it and returns what its successor needs. Packets wait in the kernel meanwhile.
+    /// Stops the device and returns its state. Packets queue in the kernel until it is resumed.
     pub fn hand_over(mut self) -> Result<Handover, HandoverError> {
         let running = self
-            .end()
-            .ok_or_else(|| HandoverError::System(io::Error::other("its thread had panicked")))?;
+            .shut_down()
+            .ok_or_else(|| HandoverError::System(io::Error::other("the control thread panicked")))?;
         running.save()
     }
 
-    /// Goes on with a device where its predecessor ended.
+    /// Resumes a device from a handover.
     pub fn resume(handover: Handover) -> Result<Self, HandoverError> {
         let saved: Saved = postcard::from_bytes(&handover.state).map_err(HandoverError::State)?;
         let expected = saved.queues.saturating_add(saved.sockets).saturating_add(1);
@@ -168,7 +168,7 @@ impl Device {
         let (shared, events) = Shared::new().map_err(|errno| HandoverError::System(errno.into()))?;
         let control = Control::restore(Arc::clone(&shared), saved.control, clock::now())
             .map_err(HandoverError::System)?;
-        Self::run(Running {
+        Self::run(ControlThread {
             shared,
             events,
             control,
@@ -184,12 +184,12 @@ impl Device {
         .map_err(HandoverError::System)
     }
 
-    /// Whether its link was deleted, alone or with its namespace. Another device has to be started then.
+    /// Returns whether the link or its namespace was deleted. The caller must then start a new device.
     pub fn is_gone(&self) -> bool {
         self.tun.as_ref().is_none_or(crate::sys::tun::is_gone)
     }
 
-    fn end(&mut self) -> Option<Running> {
+    fn shut_down(&mut self) -> Option<ControlThread> {
         self.tun = None;
         self.stop.store(true, Ordering::Release);
         self.shared.wake.raise();
@@ -199,11 +199,11 @@ impl Device {
 
 impl Drop for Device {
     fn drop(&mut self) {
-        drop(self.end());
+        drop(self.shut_down());
     }
 }
 
-impl Running {
+impl ControlThread {
     fn serve(&mut self) {
         let mut next = Some(0);
         while !self.stop.load(Ordering::Acquire) {
@@ -215,8 +215,8 @@ impl Running {
             while let Ok(event) = self.events.try_recv() {
                 match event {
                     Event::Handshake(from, message) => self.control.handle(from, &message, now),
-                    Event::Ready(peer) => self.ready(&peer, now.ms),
-                    Event::Unknown(from) => self.control.unknown(from, now),
+                    Event::Ready(peer) => self.flush_queued(&peer, now.ms),
+                    Event::Unknown(from) => self.control.handle_unknown_session(from, now),
                     Event::Due => {}
                 }
                 due = true;
@@ -225,13 +225,13 @@ impl Running {
             if due {
                 next = self.control.tick(now);
             }
-            self.carry_out(now.ms);
+            self.send_outputs(now.ms);
             self.wait(next);
         }
         self.stop_workers();
     }
 
-    /// Waits until somebody has something for this thread, or something is due.
+    /// Waits for an event, a UAPI client or the next timer.
     fn wait(&self, next: Option<u64>) {
         let timeout = next.map(|at| {
             let wait = at.saturating_sub(clock::now());
@@ -248,16 +248,16 @@ impl Running {
         if let Err(error) = poll(&mut ready, timeout.as_ref())
             && error != Errno::INTR
         {
-            tracing::error!(%error, "cannot wait");
+            tracing::error!(%error, "poll failed");
         }
         self.shared.wake.lower();
     }
 
-    fn carry_out(&mut self, now: u64) {
-        for output in self.control.outputs() {
+    fn send_outputs(&mut self, now: u64) {
+        for output in self.control.take_outputs() {
             match output {
                 Output::Send(to, message) => self.send(to, &message),
-                Output::Ready(peer) => self.ready(&peer, now),
+                Output::Ready(peer) => self.flush_queued(&peer, now),
             }
         }
     }
@@ -265,18 +265,18 @@ impl Running {
     fn send(&self, to: std::net::SocketAddr, message: &[u8]) {
         let Some(udp) = self.udp.first() else { return };
         if let Err(error) = udp.send(to, message, message.len()) {
-            lost(to, &error);
+            log_send_error(to, &error);
         }
     }
 
-    /// Sends what waited for a session; if nothing did, an empty packet that shows the peer that it works.
-    fn ready(&self, peer: &Peer, now: u64) {
+    /// Sends the packets that were queued for a session, or a keepalive to confirm it.
+    fn flush_queued(&self, peer: &Peer, now: u64) {
         let (Some(session), Some(endpoint), Some(udp)) =
             (peer.session(now), peer.endpoint(), self.udp.first())
         else {
             return;
         };
-        let waiting = peer.take_waiting();
+        let waiting = peer.take_queued();
         if waiting.is_empty() {
             if let Some(Output::Send(to, message)) = keepalive(peer, &session, now) {
                 self.send(to, &message);
@@ -288,17 +288,17 @@ impl Running {
             if let Some(packet) = Outbound::parse(&read)
                 && let Some(bytes) = outgoing.push(&packet, &session, endpoint, udp)
             {
-                // It is new: no handshake is due.
-                let _due = peer.sent(&session, bytes, true, now);
+                // The session is new, so no rekey is due.
+                let _due = peer.record_sent(&session, bytes, true, now);
             }
         }
         outgoing.flush(udp);
     }
 
-    /// Answers whoever configures the device; whether anything was changed.
+    /// Serves UAPI clients. Returns whether a setting changed.
     fn serve_clients(&mut self, now: Now) -> bool {
         while let Ok((stream, _)) = self.uapi.accept() {
-            if self.clients.len() < CLIENTS_MOST
+            if self.clients.len() < MAX_CLIENTS
                 && let Ok(client) = Client::new(stream)
             {
                 self.clients.push(client);
@@ -324,7 +324,7 @@ impl Running {
         let port = settings
             .listen_port
             .filter(|port| *port != self.port || *port == 0);
-        // Sockets first: a port may be taken, and then nothing is changed.
+        // Bind first, so that nothing changes if the port is in use.
         if port.is_some() || (self.udp.is_empty() && !settings.peers.is_empty()) {
             let sockets = Udp::open(self.tun.len(), port.unwrap_or(self.port), mark)?;
             self.stop_workers();

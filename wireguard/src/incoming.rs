@@ -1,5 +1,5 @@
-//! Datagrams that arrived: packets are decrypted, checked against what their peer may send, joined, and written to the
-//! TUN device. Handshakes are left to `control`.
+//! The receive path: decrypts packets, checks their source against the allowed IPs, coalesces them and writes
+//! them to the TUN device. Handshake messages go to `control`.
 
 use std::io::IoSlice;
 use std::net::{IpAddr, SocketAddr};
@@ -7,86 +7,86 @@ use std::os::fd::BorrowedFd;
 use std::sync::{Arc, PoisonError};
 
 use crate::clock;
+use crate::coalesce::Coalescer;
 use crate::device::shared::{Event, Shared};
-use crate::join::Joiner;
-use crate::packet::{End, address, length};
+use crate::packet::{AddressField, address, length};
 use crate::peer::Peer;
 use crate::session::{HEADER, Session, receiver};
 use crate::socket::Burst;
 
-/// The longest message of a handshake.
-const HANDSHAKE_MOST: usize = 148;
+/// Length of the longest handshake message.
+const MAX_HANDSHAKE_LEN: usize = 148;
 
-/// A session that packets of a burst belong to, and what came by it.
-struct Known {
+/// The session of consecutive datagrams in a burst, and what was received on it.
+struct ActiveSession {
     index: u32,
     session: Arc<Session>,
     peer: Arc<Peer>,
     bytes: usize,
     data: bool,
-    /// The last address that it may send from.
+    /// The last source address that passed the allowed IPs check.
     source: Option<IpAddr>,
 }
 
-/// Takes what was received into this buffer.
-pub(crate) fn take(shared: &Shared, tun: BorrowedFd<'_>, buffer: &mut [u8], burst: Burst, now: u64) {
-    let mut joiner = Joiner::new(|parts: &[IoSlice<'_>]| {
-        // A device that is down or full takes none.
+/// Processes the datagrams in `buffer`.
+pub(crate) fn process_burst(shared: &Shared, tun: BorrowedFd<'_>, buffer: &mut [u8], burst: Burst, now: u64) {
+    let mut joiner = Coalescer::new(|parts: &[IoSlice<'_>]| {
+        // The write fails if the device is down or its queue is full.
         if let Err(error) = rustix::io::writev(tun, parts) {
-            tracing::trace!(%error, "a packet was not taken");
+            tracing::trace!(%error, "cannot write a packet to the TUN device");
         }
     });
     let allowed = shared.allowed.read().unwrap_or_else(PoisonError::into_inner);
-    let mut known: Option<Known> = None;
+    let mut active: Option<ActiveSession> = None;
     for datagram in buffer[..burst.length].chunks_mut(burst.segment) {
         let Some(index) = receiver(datagram) else {
-            if (1..=HANDSHAKE_MOST).contains(&datagram.len()) {
-                shared.tell(Event::Handshake(burst.from, datagram.to_vec()));
+            if (1..=MAX_HANDSHAKE_LEN).contains(&datagram.len()) {
+                shared.notify(Event::Handshake(burst.from, datagram.to_vec()));
             }
             continue;
         };
-        if known.as_ref().is_none_or(|known| known.index != index) {
-            finish(shared, known.take(), burst.from, now);
-            known = find(shared, index, now);
+        if active.as_ref().is_none_or(|active| active.index != index) {
+            finish(shared, active.take(), burst.from, now);
+            active = find(shared, index, now);
         }
-        let Some(known) = &mut known else {
-            shared.tell_unknown(burst.from, now);
+        let Some(active) = &mut active else {
+            shared.notify_unknown(burst.from, now);
             continue;
         };
         let bytes = datagram.len();
-        let Some(opened) = known.session.open(datagram) else {
+        let Some(opened) = active.session.open(datagram) else {
             continue;
         };
-        known.bytes += bytes;
+        active.bytes += bytes;
         if opened == 0 {
             continue;
         }
-        known.data = true;
+        active.data = true;
         let packet = &datagram[HEADER..HEADER + opened];
-        let (Some(length), Some(source)) = (length(packet), address(packet, End::Source)) else {
+        let (Some(length), Some(source)) = (length(packet), address(packet, AddressField::Source)) else {
             continue;
         };
-        if known.source != Some(source) {
+        if active.source != Some(source) {
             let owner = allowed.get(source);
-            if !owner.is_some_and(|owner| Arc::ptr_eq(owner, &known.peer)) {
-                tracing::debug!(%source, "a peer sent a packet from an address that it may not have");
+            if !owner.is_some_and(|owner| Arc::ptr_eq(owner, &active.peer)) {
+                tracing::debug!(%source, "dropped a packet whose source is not an allowed IP of its peer");
                 continue;
             }
-            known.source = Some(source);
+            active.source = Some(source);
         }
         joiner.add(datagram, length);
     }
     joiner.flush();
     drop(allowed);
-    finish(shared, known, burst.from, now);
+    finish(shared, active, burst.from, now);
 }
 
-fn find(shared: &Shared, index: u32, now: u64) -> Option<Known> {
+fn find(shared: &Shared, index: u32, now: u64) -> Option<ActiveSession> {
     let sessions = shared.sessions.read().unwrap_or_else(PoisonError::into_inner);
     let (session, peer) = sessions
         .get(&index)
         .filter(|(session, _)| session.is_alive(now))?;
-    Some(Known {
+    Some(ActiveSession {
         index,
         session: Arc::clone(session),
         peer: Arc::clone(peer),
@@ -96,25 +96,25 @@ fn find(shared: &Shared, index: u32, now: u64) -> Option<Known> {
     })
 }
 
-/// Notes what came by a session, if any of it was authentic.
-fn finish(shared: &Shared, known: Option<Known>, from: SocketAddr, now: u64) {
-    let Some(known) = known.filter(|known| known.bytes > 0) else {
+/// Updates the peer's endpoint, timers and counters, if any datagram was authentic.
+fn finish(shared: &Shared, active: Option<ActiveSession>, from: SocketAddr, now: u64) {
+    let Some(active) = active.filter(|active| active.bytes > 0) else {
         return;
     };
-    let Known {
+    let ActiveSession {
         session,
         peer,
         bytes,
         data,
         ..
-    } = known;
-    peer.is_at(from);
+    } = active;
+    peer.set_endpoint(from);
     if session.confirm() {
         peer.handshake_done(clock::wall());
-        peer.send_by(Some(Arc::clone(&session)));
-        shared.tell(Event::Ready(Arc::clone(&peer)));
+        peer.set_session(Some(Arc::clone(&session)));
+        shared.notify(Event::Ready(Arc::clone(&peer)));
     }
-    if peer.received(&session, bytes, data, now) {
-        shared.tell(Event::Due);
+    if peer.record_received(&session, bytes, data, now) {
+        shared.notify(Event::Due);
     }
 }

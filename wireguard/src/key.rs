@@ -1,6 +1,6 @@
-//! Keys of 32 bytes, in the hexadecimal form that UAPI gives them.
+//! 32-byte keys, with the hexadecimal encoding that UAPI uses.
 //!
-//! A private key is a `Key` too: it is never printed by `Debug`, and erased from memory when it is dropped.
+//! A `Key` may be private, so `Debug` never prints it and it is zeroed on drop.
 
 use std::fmt;
 use std::io;
@@ -13,33 +13,33 @@ use zeroize::{Zeroize, ZeroizeOnDrop};
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Zeroize, ZeroizeOnDrop)]
 pub struct Key(pub(crate) [u8; 32]);
 
-/// A text that is no key.
+/// An error from parsing a [`Key`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("expected a key of 64 hexadecimal digits")]
 pub struct KeyError;
 
 impl Key {
-    /// All bits zero: stands for "none" in UAPI.
+    /// The all-zero key, which means "none" in UAPI.
     pub const ZERO: Self = Self([0; 32]);
 
-    /// A new private key.
+    /// Generates a private key.
     pub fn generate() -> io::Result<Self> {
         Ok(Self(crate::control::random()?).clamped())
     }
 
-    /// The public key of this private key.
+    /// Returns the public key of this private key.
     pub fn public(&self) -> Self {
         crate::noise::public(self)
     }
 
-    /// The form in which a private key is stored: the bits that Curve25519 ignores are fixed.
+    /// Clamps a private key: fixes the bits that Curve25519 ignores.
     pub(crate) fn clamped(mut self) -> Self {
         self.0[0] &= 248;
         self.0[31] = (self.0[31] & 127) | 64;
         self
     }
 
-    /// In hexadecimal digits.
+    /// Encodes the key as hex.
     pub fn to_hex(&self) -> String {
         hex::encode(self.0)
     }

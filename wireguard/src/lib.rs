@@ -1,17 +1,19 @@
-//! WireGuard in userspace, for kernels that have none: a TUN device, UDP sockets, and the protocol between them.
+//! Userspace WireGuard for kernels without it: a TUN device, UDP sockets and the protocol between them.
 //!
-//! [`Device`] runs on threads of its own and is configured over WireGuard's UAPI, the text protocol of a UNIX socket.
-//! The TUN device and the UDP sockets may be in different network namespaces: whoever opens the device decides that.
-//! Handshakes are Noise messages of the crate `snow`. Everything else of the protocol is here, without input or output
-//! of its own (`control`, `session`), so that tests run it on a simulated clock and network.
+//! [`Device`] runs on its own threads and is configured through UAPI, WireGuard's text protocol on a Unix
+//! socket. The caller opens the TUN device, so it can be in another network namespace than the UDP sockets.
+//! The `snow` crate implements the Noise handshake. The rest of the protocol (`control`, `session`) does no
+//! I/O, so tests run it on a simulated clock and network.
 
 mod allowed;
 mod clock;
+mod coalesce;
 mod control;
 mod cookies;
 mod device;
+#[doc(hidden)]
+pub mod fuzzing;
 mod incoming;
-mod join;
 mod key;
 mod noise;
 mod outgoing;
@@ -20,8 +22,6 @@ mod peer;
 mod session;
 mod socket;
 mod sys;
-#[doc(hidden)]
-pub mod trial;
 pub mod uapi;
 mod worker;
 

@@ -1,7 +1,7 @@
-//! WireGuard's handshake as Noise messages (`Noise_IKpsk2`), by the crate `snow`.
+//! WireGuard's Noise handshake (`Noise_IKpsk2`), using the `snow` crate.
 //!
-//! Called by `control`, which puts them into datagrams. The keys of a session are taken out of the library, since data
-//! is encrypted in place, by several threads, and by the successor of this process.
+//! The session keys are extracted from the library, because data is encrypted in place, by several threads,
+//! and after a handover by another process.
 
 use std::fmt;
 
@@ -13,40 +13,40 @@ use crate::key::Key;
 
 const PATTERN: &str = "Noise_IKpsk2_25519_ChaChaPoly_BLAKE2s";
 const PROLOGUE: &[u8] = b"WireGuard v1 zx2c4 Jason@zx2c4.com";
-/// Where the pattern has the preshared key.
+/// The position of the preshared key in the pattern.
 const PSK: u8 = 2;
 
-/// An ephemeral key, an encrypted static key and an encrypted timestamp.
-pub(crate) const FIRST: usize = 32 + 48 + 28;
-/// An ephemeral key and an encrypted nothing.
-pub(crate) const SECOND: usize = 32 + 16;
+/// Length of the initiation payload: ephemeral key, encrypted static key and encrypted timestamp.
+pub(crate) const INITIATION_LEN: usize = 32 + 48 + 28;
+/// Length of the response payload: ephemeral key and an encrypted empty message.
+pub(crate) const RESPONSE_LEN: usize = 32 + 16;
 
-/// Seconds and nanoseconds, highest byte first, so that later ones compare as greater.
+/// A TAI64N timestamp. It is big-endian, so later ones compare as greater.
 pub(crate) type Timestamp = [u8; 12];
 
-/// What a finished handshake gives: the key to send with, and the one to receive with.
+/// The sending and receiving keys from a completed handshake.
 pub(crate) struct SessionKeys {
     pub(crate) send: Key,
     pub(crate) receive: Key,
 }
 
-/// A handshake that was begun here.
-pub(crate) struct Begun(HandshakeState);
+/// A handshake that this end initiated.
+pub(crate) struct Initiator(HandshakeState);
 
-/// A handshake that somebody else began, whose first message was authentic.
-pub(crate) struct Asked {
+/// A handshake that a peer initiated with an authentic message.
+pub(crate) struct Responder {
     state: HandshakeState,
     pub(crate) peer: Key,
     pub(crate) timestamp: Timestamp,
 }
 
-impl fmt::Debug for Begun {
+impl fmt::Debug for Initiator {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter.write_str("Begun(..)")
     }
 }
 
-/// The public key of a private key.
+/// Returns the public key of a private key.
 pub(crate) fn public(private: &Key) -> Key {
     let mut bytes = [0; 32];
     if let Some(mut curve) = DefaultResolver.resolve_dh(&DHChoice::Curve25519) {
@@ -63,22 +63,25 @@ fn builder(private: &Key) -> Result<Builder<'_>, snow::Error> {
         .prologue(PROLOGUE)
 }
 
-/// Begins a handshake with a peer.
-pub(crate) fn begin(
+/// Initiates a handshake with a peer.
+pub(crate) fn initiate(
     private: &Key,
     peer: &Key,
     preshared: &Key,
     timestamp: &Timestamp,
-) -> Result<(Begun, [u8; FIRST]), snow::Error> {
+) -> Result<(Initiator, [u8; INITIATION_LEN]), snow::Error> {
     let builder = builder(private)?.remote_public_key(&peer.0)?;
     let mut state = builder.psk(PSK, &preshared.0)?.build_initiator()?;
-    let mut message = [0; FIRST];
+    let mut message = [0; INITIATION_LEN];
     state.write_message(timestamp, &mut message)?;
-    Ok((Begun(state), message))
+    Ok((Initiator(state), message))
 }
 
-/// Reads the first message of a handshake.
-pub(crate) fn read(private: &Key, message: &[u8; FIRST]) -> Result<Asked, snow::Error> {
+/// Reads a handshake initiation.
+pub(crate) fn read_initiation(
+    private: &Key,
+    message: &[u8; INITIATION_LEN],
+) -> Result<Responder, snow::Error> {
     let mut state = builder(private)?.build_responder()?;
     let mut timestamp = Timestamp::default();
     state.read_message(message, &mut timestamp)?;
@@ -87,18 +90,21 @@ pub(crate) fn read(private: &Key, message: &[u8; FIRST]) -> Result<Asked, snow::
         peer.copy_from_slice(key);
     }
     let peer = Key(peer);
-    Ok(Asked {
+    Ok(Responder {
         state,
         peer,
         timestamp,
     })
 }
 
-impl Asked {
-    /// The answer, and the keys of the session that begins with it.
-    pub(crate) fn answer(mut self, preshared: &Key) -> Result<([u8; SECOND], SessionKeys), snow::Error> {
+impl Responder {
+    /// Returns the response and the keys of the new session.
+    pub(crate) fn respond(
+        mut self,
+        preshared: &Key,
+    ) -> Result<([u8; RESPONSE_LEN], SessionKeys), snow::Error> {
         self.state.set_psk(PSK.into(), &preshared.0)?;
-        let mut message = [0; SECOND];
+        let mut message = [0; RESPONSE_LEN];
         self.state.write_message(&[], &mut message)?;
         let (theirs, ours) = self.state.dangerously_get_raw_split();
         let keys = SessionKeys {
@@ -109,9 +115,9 @@ impl Asked {
     }
 }
 
-impl Begun {
-    /// Reads the answer. One that is not authentic changes nothing: the right one may still come.
-    pub(crate) fn finish(&mut self, message: &[u8; SECOND]) -> Result<SessionKeys, snow::Error> {
+impl Initiator {
+    /// Reads the response. A forged one changes nothing, so the real one can still be accepted.
+    pub(crate) fn finish(&mut self, message: &[u8; RESPONSE_LEN]) -> Result<SessionKeys, snow::Error> {
         self.0.read_message(message, &mut [])?;
         let (ours, theirs) = self.0.dangerously_get_raw_split();
         Ok(SessionKeys {
@@ -123,28 +129,31 @@ impl Begun {
 
 #[cfg(test)]
 mod tests {
-    use super::{begin, read};
+    use super::{initiate, read_initiation};
     use crate::key::Key;
 
     #[test]
-    fn both_ends_get_the_same_keys_only_if_they_know_the_same() {
+    fn handshake_needs_matching_keys() {
         let (one, other) = (Key::generate().unwrap(), Key::generate().unwrap());
         let stamp = [7; 12];
-        let (mut begun, first) = begin(&one, &other.public(), &Key([1; 32]), &stamp).unwrap();
-        let asked = read(&other, &first).unwrap();
-        assert_eq!((&asked.peer, asked.timestamp), (&one.public(), stamp));
-        let (wrong, _) = read(&other, &first).unwrap().answer(&Key([2; 32])).unwrap();
-        assert!(begun.finish(&wrong).is_err());
-        let (second, theirs) = asked.answer(&Key([1; 32])).unwrap();
-        let ours = begun.finish(&second).unwrap();
+        let (mut initiator, first) = initiate(&one, &other.public(), &Key([1; 32]), &stamp).unwrap();
+        let responder = read_initiation(&other, &first).unwrap();
+        assert_eq!((&responder.peer, responder.timestamp), (&one.public(), stamp));
+        let (wrong, _) = read_initiation(&other, &first)
+            .unwrap()
+            .respond(&Key([2; 32]))
+            .unwrap();
+        assert!(initiator.finish(&wrong).is_err());
+        let (second, theirs) = responder.respond(&Key([1; 32])).unwrap();
+        let ours = initiator.finish(&second).unwrap();
         assert!(ours.send == theirs.receive && ours.receive == theirs.send && ours.send != ours.receive);
-        // Meant for somebody else.
-        assert!(read(&one, &first).is_err());
+        // The initiation is addressed to another key.
+        assert!(read_initiation(&one, &first).is_err());
     }
 
     #[test]
-    fn a_public_key_is_what_other_programs_make_of_the_private_one() {
-        // By `wg pubkey`.
+    fn public_key_matches_wg() {
+        // Generated with `wg pubkey`.
         let private: Key = "77076d0a7318a57d3c16c17251b26645df4c2f92ebc0992ac177fba51db92c2a"
             .parse()
             .unwrap();

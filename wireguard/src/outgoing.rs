@@ -1,33 +1,33 @@
-//! Packets on their way out: cut into segments, encrypted into one buffer, and sent many at once.
+//! The send path: segments packets, encrypts them into one buffer and sends them in batches.
 //!
-//! Used by the threads of a device and, for packets that waited for a session, by the one that makes handshakes.
+//! Used by the workers, and by the control thread for packets that were queued for a session.
 
 use std::io;
 use std::net::SocketAddr;
 
-use crate::packet::{LONGEST, Outbound};
+use crate::packet::{MAX_READ_LEN, Outbound};
 use crate::session::{HEADER, Session, TAG};
-use crate::socket::{SEGMENTS_MOST, TOGETHER_MOST, Udp};
+use crate::socket::{MAX_BURST_LEN, MAX_SEGMENTS, Udp};
 
-/// Two reads of 64 KiB, cut into segments with headers of their own.
-const ROOM: usize = 160 << 10;
-/// From here on it is sent before more is read: the receiver has something to do meanwhile.
-const FULL: usize = 60 << 10;
+/// Buffer size: two 64 KiB reads, plus the headers of their segments.
+const BUFFER_LEN: usize = 160 << 10;
+/// Fill level at which the buffer is sent before reading more, so that the receiver can work in parallel.
+const FLUSH_THRESHOLD: usize = 60 << 10;
 
-/// What is moved to the front of the buffer rather than sent alone.
-const CARRIED_MOST: usize = 16 << 10;
+/// Largest trailing run that is moved to the front of the buffer instead of being sent by itself.
+const MAX_CARRY_OVER: usize = 16 << 10;
 
-/// Encrypted datagrams that wait to be sent.
+/// Encrypted datagrams waiting to be sent.
 #[derive(Debug, Default)]
 pub(crate) struct Outgoing {
     buffer: Vec<u8>,
     used: usize,
     runs: Vec<Run>,
-    /// The longest packet that was read. None is longer than the link allows, so padding up to it is allowed too.
+    /// The longest packet read so far. It fits the link's MTU, so padding up to it is safe.
     longest: usize,
 }
 
-/// Datagrams of one size to one peer, the last of which may be shorter.
+/// Datagrams of one size to one peer, sent with a single call. The last may be shorter.
 #[derive(Debug)]
 struct Run {
     to: SocketAddr,
@@ -35,12 +35,12 @@ struct Run {
     end: usize,
     segment: usize,
     count: usize,
-    /// Whether a shorter one has ended it.
+    /// Whether a shorter datagram has ended the run.
     ended: bool,
 }
 
 impl Outgoing {
-    /// Encrypts a packet; returns how many bytes it became, none if the session has ended.
+    /// Encrypts a packet. Returns the number of encrypted bytes, or `None` if the session has ended.
     pub(crate) fn push(
         &mut self,
         packet: &Outbound<'_>,
@@ -49,16 +49,16 @@ impl Outgoing {
         udp: &Udp,
     ) -> Option<usize> {
         if self.buffer.is_empty() {
-            self.buffer.resize(ROOM, 0);
+            self.buffer.resize(BUFFER_LEN, 0);
         }
         self.longest = self.longest.max(packet.longest());
-        let room = HEADER + padded(packet.longest(), self.longest) + TAG;
+        let slot_len = HEADER + padded(packet.longest(), self.longest) + TAG;
         let mut bytes = 0;
         for number in 0..packet.count() {
-            if self.used + room > self.buffer.len() {
+            if self.used + slot_len > self.buffer.len() {
                 self.flush(udp);
             }
-            let datagram = &mut self.buffer[self.used..self.used + room];
+            let datagram = &mut self.buffer[self.used..self.used + slot_len];
             let length = packet.write(number, &mut datagram[HEADER..]);
             let padded = padded(length, self.longest);
             datagram[HEADER + length..HEADER + padded].fill(0);
@@ -67,22 +67,22 @@ impl Outgoing {
                 return None;
             }
             let length = datagram.len();
-            self.note(to, length);
+            self.add_to_run(to, length);
             bytes += length;
         }
         Some(bytes)
     }
 
-    /// Adds the datagram at the end of what is used to the last run, or begins another.
-    fn note(&mut self, to: SocketAddr, length: usize) {
+    /// Adds the newest datagram to the last run, or starts a new run.
+    fn add_to_run(&mut self, to: SocketAddr, length: usize) {
         let start = self.used;
         self.used += length;
         if let Some(run) = self.runs.last_mut()
             && run.to == to
             && !run.ended
             && length <= run.segment
-            && run.count < SEGMENTS_MOST
-            && self.used - run.start <= TOGETHER_MOST
+            && run.count < MAX_SEGMENTS
+            && self.used - run.start <= MAX_BURST_LEN
         {
             run.end = self.used;
             run.count += 1;
@@ -99,27 +99,27 @@ impl Outgoing {
         });
     }
 
-    /// Whether enough waits to be sent.
+    /// Returns whether the buffer should be flushed.
     pub(crate) fn is_full(&self) -> bool {
-        self.used >= FULL
+        self.used >= FLUSH_THRESHOLD
     }
 
-    /// Sends everything. What cannot be sent is lost, as on any way.
+    /// Sends everything. Datagrams that cannot be sent are dropped.
     pub(crate) fn flush(&mut self, udp: &Udp) {
         for run in self.runs.drain(..) {
             let sent = udp.send(run.to, &self.buffer[run.start..run.end], run.segment);
             if let Err(error) = sent {
-                lost(run.to, &error);
+                log_send_error(run.to, &error);
             }
         }
         self.used = 0;
     }
 
-    /// Sends everything but a few datagrams at the end that the next packet may go on with: fewer and longer bursts cost
-    /// both ends less.
+    /// Sends everything except a short trailing run that the next packet may extend. Fewer, longer bursts are
+    /// cheaper for both ends.
     pub(crate) fn flush_full(&mut self, udp: &Udp) {
-        let goes_on = |run: &mut Run| !run.ended && run.end - run.start <= CARRIED_MOST;
-        let last = self.runs.pop_if(goes_on);
+        let can_extend = |run: &mut Run| !run.ended && run.end - run.start <= MAX_CARRY_OVER;
+        let last = self.runs.pop_if(can_extend);
         self.flush(udp);
         if let Some(run) = last {
             self.buffer.copy_within(run.start..run.end, 0);
@@ -132,7 +132,7 @@ impl Outgoing {
         }
     }
 
-    /// Gives its memory back.
+    /// Frees the buffer if it is empty.
     pub(crate) fn shrink(&mut self) {
         if self.used == 0 {
             self.buffer = Vec::new();
@@ -140,27 +140,27 @@ impl Outgoing {
     }
 }
 
-pub(crate) fn lost(to: SocketAddr, error: &io::Error) {
-    tracing::debug!(%to, %error, "datagrams could not be sent");
+pub(crate) fn log_send_error(to: SocketAddr, error: &io::Error) {
+    tracing::debug!(%to, %error, "cannot send datagrams");
 }
 
-/// The length that hides a packet's own: a multiple of 16, but not longer than the link allows.
+/// Returns the padded length: a multiple of 16, but no more than the link allows.
 fn padded(length: usize, longest: usize) -> usize {
     length.next_multiple_of(16).min(longest.max(length))
 }
 
-// The longest packet fits.
-const _: () = assert!(LONGEST + HEADER + TAG + 16 < ROOM);
+// The longest packet must fit in the buffer.
+const _: () = assert!(MAX_READ_LEN + HEADER + TAG + 16 < BUFFER_LEN);
 
 #[cfg(test)]
 mod tests {
     use super::{Outgoing, padded};
-    use crate::packet::{OFFLOAD, Outbound, length};
+    use crate::packet::{Outbound, VNET_HDR_LEN, length};
     use crate::session::{HEADER, tests::pair};
     use crate::socket::Udp;
 
     #[test]
-    fn padding_is_never_longer_than_the_link_allows() {
+    fn padding_never_exceeds_mtu() {
         for (packet, longest, expect) in [
             (0, 0, 0),
             (52, 1420, 64),
@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn packets_of_one_size_go_together_and_arrive_whole() {
+    fn batches_packets_of_equal_size() {
         let from = Udp::open(1, 0, 0).unwrap().remove(0);
         let to = Udp::open(1, 0, 0).unwrap().remove(0);
         let address = ([127, 0, 0, 1], to.port().unwrap()).into();
@@ -181,9 +181,9 @@ mod tests {
         let mut outgoing = Outgoing::default();
         let mut expect = Vec::new();
         for size in [1000_u16, 1000, 1000, 300, 1000, 40, 40, 1500] {
-            let mut read = vec![0; OFFLOAD + usize::from(size)];
-            read[OFFLOAD] = 0x45;
-            read[OFFLOAD + 2..OFFLOAD + 4].copy_from_slice(&size.to_be_bytes());
+            let mut read = vec![0; VNET_HDR_LEN + usize::from(size)];
+            read[VNET_HDR_LEN] = 0x45;
+            read[VNET_HDR_LEN + 2..VNET_HDR_LEN + 4].copy_from_slice(&size.to_be_bytes());
             let packet = Outbound::parse(&read).unwrap();
             outgoing.push(&packet, &one, address, &from).unwrap();
             expect.push(usize::from(size));

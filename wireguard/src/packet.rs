@@ -1,45 +1,46 @@
-//! Packets as a TUN device gives them: up to 64 KiB of one TCP stream at once, which are cut into segments here, with
-//! checksums and sequence numbers as the kernel would write them.
+//! Segmentation offload (TSO) for packets from the TUN device: splits up to 64 KiB of a TCP stream into
+//! segments, with checksums and sequence numbers as the kernel would write them.
 //!
-//! Before each packet stands a header (`struct virtio_net_hdr`) that says what is left to do. Pure.
+//! A `struct virtio_net_hdr` before each packet describes the remaining work. Pure.
 
 use std::net::IpAddr;
 
-/// Of `struct virtio_net_hdr`.
-pub(crate) const OFFLOAD: usize = 10;
-/// The longest packet with its header.
-pub(crate) const LONGEST: usize = OFFLOAD + 65_535;
+/// Length of `struct virtio_net_hdr`.
+pub(crate) const VNET_HDR_LEN: usize = 10;
+/// Length of the longest packet, including that header.
+pub(crate) const MAX_READ_LEN: usize = VNET_HDR_LEN + 65_535;
 
 pub(crate) const NEEDS_CHECKSUM: u8 = 1;
 pub(crate) const TCP_V4: u8 = 1;
 pub(crate) const TCP_V6: u8 = 4;
-/// Beside the kind of segments: congestion is reported.
+/// The ECN flag in the GSO type.
 const ECN: u8 = 0x80;
 
 pub(crate) const TCP: u8 = 6;
-/// Where a TCP header has its checksum.
+/// Offset of the checksum in a TCP header.
 pub(crate) const TCP_CHECKSUM: usize = 16;
 pub(crate) const TCP_FLAGS: usize = 13;
 const FIN: u8 = 0x01;
 pub(crate) const PUSH: u8 = 0x08;
 const WINDOW_REDUCED: u8 = 0x80;
 
-/// A packet that was read, and how it is to be sent.
+/// A packet read from the TUN device, with its pending offload work.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Outbound<'a> {
     bytes: &'a [u8],
-    work: Work,
+    offload: Offload,
 }
 
 #[derive(Debug, Clone, Copy)]
-enum Work {
+enum Offload {
     None,
-    /// The checksum of everything from `start` belongs at `at`, where a part of it stands.
+    /// Store the checksum of the bytes from `start` at offset `at`, which holds a partial sum.
     Checksum {
         start: usize,
         at: usize,
     },
-    /// Segments of so much data; where the TCP header begins and where it ends.
+    /// Split into payloads of `size` bytes. `tcp` and `data` are the offsets of the TCP header and the
+    /// payload.
     Segments {
         size: usize,
         tcp: usize,
@@ -48,9 +49,9 @@ enum Work {
 }
 
 impl<'a> Outbound<'a> {
-    /// None if it is no IP packet, or its header says what cannot be.
+    /// Returns `None` if the input is not an IP packet or its virtio header is invalid.
     pub(crate) fn parse(read: &'a [u8]) -> Option<Self> {
-        let (header, bytes) = read.split_first_chunk::<OFFLOAD>()?;
+        let (header, bytes) = read.split_first_chunk::<VNET_HDR_LEN>()?;
         let field = |at: usize| usize::from(u16::from_ne_bytes([header[at], header[at + 1]]));
         let (size, start, offset) = (field(4), field(6), field(8));
         let length = match bytes.first()? >> 4 {
@@ -58,14 +59,14 @@ impl<'a> Outbound<'a> {
             6 if bytes.len() >= 40 => 40,
             _ => return None,
         };
-        let work = match header[1] & !ECN {
-            0 if header[0] & NEEDS_CHECKSUM == 0 => Work::None,
+        let offload = match header[1] & !ECN {
+            0 if header[0] & NEEDS_CHECKSUM == 0 => Offload::None,
             0 => {
                 let at = start + offset;
                 if start < length || at + 2 > bytes.len() {
                     return None;
                 }
-                Work::Checksum { start, at }
+                Offload::Checksum { start, at }
             }
             TCP_V4 | TCP_V6 => {
                 let tcp = start;
@@ -76,44 +77,44 @@ impl<'a> Outbound<'a> {
                 if data < tcp + 20 || data >= bytes.len() {
                     return None;
                 }
-                Work::Segments { size, tcp, data }
+                Offload::Segments { size, tcp, data }
             }
             _ => return None,
         };
-        Some(Self { bytes, work })
+        Some(Self { bytes, offload })
     }
 
     pub(crate) fn destination(&self) -> Option<IpAddr> {
-        address(self.bytes, End::Destination)
+        address(self.bytes, AddressField::Destination)
     }
 
-    /// How many packets it becomes.
+    /// Returns the number of resulting packets.
     pub(crate) fn count(&self) -> usize {
-        match self.work {
-            Work::None | Work::Checksum { .. } => 1,
-            Work::Segments { size, data, .. } => (self.bytes.len() - data).div_ceil(size),
+        match self.offload {
+            Offload::None | Offload::Checksum { .. } => 1,
+            Offload::Segments { size, data, .. } => (self.bytes.len() - data).div_ceil(size),
         }
     }
 
-    /// How long the longest of them is.
+    /// Returns the length of the longest resulting packet.
     pub(crate) fn longest(&self) -> usize {
-        match self.work {
-            Work::None | Work::Checksum { .. } => self.bytes.len(),
-            Work::Segments { size, data, .. } => self.bytes.len().min(data + size),
+        match self.offload {
+            Offload::None | Offload::Checksum { .. } => self.bytes.len(),
+            Offload::Segments { size, data, .. } => self.bytes.len().min(data + size),
         }
     }
 
-    /// Writes one of them; returns its length. There must be room for the longest.
+    /// Writes packet `number` and returns its length. `to` must fit the longest packet.
     pub(crate) fn write(&self, number: usize, to: &mut [u8]) -> usize {
-        match self.work {
-            Work::None => {
+        match self.offload {
+            Offload::None => {
                 to[..self.bytes.len()].copy_from_slice(self.bytes);
                 self.bytes.len()
             }
-            Work::Checksum { start, at } => {
+            Offload::Checksum { start, at } => {
                 let packet = &mut to[..self.bytes.len()];
                 packet.copy_from_slice(self.bytes);
-                // UDP has no zero: that says that there is none.
+                // In UDP, a zero checksum means that there is none.
                 let sum = match !fold(sum(&packet[start..])) {
                     0 => 0xffff,
                     sum => sum,
@@ -121,7 +122,7 @@ impl<'a> Outbound<'a> {
                 packet[at..at + 2].copy_from_slice(&sum.to_be_bytes());
                 packet.len()
             }
-            Work::Segments { size, tcp, data } => {
+            Offload::Segments { size, tcp, data } => {
                 let from = data + number * size;
                 let until = self.bytes.len().min(from + size);
                 let packet = &mut to[..data + until - from];
@@ -135,12 +136,12 @@ impl<'a> Outbound<'a> {
     }
 }
 
-/// Makes headers, which are those of the whole, those of one segment.
+/// Adjusts the copied headers for one segment.
 fn finish_segment(packet: &mut [u8], tcp: usize, number: usize, offset: usize, last: bool) {
     set_length(packet, packet.len());
     if packet[0] >> 4 == 4 {
         let id = u16::from_be_bytes([packet[4], packet[5]]);
-        // The kernel numbers the segments of one packet one after the other.
+        // The kernel gives the segments of one packet consecutive ids.
         #[expect(
             clippy::cast_possible_truncation,
             reason = "a packet has at most 65,535 segments"
@@ -168,7 +169,7 @@ fn finish_segment(packet: &mut [u8], tcp: usize, number: usize, offset: usize, l
     packet[tcp + TCP_CHECKSUM..tcp + TCP_CHECKSUM + 2].copy_from_slice(&sum.to_be_bytes());
 }
 
-/// Writes how long a packet is, all in all, into its IP header.
+/// Writes a packet's total length into its IP header.
 pub(crate) fn set_length(packet: &mut [u8], length: usize) {
     let (at, length) = if packet[0] >> 4 == 4 {
         (2, length)
@@ -186,7 +187,7 @@ pub(crate) fn set_header_checksum(packet: &mut [u8], length: usize) {
     packet[10..12].copy_from_slice(&sum.to_be_bytes());
 }
 
-/// What a TCP checksum counts of the IP header: addresses, protocol, and the length of the TCP header with its data.
+/// Returns the sum of the TCP pseudo-header: addresses, protocol and TCP length.
 pub(crate) fn pseudo_header(packet: &[u8], length: usize) -> u64 {
     let addresses = if packet[0] >> 4 == 4 {
         &packet[12..20]
@@ -196,10 +197,10 @@ pub(crate) fn pseudo_header(packet: &[u8], length: usize) -> u64 {
     sum(addresses) + u64::from(TCP) + length as u64
 }
 
-/// The sum of all words of two bytes, highest byte first, not folded yet.
+/// Returns the Internet checksum sum of big-endian 16-bit words, not complemented.
 pub(crate) fn sum(bytes: &[u8]) -> u64 {
-    // Four bytes at once, and several sums beside each other, which the compiler makes vectors of. The sum is the same for
-    // either order of bytes but for the order of its own.
+    // Sum four bytes at a time in independent lanes, which the compiler vectorizes. Byte order only swaps the
+    // two bytes of the result.
     const LANES: usize = 8;
     let mut lanes = [0_u64; LANES];
     let mut chunks = bytes.chunks_exact(4 * LANES);
@@ -219,7 +220,7 @@ pub(crate) fn sum(bytes: &[u8]) -> u64 {
     u64::from(u16::from_be_bytes(fold(total).to_ne_bytes()))
 }
 
-/// A sum in two bytes: what is too high for them is added again.
+/// Folds a sum into 16 bits by adding the carries.
 pub(crate) fn fold(mut sum: u64) -> u16 {
     while sum > 0xffff {
         sum = (sum >> 16) + (sum & 0xffff);
@@ -227,16 +228,16 @@ pub(crate) fn fold(mut sum: u64) -> u16 {
     u16::try_from(sum).unwrap_or_default()
 }
 
-/// One end of a packet's way.
+/// Selects a packet's source or destination address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum End {
+pub(crate) enum AddressField {
     Source,
     Destination,
 }
 
-/// An address of an IP packet; none if it is none.
-pub(crate) fn address(packet: &[u8], end: End) -> Option<IpAddr> {
-    let second = usize::from(end == End::Destination);
+/// Returns an address of an IP packet, or `None` if it is not an IP packet.
+pub(crate) fn address(packet: &[u8], end: AddressField) -> Option<IpAddr> {
+    let second = usize::from(end == AddressField::Destination);
     match packet.first()? >> 4 {
         4 => packet
             .get(12 + second * 4..)?
@@ -250,7 +251,7 @@ pub(crate) fn address(packet: &[u8], end: End) -> Option<IpAddr> {
     }
 }
 
-/// How long a decrypted packet is by its own header: behind it stand zeros that hide its length.
+/// Returns a decrypted packet's length from its IP header, which excludes the padding.
 pub(crate) fn length(padded: &[u8]) -> Option<usize> {
     let field = |at: usize| usize::from(u16::from_be_bytes([padded[at], padded[at + 1]]));
     let (length, least) = match padded.first()? >> 4 {

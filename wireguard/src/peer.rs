@@ -1,5 +1,5 @@
-//! What all threads know of a peer: where it is, the session to send by, packets that wait for one, and when something
-//! went by last. Threads note times; `control` decides what follows from them.
+//! Per-peer state shared by all threads: endpoint, sending session, queued packets and timestamps. Workers
+//! record the times; `control` acts on them.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -7,41 +7,41 @@ use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
 use crate::session::{Direction, Session};
 
-/// Bytes that wait for a handshake. One read of the TUN device brings up to 64 KiB.
-const WAITING_MOST: usize = 256 << 10;
+/// Maximum number of bytes queued for a handshake. One TUN read returns up to 64 KiB.
+const MAX_QUEUED_BYTES: usize = 256 << 10;
 
 #[derive(Debug, Default)]
 pub(crate) struct Peer {
     endpoint: RwLock<Option<SocketAddr>>,
     current: RwLock<Option<Arc<Session>>>,
-    waiting: Mutex<Waiting>,
+    queue: Mutex<PacketQueue>,
     /// Whether a handshake is due.
-    wants: AtomicBool,
+    handshake_due: AtomicBool,
     pub(crate) times: Times,
     pub(crate) received_bytes: AtomicU64,
     pub(crate) sent_bytes: AtomicU64,
-    /// When the last handshake was completed, in nanoseconds since 1970.
+    /// When the last handshake completed, in nanoseconds since the Unix epoch.
     pub(crate) handshake_at: AtomicU64,
 }
 
-/// Packets as they were read, with their headers of the TUN device.
+/// Packets as read from the TUN device, with their virtio headers.
 #[derive(Debug, Default)]
-struct Waiting {
+struct PacketQueue {
     packets: Vec<Vec<u8>>,
     bytes: usize,
 }
 
-/// In milliseconds of `clock::now`; zero if it never happened.
+/// Event times from `clock::now`, or zero if the event has not happened.
 #[derive(Debug, Default)]
 pub(crate) struct Times {
-    /// Anything authentic was sent.
+    /// The last time that anything was sent.
     pub(crate) sent: AtomicU64,
-    /// Anything authentic was received.
+    /// The last time that anything authentic was received.
     pub(crate) received: AtomicU64,
-    /// The first data was sent since something was received.
+    /// The first time that data was sent since the last receive.
     pub(crate) unanswered: AtomicU64,
-    /// The first data was received since something was sent.
-    pub(crate) owing: AtomicU64,
+    /// The first time that data was received since the last send.
+    pub(crate) reply_pending: AtomicU64,
 }
 
 impl Peer {
@@ -49,104 +49,104 @@ impl Peer {
         *self.endpoint.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Where it is from now on: an authentic message came from there, or somebody said so.
-    pub(crate) fn is_at(&self, endpoint: SocketAddr) {
+    /// Sets the endpoint, from the configuration or from an authentic message.
+    pub(crate) fn set_endpoint(&self, endpoint: SocketAddr) {
         if self.endpoint() != Some(endpoint) {
             *self.endpoint.write().unwrap_or_else(PoisonError::into_inner) = Some(endpoint);
         }
     }
 
-    /// The session to send by.
+    /// Returns the session to send with, if it is still valid.
     pub(crate) fn session(&self, now: u64) -> Option<Arc<Session>> {
         let current = self.current.read().unwrap_or_else(PoisonError::into_inner);
         current.as_ref().filter(|session| session.is_alive(now)).cloned()
     }
 
-    pub(crate) fn send_by(&self, session: Option<Arc<Session>>) {
+    pub(crate) fn set_session(&self, session: Option<Arc<Session>>) {
         *self.current.write().unwrap_or_else(PoisonError::into_inner) = session;
     }
 
-    /// Keeps a packet until there is a session. The oldest go first when there are too many.
-    pub(crate) fn wait(&self, packet: &[u8]) {
-        let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
-        waiting.bytes += packet.len();
-        waiting.packets.push(packet.to_vec());
-        while waiting.bytes > WAITING_MOST {
-            let oldest = waiting.packets.remove(0);
-            waiting.bytes -= oldest.len();
+    /// Queues a packet until there is a session. Drops the oldest packets when the queue is full.
+    pub(crate) fn enqueue(&self, packet: &[u8]) {
+        let mut queue = self.queue.lock().unwrap_or_else(PoisonError::into_inner);
+        queue.bytes += packet.len();
+        queue.packets.push(packet.to_vec());
+        while queue.bytes > MAX_QUEUED_BYTES {
+            let oldest = queue.packets.remove(0);
+            queue.bytes -= oldest.len();
         }
     }
 
-    /// The packets that waited.
-    pub(crate) fn take_waiting(&self) -> Vec<Vec<u8>> {
-        let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
-        std::mem::take(&mut *waiting).packets
+    /// Takes the queued packets.
+    pub(crate) fn take_queued(&self) -> Vec<Vec<u8>> {
+        let mut queue = self.queue.lock().unwrap_or_else(PoisonError::into_inner);
+        std::mem::take(&mut *queue).packets
     }
 
-    pub(crate) fn has_waiting(&self) -> bool {
+    pub(crate) fn has_queued(&self) -> bool {
         !self
-            .waiting
+            .queue
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
             .packets
             .is_empty()
     }
 
-    /// Forgets what was to be sent: nobody answers.
+    /// Drops the queued packets and stops requesting a handshake.
     pub(crate) fn give_up(&self) {
-        drop(self.take_waiting());
+        drop(self.take_queued());
         self.times.unanswered.store(0, Ordering::Relaxed);
-        self.handshake_begun();
+        self.clear_handshake_request();
     }
 
-    /// Notes that both ends have the keys of a new session.
+    /// Records a completed handshake.
     pub(crate) fn handshake_done(&self, wall: u64) {
         self.handshake_at.store(wall, Ordering::Relaxed);
     }
 
-    /// Asks for a handshake; true if nobody had before.
-    pub(crate) fn want_handshake(&self) -> bool {
-        !self.wants.load(Ordering::Acquire) && !self.wants.swap(true, Ordering::AcqRel)
+    /// Requests a handshake. Returns false if one was already requested.
+    pub(crate) fn request_handshake(&self) -> bool {
+        !self.handshake_due.load(Ordering::Acquire) && !self.handshake_due.swap(true, Ordering::AcqRel)
     }
 
     pub(crate) fn wants_handshake(&self) -> bool {
-        self.wants.load(Ordering::Acquire)
+        self.handshake_due.load(Ordering::Acquire)
     }
 
-    pub(crate) fn handshake_begun(&self) {
-        self.wants.store(false, Ordering::Release);
+    pub(crate) fn clear_handshake_request(&self) {
+        self.handshake_due.store(false, Ordering::Release);
     }
 
-    /// Notes that something was sent; true if a handshake is due that nobody had asked for.
-    pub(crate) fn sent(&self, session: &Session, bytes: usize, data: bool, now: u64) -> bool {
+    /// Records a send. Returns true if this newly requested a rekey.
+    pub(crate) fn record_sent(&self, session: &Session, bytes: usize, data: bool, now: u64) -> bool {
         self.sent_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
         self.times.sent.store(now, Ordering::Relaxed);
-        self.times.owing.store(0, Ordering::Relaxed);
+        self.times.reply_pending.store(0, Ordering::Relaxed);
         if data {
-            first(&self.times.unanswered, now);
+            set_if_unset(&self.times.unanswered, now);
         }
-        session.is_old(now, Direction::Out) && self.want_handshake()
+        session.needs_rekey(now, Direction::Out) && self.request_handshake()
     }
 
-    /// Notes that something authentic was received; true if a handshake is due that nobody had asked for.
-    pub(crate) fn received(&self, session: &Session, bytes: usize, data: bool, now: u64) -> bool {
+    /// Records an authentic packet. Returns true if this newly requested a rekey.
+    pub(crate) fn record_received(&self, session: &Session, bytes: usize, data: bool, now: u64) -> bool {
         self.received_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
-        self.heard(now);
+        self.mark_alive(now);
         if data {
-            first(&self.times.owing, now);
+            set_if_unset(&self.times.reply_pending, now);
         }
-        session.is_old(now, Direction::In) && self.want_handshake()
+        session.needs_rekey(now, Direction::In) && self.request_handshake()
     }
 
-    /// Notes that something authentic was received.
-    pub(crate) fn heard(&self, now: u64) {
+    /// Records that an authentic message arrived.
+    pub(crate) fn mark_alive(&self, now: u64) {
         self.times.received.store(now, Ordering::Relaxed);
         self.times.unanswered.store(0, Ordering::Relaxed);
     }
 }
 
-/// Notes the time unless there is one.
-fn first(time: &AtomicU64, now: u64) {
+/// Sets the time unless it is already set.
+fn set_if_unset(time: &AtomicU64, now: u64) {
     if time.load(Ordering::Relaxed) == 0 {
         time.store(now, Ordering::Relaxed);
     }

@@ -1,6 +1,6 @@
-//! A session: the keys that two peers agreed on, the numbers of the packets sent, and which of those received were seen.
+//! A session: its transport keys, send counter and replay window.
 //!
-//! Threads share it. Packets are encrypted and decrypted where they are.
+//! Shared between threads. Packets are encrypted and decrypted in place.
 
 use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -12,36 +12,36 @@ use serde::{Deserialize, Serialize};
 use crate::key::Key;
 use crate::noise::SessionKeys;
 
-/// Before the encrypted packet: type, receiver's index, number.
+/// Length of the transport header: type, receiver index and counter.
 pub(crate) const HEADER: usize = 16;
-/// After it.
+/// Length of the authentication tag.
 pub(crate) const TAG: usize = 16;
-/// Of a message that carries a packet.
+/// The type of a transport message.
 const DATA: [u8; 4] = [4, 0, 0, 0];
 
-/// Ages and counts from WireGuard's paper, section 6.
+/// Time and message limits from the WireGuard paper, section 6.
 const REKEY_AFTER_MS: u64 = 120_000;
 pub(crate) const REJECT_AFTER_MS: u64 = 180_000;
-/// The last moment at which a session that is only received by can still be replaced in time.
+/// The latest age at which a receive-only session can still be rekeyed before it expires.
 const REKEY_WHEN_RECEIVING_MS: u64 = REJECT_AFTER_MS - 10_000 - 5_000;
 const REKEY_AFTER_MESSAGES: u64 = 1 << 60;
 const REJECT_AFTER_MESSAGES: u64 = u64::MAX - (1 << 13);
 
 const WORD: u64 = 64;
 const WORDS: usize = 128;
-/// How far behind the latest one a packet may arrive, as in the kernel.
+/// Size of the replay window in packets, as in the kernel.
 const WINDOW: u64 = WORD * (WORDS as u64 - 1);
 
-/// Which numbers were seen.
+/// The replay window: the counters that were already received.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Window {
-    /// One more than the highest.
+pub(crate) struct ReplayWindow {
+    /// The highest counter plus one.
     next: u64,
-    /// A ring of bits.
+    /// A ring buffer of bits.
     seen: Vec<u64>,
 }
 
-impl Default for Window {
+impl Default for ReplayWindow {
     fn default() -> Self {
         Self {
             next: 0,
@@ -50,49 +50,49 @@ impl Default for Window {
     }
 }
 
-impl Window {
-    /// Takes a number; false if it was seen before, or is too old to tell.
-    fn take(&mut self, number: u64) -> bool {
+impl ReplayWindow {
+    /// Records a counter. Returns false if it is a replay or too old to check.
+    fn accept(&mut self, number: u64) -> bool {
         if number >= REJECT_AFTER_MESSAGES || number + WINDOW < self.next {
             return false;
         }
-        let place = |word: u64| usize::try_from(word % WORDS as u64).unwrap_or_default();
+        let slot = |word: u64| usize::try_from(word % WORDS as u64).unwrap_or_default();
         if number >= self.next {
-            // The words between the highest number and this one are another round's.
+            // Clear the words that the window slides over; they hold bits from the previous lap.
             let this = number / WORD;
             let from = self.next.checked_sub(1).map_or(0, |highest| highest / WORD + 1);
             for word in from.max((this + 1).saturating_sub(WORDS as u64))..=this {
-                self.seen[place(word)] = 0;
+                self.seen[slot(word)] = 0;
             }
             self.next = number + 1;
         }
         let bit = 1 << (number % WORD);
-        let word = &mut self.seen[place(number / WORD)];
+        let word = &mut self.seen[slot(number / WORD)];
         let new = *word & bit == 0;
         *word |= bit;
         new
     }
 }
 
-/// The keys and numbers of one session.
+/// The keys and counters of one session.
 pub(crate) struct Session {
-    /// What the peer calls it by.
+    /// The index that the peer uses to address this session.
     pub(crate) local: u32,
     remote: u32,
-    /// Whether the handshake was begun here: that end renews the session.
+    /// Whether this end initiated the handshake, and therefore does the rekeying.
     initiator: bool,
     born_ms: u64,
     keys: SessionKeys,
     sender: LessSafeKey,
     receiver: LessSafeKey,
     sent: AtomicU64,
-    window: Mutex<Window>,
-    /// Whether the peer is known to have the keys: it answered, or something by them has arrived.
+    window: Mutex<ReplayWindow>,
+    /// Whether the peer is known to have the keys: it sent the handshake response or a packet.
     confirmed: AtomicBool,
     dead: AtomicBool,
 }
 
-/// A session on its way to a successor.
+/// A session saved for a handover.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct SavedSession {
     pub(crate) local: u32,
@@ -102,11 +102,11 @@ pub(crate) struct SavedSession {
     send: Key,
     receive: Key,
     sent: u64,
-    window: Window,
+    window: ReplayWindow,
     confirmed: bool,
 }
 
-/// Whether a new session is due when a packet goes by.
+/// The direction of the packet that triggers a rekey check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Direction {
     Out,
@@ -138,7 +138,7 @@ impl Session {
             receiver: key(&keys.receive)?,
             keys,
             sent: AtomicU64::new(0),
-            window: Mutex::new(Window::default()),
+            window: Mutex::new(ReplayWindow::default()),
             confirmed: AtomicBool::new(initiator),
             dead: AtomicBool::new(false),
         })
@@ -158,7 +158,7 @@ impl Session {
         }
     }
 
-    /// None if what was saved cannot be one.
+    /// Returns `None` if the saved state is invalid.
     pub(crate) fn restore(saved: SavedSession) -> Option<Self> {
         if saved.window.seen.len() != WORDS {
             return None;
@@ -176,8 +176,8 @@ impl Session {
         })
     }
 
-    /// Encrypts the packet that stands between the room for the header and the room for the tag. False if nothing more may
-    /// be sent by this session.
+    /// Encrypts the packet between the header and tag space of `datagram`, and fills in both. Returns false
+    /// if the session can send no more.
     pub(crate) fn seal(&self, datagram: &mut [u8]) -> bool {
         let number = self.sent.fetch_add(1, Ordering::AcqRel);
         if number >= REJECT_AFTER_MESSAGES {
@@ -202,7 +202,7 @@ impl Session {
         sealed.is_ok()
     }
 
-    /// Decrypts the packet in a datagram, to where it stands; none if it is not authentic or was seen before.
+    /// Decrypts a datagram in place and returns the plaintext length, or `None` if it is forged or replayed.
     pub(crate) fn open(&self, datagram: &mut [u8]) -> Option<usize> {
         let (header, packet) = datagram.split_first_chunk_mut::<HEADER>()?;
         let (_, number) = header.split_last_chunk::<8>()?;
@@ -213,16 +213,16 @@ impl Session {
             .ok()?
             .len();
         let mut window = self.window.lock().unwrap_or_else(PoisonError::into_inner);
-        window.take(number).then_some(length)
+        window.accept(number).then_some(length)
     }
 
-    /// Whether it may be used at this time.
+    /// Returns whether the session is still usable.
     pub(crate) fn is_alive(&self, now: u64) -> bool {
         !self.dead.load(Ordering::Acquire) && now.saturating_sub(self.born_ms) < REJECT_AFTER_MS
     }
 
-    /// Whether it should be replaced by a new one, by this end.
-    pub(crate) fn is_old(&self, now: u64, direction: Direction) -> bool {
+    /// Returns whether this end should rekey.
+    pub(crate) fn needs_rekey(&self, now: u64, direction: Direction) -> bool {
         let limit = match direction {
             Direction::Out => REKEY_AFTER_MS,
             Direction::In => REKEY_WHEN_RECEIVING_MS,
@@ -231,7 +231,7 @@ impl Session {
         old || self.sent.load(Ordering::Relaxed) >= REKEY_AFTER_MESSAGES
     }
 
-    /// Notes that the peer has the keys; true the first time.
+    /// Marks the session as confirmed. Returns true the first time.
     pub(crate) fn confirm(&self) -> bool {
         !self.confirmed.load(Ordering::Acquire) && !self.confirmed.swap(true, Ordering::AcqRel)
     }
@@ -240,7 +240,7 @@ impl Session {
         self.confirmed.load(Ordering::Acquire)
     }
 
-    /// Ends it for all threads.
+    /// Invalidates the session for all threads.
     pub(crate) fn kill(&self) {
         self.dead.store(true, Ordering::Release);
     }
@@ -252,7 +252,7 @@ fn nonce(number: u64) -> Nonce {
     Nonce::assume_unique_for_key(nonce)
 }
 
-/// The receiver's index in a datagram that carries a packet.
+/// Returns the receiver index of a transport message.
 pub(crate) fn receiver(datagram: &[u8]) -> Option<u32> {
     if datagram.len() < HEADER + TAG || datagram[..4] != DATA {
         return None;
@@ -264,13 +264,13 @@ pub(crate) fn receiver(datagram: &[u8]) -> Option<u32> {
 
 #[cfg(test)]
 pub(crate) mod tests {
-    use super::{Direction, HEADER, SavedSession, Session, TAG, WINDOW, Window, receiver};
+    use super::{Direction, HEADER, ReplayWindow, SavedSession, Session, TAG, WINDOW, receiver};
     use crate::key::Key;
     use crate::noise::SessionKeys;
     use proptest::prelude::*;
     use std::collections::BTreeSet;
 
-    /// Both ends of a session.
+    /// Returns both ends of a session.
     pub(crate) fn pair() -> (Session, Session) {
         let keys = |send, receive| SessionKeys {
             send: Key([send; 32]),
@@ -289,7 +289,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_packet_arrives_once_and_unchanged() {
+    fn rejects_replayed_and_modified_packets() {
         let (one, other) = pair();
         let datagram = sealed(&one, b"hello");
         assert_eq!(receiver(&datagram), Some(2));
@@ -297,17 +297,17 @@ pub(crate) mod tests {
         assert_eq!(other.open(&mut first), Some(5));
         assert_eq!(&first[HEADER..HEADER + 5], b"hello");
         assert_eq!(other.open(&mut datagram.clone()), None, "replayed");
-        for place in 4..datagram.len() {
+        for index in 4..datagram.len() {
             let mut changed = sealed(&one, b"hello");
-            changed[place] ^= 1;
+            changed[index] ^= 1;
             let opened = other.open(&mut changed);
-            // The index only says which session it is.
-            assert_eq!(opened.is_some(), place < 8, "byte {place}");
+            // The receiver index is not authenticated; it only selects the session.
+            assert_eq!(opened.is_some(), index < 8, "byte {index}");
         }
     }
 
     #[test]
-    fn a_successor_goes_on_where_it_was_left() {
+    fn restored_session_continues() {
         let (one, other) = pair();
         let mut before = sealed(&one, b"1");
         other.open(&mut before.clone()).unwrap();
@@ -320,24 +320,24 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn the_end_that_began_it_renews_it() {
+    fn initiator_rekeys() {
         let (one, other) = pair();
-        assert!(!one.is_old(120_999, Direction::Out) && one.is_old(121_000, Direction::Out));
-        assert!(!one.is_old(121_000, Direction::In) && one.is_old(166_000, Direction::In));
-        assert!(!other.is_old(170_000, Direction::Out));
+        assert!(!one.needs_rekey(120_999, Direction::Out) && one.needs_rekey(121_000, Direction::Out));
+        assert!(!one.needs_rekey(121_000, Direction::In) && one.needs_rekey(166_000, Direction::In));
+        assert!(!other.needs_rekey(170_000, Direction::Out));
         assert!(other.is_alive(180_999) && !other.is_alive(181_000));
     }
 
     proptest! {
         #[test]
         fn each_number_is_taken_once(steps in proptest::collection::vec((-9_000_i64..9_000, 0_i64..4), 1..200)) {
-            let (mut window, mut seen, mut at) = (Window::default(), BTreeSet::new(), 0_i64);
+            let (mut window, mut seen, mut at) = (ReplayWindow::default(), BTreeSet::new(), 0_i64);
             for (step, small) in steps {
                 at = (at + if small == 0 { step } else { step % 70 }).max(0);
                 let number = u64::try_from(at).unwrap();
                 let highest = seen.last().copied().unwrap_or_default();
                 let expect = number + WINDOW > highest && !seen.contains(&number);
-                prop_assert_eq!(window.take(number), expect, "{} after {}", number, highest);
+                prop_assert_eq!(window.accept(number), expect, "{} after {}", number, highest);
                 if expect {
                     seen.insert(number);
                 }

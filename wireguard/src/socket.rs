@@ -1,5 +1,5 @@
-//! The UDP sockets of a device: one for each of its threads, all on the same port, for both families where the host has
-//! IPv6. The kernel gives all datagrams of a peer to the same one.
+//! A device's UDP sockets: one per worker, all on the same port, dual-stack if the host has IPv6. The kernel
+//! delivers all datagrams of a peer to the same socket.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
@@ -10,21 +10,21 @@ use rustix::net::{AddressFamily, SocketFlags, SocketType, bind, getsockname, soc
 
 use crate::sys::datagrams::{self, RawAddress, set_option};
 
-/// Both buffers of a socket. wireguard-go takes the same; a burst from several peers is lost in smaller ones.
+/// Size of both socket buffers, as in wireguard-go. Smaller ones lose bursts from several peers.
 const BUFFER: i32 = 7 << 20;
-/// The kernel takes no more datagrams at once.
-pub(crate) const SEGMENTS_MOST: usize = 64;
-/// The longest datagrams together: an IPv4 packet less its headers.
-pub(crate) const TOGETHER_MOST: usize = 65_535 - 28;
+/// The kernel's limit on datagrams per call.
+pub(crate) const MAX_SEGMENTS: usize = 64;
+/// Maximum total length per call: an IPv4 packet without its IP and UDP headers.
+pub(crate) const MAX_BURST_LEN: usize = 65_535 - 28;
 
-/// One socket.
+/// A UDP socket with segmentation offload.
 #[derive(Debug)]
 pub(crate) struct Udp {
     socket: OwnedFd,
     v6: bool,
 }
 
-/// Datagrams in a buffer.
+/// Equal-sized datagrams from one sender, received into one buffer.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Burst {
     pub(crate) length: usize,
@@ -33,14 +33,14 @@ pub(crate) struct Burst {
 }
 
 impl Udp {
-    /// Opens as many as there shall be, on this port or a free one if it is zero.
+    /// Opens `count` sockets on `port`, or on a free port if it is zero.
     pub(crate) fn open(count: usize, port: u16, mark: u32) -> io::Result<Vec<Self>> {
         if port != 0 {
-            // Sockets that share a port share it with anybody of the same user who does so too: another device.
+            // With SO_REUSEPORT, we would silently share the port with another device of the same user.
             Self::probe(port)?;
         }
         let first = match Self::open_one(true, port, mark) {
-            // A host without IPv6.
+            // The host has no IPv6.
             Err(error) if without_ipv6(&error) => Self::open_one(false, port, mark)?,
             other => other?,
         };
@@ -53,13 +53,13 @@ impl Udp {
         Ok(all)
     }
 
-    /// Takes one over that was opened by `open`.
+    /// Adopts a socket that was created by `open`.
     pub(crate) fn adopt(socket: OwnedFd) -> io::Result<Self> {
         let v6 = sockopt::socket_domain(&socket)? == AddressFamily::INET6;
         Ok(Self { socket, v6 })
     }
 
-    /// Fails if somebody has the port.
+    /// Fails if the port is in use.
     fn probe(port: u16) -> io::Result<()> {
         match UdpSocket::bind((Ipv6Addr::UNSPECIFIED, port)) {
             Err(error) if without_ipv6(&error) => UdpSocket::bind((Ipv4Addr::UNSPECIFIED, port)).map(drop),
@@ -76,7 +76,8 @@ impl Udp {
         let socket = socket_with(family, SocketType::DGRAM, SocketFlags::CLOEXEC, None)?;
         if v6 {
             sockopt::set_ipv6_v6only(&socket, false)?;
-            // Like the kernel's WireGuard: a packet that is too long for the way is cut rather than lost.
+            // Like the kernel's WireGuard, fragment packets that exceed the path MTU instead of dropping
+            // them.
             set_option(
                 &socket,
                 libc::IPPROTO_IPV6,
@@ -95,7 +96,7 @@ impl Udp {
             (libc::SO_RCVBUFFORCE, libc::SO_RCVBUF),
             (libc::SO_SNDBUFFORCE, libc::SO_SNDBUF),
         ] {
-            // Without CAP_NET_ADMIN, as much as the host allows.
+            // Without CAP_NET_ADMIN, the host's limit applies.
             if set_option(&socket, libc::SOL_SOCKET, forced, BUFFER).is_err() {
                 set_option(&socket, libc::SOL_SOCKET, plain, BUFFER)?;
             }
@@ -107,7 +108,7 @@ impl Udp {
         Ok(udp)
     }
 
-    /// Marks its packets for the host's rules.
+    /// Sets the firewall mark of outgoing packets.
     pub(crate) fn set_mark(&self, mark: u32) -> io::Result<()> {
         set_option(&self.socket, libc::SOL_SOCKET, libc::SO_MARK, mark.cast_signed())
     }
@@ -121,17 +122,18 @@ impl Udp {
     pub(crate) fn send(&self, to: SocketAddr, bytes: &[u8], segment: usize) -> io::Result<()> {
         let address = self.raw(to)?;
         match datagrams::send(&self.socket, address, bytes, segment) {
-            // The link computes no checksums, or the datagrams are too long for it: then the kernel wants them one by one.
-            Err(error) if bytes.len() > segment && one_by_one(&error) => bytes
+            // Offload fails if the link lacks checksum offload or the datagrams exceed its MTU. Send them one
+            // by one.
+            Err(error) if bytes.len() > segment && is_offload_error(&error) => bytes
                 .chunks(segment)
                 .try_for_each(|one| datagrams::send(&self.socket, address, one, segment)),
             sent => sent,
         }
     }
 
-    /// What has arrived, if anything has.
-    pub(crate) fn receive(&self, room: &mut [u8]) -> io::Result<Option<Burst>> {
-        match datagrams::receive(&self.socket, room) {
+    /// Receives pending datagrams, if any, without blocking.
+    pub(crate) fn receive(&self, buffer: &mut [u8]) -> io::Result<Option<Burst>> {
+        match datagrams::receive(&self.socket, buffer) {
             Ok(received) => Ok(address(&received.from).map(|from| Burst {
                 length: received.length,
                 segment: received.segment,
@@ -180,14 +182,14 @@ fn without_ipv6(error: &io::Error) -> bool {
     matches!(errno, Some(Errno::AFNOSUPPORT | Errno::ADDRNOTAVAIL))
 }
 
-fn one_by_one(error: &io::Error) -> bool {
+fn is_offload_error(error: &io::Error) -> bool {
     matches!(
         Errno::from_io_error(error),
         Some(Errno::IO | Errno::INVAL | Errno::MSGSIZE)
     )
 }
 
-/// An address as the kernel gives it; none if it is of no family that is asked for.
+/// Parses a socket address. Returns `None` for other families.
 fn address(raw: &RawAddress) -> Option<SocketAddr> {
     let port = u16::from_be_bytes([raw.bytes[2], raw.bytes[3]]);
     match raw.length {
@@ -214,7 +216,7 @@ mod tests {
     use std::net::SocketAddr;
 
     #[test]
-    fn many_datagrams_go_and_come_at_once_over_both_families() {
+    fn sends_and_receives_bursts_in_both_families() {
         let one = Udp::open(1, 0, 0).unwrap().remove(0);
         let two = Udp::open(2, 0, 0).unwrap();
         let port = two[0].port().unwrap();
@@ -226,13 +228,13 @@ mod tests {
         for target in targets {
             let bytes: Vec<u8> = (0..10_500_u32).map(|n| u8::try_from(n % 255).unwrap()).collect();
             one.send(target, &bytes, 1000).unwrap();
-            let (mut received, mut room) = (Vec::new(), vec![0; 65_536]);
+            let (mut received, mut buffer) = (Vec::new(), vec![0; 65_536]);
             while received.len() < bytes.len() {
                 let bursts = two.iter().map(|socket| {
                     socket
-                        .receive(&mut room)
+                        .receive(&mut buffer)
                         .unwrap()
-                        .map(|burst| (burst, room[..burst.length].to_vec()))
+                        .map(|burst| (burst, buffer[..burst.length].to_vec()))
                 });
                 for (burst, bytes) in bursts.flatten() {
                     assert_eq!(burst.from, SocketAddr::new(target.ip(), one.port().unwrap()));

@@ -1,16 +1,14 @@
-//! What the kernel offers on TUN devices and UDP sockets and no safe wrapper of this tree knows: devices with segmentation
-//! offload, and datagrams that are sent and received many at once.
-//!
-//! Called by `socket` and by whoever opens a device.
+//! System calls without a safe wrapper among our dependencies: TUN devices with segmentation offload, and
+//! batched UDP I/O.
 
-#![expect(unsafe_code, reason = "no safe wrapper knows these calls")]
+#![expect(unsafe_code, reason = "these calls have no safe wrapper")]
 
 pub(crate) mod datagrams;
 pub mod tun;
 
 use std::io;
 
-/// The result of a call that returns a negative number when it failed.
+/// Converts a negative return value into the last OS error.
 fn checked(result: libc::c_int) -> io::Result<()> {
     if result < 0 {
         Err(io::Error::last_os_error())

@@ -1,7 +1,7 @@
-//! WireGuard's text protocol for configuration (<https://www.wireguard.com/xplatform/>), read and checked as a whole.
+//! Parses WireGuard's configuration protocol (<https://www.wireguard.com/xplatform/>).
 //!
-//! A request is lines of `key=value` that end with an empty one. Nothing of a request takes effect if a part of it is
-//! wrong. Pure; `device` serves it on a UNIX socket.
+//! A request consists of `key=value` lines and ends with an empty line. It is validated completely before any
+//! of it is applied. Pure; `device` serves it on a Unix socket.
 
 use std::net::SocketAddr;
 
@@ -10,60 +10,60 @@ use crate::key::Key;
 
 pub use crate::allowed::RangeError;
 
-/// The longest request: 10,000 allowed IPs take a third of it.
-pub const REQUEST_MOST: usize = 1 << 20;
+/// Maximum request length. 10,000 allowed IPs take a third of it.
+pub const MAX_REQUEST_LEN: usize = 1 << 20;
 
-/// What is asked of a device.
+/// A UAPI request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Request {
-    /// Its settings and how its peers are.
+    /// Reads the settings and the peers' state.
     Get,
-    /// Changes.
+    /// Changes settings.
     Set(Settings),
 }
 
-/// Changes of a device; what is not named stays.
+/// Changes to a device. Omitted settings keep their values.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Settings {
-    /// The device's own; all zeros take it away.
+    /// The device's private key. All zeros remove it.
     pub private_key: Option<Key>,
-    /// Zero for a free one.
+    /// The UDP port. Zero picks a free one.
     pub listen_port: Option<u16>,
-    /// Zero for none.
+    /// The firewall mark. Zero removes it.
     pub fwmark: Option<u32>,
-    /// Whether peers that are not named are removed.
+    /// Whether to remove peers that are not listed.
     pub replace_peers: bool,
-    /// In their order.
+    /// The peer changes, in order.
     pub peers: Vec<PeerSettings>,
 }
 
-/// Changes of a peer.
+/// Changes to a peer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PeerSettings {
-    /// Which.
+    /// The peer's public key.
     pub public_key: Key,
-    /// Whether it is removed.
+    /// Whether to remove the peer.
     pub remove: bool,
-    /// Whether it is left alone if the device does not have it.
+    /// Whether to skip the peer if it does not exist.
     pub update_only: bool,
-    /// All zeros for none.
+    /// The preshared key. All zeros remove it.
     pub preshared_key: Option<Key>,
-    /// Where it is.
+    /// The peer's address.
     pub endpoint: Option<SocketAddr>,
-    /// In seconds; zero for none.
+    /// The keepalive interval in seconds. Zero disables it.
     pub persistent_keepalive_interval: Option<u16>,
-    /// Whether allowed IPs that are not named are taken away.
+    /// Whether to remove allowed IPs that are not listed.
     pub replace_allowed_ips: bool,
-    /// In their order.
+    /// The allowed IP changes, in order.
     pub allowed_ips: Vec<AllowedIp>,
 }
 
-/// A change of the addresses that a peer may have.
+/// A change to a peer's allowed IPs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum AllowedIp {
-    /// It is the peer's, and nobody else's.
+    /// Assigns the range to this peer, removing it from any other.
     Add(Range),
-    /// It is the peer's no more.
+    /// Removes the range from this peer.
     Remove(Range),
 }
 
@@ -75,22 +75,22 @@ impl AllowedIp {
     }
 }
 
-/// A request that makes no sense.
+/// An invalid request.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum UapiError {
-    /// The first line.
+    /// The first line is not a known operation.
     #[error("expected `get=1` or `set=1`, found `{0}`")]
     Operation(String),
-    /// A line without a key and a value, or with an unknown key, or one that belongs to a peer before any was named.
+    /// A line is malformed, has an unknown key, or has a peer's key before any `public_key`.
     #[error("expected a setting of WireGuard's UAPI, found `{0}`")]
     Line(String),
-    /// The value of this key.
-    #[error("expected another value of `{0}`")]
+    /// The value of this key is invalid.
+    #[error("invalid value for `{0}`")]
     Value(String),
 }
 
 impl Request {
-    /// Reads a request without its last, empty line.
+    /// Parses a request without its terminating empty line.
     pub fn parse(text: &str) -> Result<Self, UapiError> {
         let mut lines = text.lines();
         match lines.next() {
@@ -98,7 +98,7 @@ impl Request {
             Some("set=1") => {
                 let mut settings = Settings::default();
                 for line in lines {
-                    settings.line(line)?;
+                    settings.parse_line(line)?;
                 }
                 Ok(Self::Set(settings))
             }
@@ -108,7 +108,7 @@ impl Request {
 }
 
 impl Settings {
-    fn line(&mut self, line: &str) -> Result<(), UapiError> {
+    fn parse_line(&mut self, line: &str) -> Result<(), UapiError> {
         let (key, value) = line
             .split_once('=')
             .ok_or_else(|| UapiError::Line(excerpt(line)))?;
@@ -122,7 +122,7 @@ impl Settings {
             ("listen_port", None) => self.listen_port = Some(value.parse().map_err(|_no_port| wrong())?),
             ("fwmark", None) => self.fwmark = Some(value.parse().map_err(|_no_number| wrong())?),
             ("replace_peers", None) => self.replace_peers = flag(value).ok_or_else(wrong)?,
-            (_, Some(peer)) => peer.line(key, value).ok_or_else(|| match key {
+            (_, Some(peer)) => peer.parse_line(key, value).ok_or_else(|| match key {
                 "remove"
                 | "update_only"
                 | "preshared_key"
@@ -140,7 +140,7 @@ impl Settings {
 }
 
 impl PeerSettings {
-    /// Of a peer about which nothing is said yet.
+    /// Creates settings that change nothing about the peer.
     pub fn new(public_key: Key) -> Self {
         Self {
             public_key,
@@ -154,7 +154,7 @@ impl PeerSettings {
         }
     }
 
-    fn line(&mut self, key: &str, value: &str) -> Option<()> {
+    fn parse_line(&mut self, key: &str, value: &str) -> Option<()> {
         match key {
             "remove" => self.remove = flag(value)?,
             "update_only" => self.update_only = flag(value)?,
@@ -177,11 +177,11 @@ impl PeerSettings {
 }
 
 fn flag(value: &str) -> Option<bool> {
-    // `false` is in no specification, but wireguard-go refuses it too.
+    // The specification has no `false`, and wireguard-go rejects it too.
     (value == "true").then_some(true)
 }
 
-/// Of what somebody sent, for a message.
+/// Truncates client input for an error message.
 fn excerpt(text: &str) -> String {
     text.chars().take(60).collect()
 }
@@ -193,7 +193,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn settings_are_read_in_their_order() {
+    fn parses_settings_in_order() {
         let (one, other) = (Key([1; 32]), Key([2; 32]));
         let text = format!(
             "set=1\nprivate_key={one}\nlisten_port=51877\nfwmark=7\nreplace_peers=true\npublic_key={other}\n\
@@ -230,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn what_makes_no_sense_is_named() {
+    fn errors_name_the_invalid_part() {
         let key = "11".repeat(32);
         for (text, expect) in [
             (String::new(), "`get=1`"),

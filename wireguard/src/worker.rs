@@ -1,6 +1,6 @@
-//! The threads that move packets: each has one queue of the TUN device and one UDP socket, and works both ways.
+//! The worker threads. Each moves packets in both directions between one TUN queue and one UDP socket.
 //!
-//! They run only while a device has peers. Buffers are given back when nothing has gone by for a while.
+//! They run only while the device has peers, and free their buffers when idle.
 
 use std::io;
 use std::os::fd::{AsFd as _, OwnedFd};
@@ -15,23 +15,23 @@ use crate::clock;
 use crate::device::shared::{Event, Shared, Signal};
 use crate::incoming;
 use crate::outgoing::Outgoing;
-use crate::packet::{LONGEST, Outbound};
+use crate::packet::{MAX_READ_LEN, Outbound};
 use crate::socket::Udp;
 
-/// Reads in a row of one side before the other has its turn.
-const IN_A_ROW: usize = 32;
-/// Of them, those that fill a buffer.
-const FULL_IN_A_ROW: usize = 4;
-/// All that arrives at once.
-const RECEIVED_MOST: usize = 65_536;
-const IDLE: Timespec = Timespec {
+/// Maximum number of consecutive reads in one direction.
+const MAX_READS: usize = 32;
+/// Maximum number of consecutive flushes of a full send buffer.
+const MAX_FULL_FLUSHES: usize = 4;
+/// Size of the receive buffer: the most that one call returns.
+const RECEIVE_BUFFER_LEN: usize = 65_536;
+const IDLE_TIMEOUT: Timespec = Timespec {
     tv_sec: 5,
     tv_nsec: 0,
 };
-/// Two buffers, and what little is called: the standard library's 2 MiB would do too, but they count as reserved.
-const STACK: usize = 256 << 10;
+/// The thread needs little stack. The default of 2 MiB would work, but counts as reserved memory.
+const STACK_SIZE: usize = 256 << 10;
 
-/// A running thread.
+/// A handle to a worker thread.
 #[derive(Debug)]
 pub(crate) struct Worker {
     thread: JoinHandle<()>,
@@ -51,7 +51,7 @@ struct Ready {
     udp: bool,
 }
 
-struct Work {
+struct WorkerState {
     tun: Arc<OwnedFd>,
     udp: Arc<Udp>,
     shared: Arc<Shared>,
@@ -67,7 +67,7 @@ impl Worker {
             stopped: AtomicBool::new(false),
             signal: Signal::new()?,
         });
-        let mut work = Work {
+        let mut state = WorkerState {
             tun,
             udp,
             shared,
@@ -78,25 +78,25 @@ impl Worker {
         };
         let thread = std::thread::Builder::new()
             .name("wireguard".to_owned())
-            .stack_size(STACK)
-            .spawn(move || work.run())?;
+            .stack_size(STACK_SIZE)
+            .spawn(move || state.run())?;
         Ok(Self { thread, stop })
     }
 
-    /// Ends it; what it had read is sent before.
+    /// Stops the thread after it has sent the packets that it has read.
     pub(crate) fn stop(self) {
         self.stop.stopped.store(true, Ordering::Release);
         self.stop.signal.raise();
         if self.thread.join().is_err() {
-            tracing::error!("a thread that moved packets had panicked");
+            tracing::error!("a WireGuard worker thread panicked");
         }
     }
 }
 
-impl Work {
+impl WorkerState {
     fn run(&mut self) {
         while !self.stop.stopped.load(Ordering::Acquire) {
-            let Some(ready) = self.poll(Some(&IDLE)) else {
+            let Some(ready) = self.poll(Some(&IDLE_TIMEOUT)) else {
                 self.read = Vec::new();
                 self.received = Vec::new();
                 self.outgoing.shrink();
@@ -107,14 +107,14 @@ impl Work {
             if ready.udp {
                 self.receive(now);
             }
-            // The kernel often answers a packet within the write that delivers it.
+            // The kernel often produces a reply during the write that delivers a packet.
             if ready.tun || ready.udp {
                 self.send(now);
             }
         }
     }
 
-    /// Waits for packets or for the signal to stop; none if the time is over first.
+    /// Waits for packets or the stop signal. Returns `None` on timeout.
     fn poll(&self, timeout: Option<&Timespec>) -> Option<Ready> {
         let mut ready = [self.tun.as_fd(), self.udp.as_fd(), self.stop.signal.as_fd()]
             .map(|descriptor| PollFd::from_borrowed_fd(descriptor, PollFlags::IN));
@@ -125,29 +125,29 @@ impl Work {
         })
     }
 
-    /// Takes packets from the device and sends them.
+    /// Reads packets from the TUN device and sends them.
     fn send(&mut self, now: u64) {
         if self.read.is_empty() {
-            self.read.resize(LONGEST, 0);
+            self.read.resize(MAX_READ_LEN, 0);
         }
         let mut full = 0;
-        for _ in 0..IN_A_ROW {
+        for _ in 0..MAX_READS {
             let length = match rustix::io::read(&*self.tun, &mut self.read) {
                 Ok(length) => length,
                 Err(Errno::INTR) => continue,
                 Err(Errno::AGAIN) => break,
-                // With its namespace, or by somebody: it says so for ever.
+                // The link or its namespace was deleted. The error is permanent.
                 Err(error) => {
                     tracing::error!(%error, "the device is gone");
                     self.stop.stopped.store(true, Ordering::Release);
                     break;
                 }
             };
-            self.pass_on(length, now);
+            self.route_packet(length, now);
             if self.outgoing.is_full() {
                 self.outgoing.flush_full(&self.udp);
                 full += 1;
-                if full == FULL_IN_A_ROW {
+                if full == MAX_FULL_FLUSHES {
                     break;
                 }
             }
@@ -155,8 +155,8 @@ impl Work {
         self.outgoing.flush(&self.udp);
     }
 
-    /// Encrypts a packet for whoever has its address; it waits if there is no session.
-    fn pass_on(&mut self, length: usize, now: u64) {
+    /// Encrypts a packet for the peer that owns its destination, or queues it if there is no session.
+    fn route_packet(&mut self, length: usize, now: u64) {
         let read = &self.read[..length];
         let Some(packet) = Outbound::parse(read) else {
             return;
@@ -168,35 +168,35 @@ impl Work {
         let due = match (peer.session(now), peer.endpoint()) {
             (Some(session), Some(endpoint)) => {
                 match self.outgoing.push(&packet, &session, endpoint, &self.udp) {
-                    Some(bytes) => peer.sent(&session, bytes, true, now),
-                    None => peer.want_handshake(),
+                    Some(bytes) => peer.record_sent(&session, bytes, true, now),
+                    None => peer.request_handshake(),
                 }
             }
             (None, Some(_)) => {
-                peer.wait(read);
-                peer.want_handshake()
+                peer.enqueue(read);
+                peer.request_handshake()
             }
-            // Nobody knows where it is.
+            // The peer's endpoint is unknown.
             (_, None) => false,
         };
         if due {
-            self.shared.tell(Event::Due);
+            self.shared.notify(Event::Due);
         }
     }
 
-    /// Takes datagrams from the socket.
+    /// Receives and processes datagrams.
     fn receive(&mut self, now: u64) {
         if self.received.is_empty() {
-            self.received.resize(RECEIVED_MOST, 0);
+            self.received.resize(RECEIVE_BUFFER_LEN, 0);
         }
-        for _ in 0..IN_A_ROW {
+        for _ in 0..MAX_READS {
             match self.udp.receive(&mut self.received) {
                 Ok(Some(burst)) => {
-                    incoming::take(&self.shared, self.tun.as_fd(), &mut self.received, burst, now);
+                    incoming::process_burst(&self.shared, self.tun.as_fd(), &mut self.received, burst, now);
                 }
                 Ok(None) => break,
-                // A peer's host had refused an earlier datagram.
-                Err(error) => tracing::trace!(%error, "nothing was received"),
+                // For example, an ICMP error for an earlier datagram.
+                Err(error) => tracing::trace!(%error, "receive failed"),
             }
         }
     }

@@ -1,6 +1,6 @@
-//! What the fuzz targets try, with random input: bytes from nowhere, and bytes near to what makes sense.
+//! Runs the fuzz bodies with random input and with nearly valid input.
 //!
-//! `cargo fuzz` finds more in an hour than this in a second; this keeps it compiling and true.
+//! `cargo fuzz` finds more; this keeps the bodies compiling and passing.
 
 #[path = "../fuzz/bodies/uapi.rs"]
 mod uapi_body;
@@ -12,15 +12,15 @@ use proptest::prelude::*;
 use uapi_body::uapi;
 use wire_body::wire;
 
-/// Messages of handshakes and packets by their first bytes and lengths.
-fn near() -> impl Strategy<Value = Vec<u8>> {
+/// Generates messages with a valid type and length, and runs of TCP segments.
+fn nearly_valid() -> impl Strategy<Value = Vec<u8>> {
     let handshake = (1_u8..=4, vec(any::<u8>(), 200)).prop_map(|(kind, mut bytes)| {
         let length = [148, 92, 64, 96][usize::from(kind - 1)];
         bytes.truncate(length + 1);
         bytes[..5].copy_from_slice(&[kind / 4, kind, 0, 0, 0]);
         bytes
     });
-    // TCP segments of 103 bytes that follow each other, but for what is random.
+    // Consecutive TCP segments of 103 bytes, with random corruption.
     let segments = (1_u8..5, vec(any::<u8>(), 12)).prop_map(|(count, noise)| {
         let mut bytes = vec![83];
         for number in 0..count {
@@ -44,7 +44,7 @@ proptest! {
     }
 
     #[test]
-    fn bytes_near_to_messages(bytes in near()) {
+    fn bytes_near_to_messages(bytes in nearly_valid()) {
         wire(&bytes);
     }
 

@@ -408,7 +408,7 @@ impl TaskRuntime for NodeRuntime {
     }
 
     async fn layers(&self) -> Vec<ContainerId> {
-        self.runtime.kept_layers().await.unwrap_or_else(|error| {
+        self.runtime.persistent_layers().await.unwrap_or_else(|error| {
             tracing::warn!(error = %chain(&error), "files of containers cannot be listed, those of none stay");
             Vec::new()
         })
@@ -439,7 +439,7 @@ impl TaskRuntime for NodeRuntime {
     }
 
     async fn logged(&self) -> Vec<ContainerId> {
-        self.runtime.logged().await.unwrap_or_else(|error| {
+        self.runtime.containers_with_logs().await.unwrap_or_else(|error| {
             tracing::warn!(error = %chain(&error), "logs cannot be listed, those of no task stay");
             Vec::new()
         })

@@ -146,7 +146,7 @@ fn is_own(error: &PullError) -> bool {
         | PullError::Interrupted => true,
         PullError::Registry { .. }
         | PullError::Document { .. }
-        | PullError::Lie { .. }
+        | PullError::Mismatch { .. }
         | PullError::Unpack { .. } => false,
     }
 }
@@ -194,7 +194,7 @@ impl BlobSource for Holders {
         async move {
             let failed = |reason: String, again: bool| SourceError {
                 message: format!("node {node} does not give it: {reason}"),
-                again,
+                retryable: again,
             };
             // A connection of its own: a large layer holds nothing else up.
             let mut client = client(self.dial.as_ref())

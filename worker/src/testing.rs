@@ -311,7 +311,7 @@ pub(crate) mod overlay {
                 seen.unready -= 1;
                 Err(AttachError::Names {
                     id: endpoint.id,
-                    why: "shoal-net is being started".to_owned(),
+                    reason: "shoal-net is being started".to_owned(),
                 })
             } else {
                 seen.endpoints.insert(endpoint.id.clone(), endpoint);

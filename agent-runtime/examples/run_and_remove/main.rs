@@ -1,14 +1,14 @@
-//! Measures create + start + exit + remove of one container, beside runc.
+//! Benchmarks create, start, wait and remove of one container against runc.
 //!
-//! `run_and_remove --programs DIR --image ARCHIVE`; one line a run: our milliseconds, runc's step by step, and those
-//! of one `runc run`. Runs are interleaved and a moment apart, because an idle host's cgroups cost more than a busy
-//! one's. What runc is given stands in `peer`.
+//! Usage: `run_and_remove --programs DIR --image ARCHIVE`. Prints one line per run with the milliseconds for
+//! Shoal, runc step by step, and `runc run`. Runs are interleaved with short pauses, because cgroup
+//! operations cost more on an idle host. See `peer` for runc's setup.
 
-#![expect(clippy::print_stdout, reason = "its output is its result")]
+#![expect(clippy::print_stdout, reason = "prints its results to stdout")]
 
 mod peer;
 
-use peer::{Peer, Way};
+use peer::{RunMode, Runc};
 use shoal_agent_runtime::{
     ContainerId, ContainerSpec, Limits, Network, PinnedImage, Runtime, RuntimeConfig, image::Progress,
 };
@@ -20,42 +20,41 @@ use std::{
 };
 
 const RUNS: usize = 40;
-const APART: Duration = Duration::from_millis(200);
+const PAUSE: Duration = Duration::from_millis(200);
 
-/// The number of the container that runc's is made like, beyond those of the runs.
-const MODEL: usize = RUNS;
+/// ID of the container that serves as the template for runc's bundle. No run uses it.
+const TEMPLATE_ID: usize = RUNS;
 
-/// Limits that many containers have, so that both runtimes write to the same controllers.
+/// Typical limits, so that both runtimes write to the same controllers.
 const MEMORY: u64 = 256 << 20;
 const PIDS: u64 = 512;
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
-    let words: Vec<String> = std::env::args().collect();
+    let args: Vec<String> = std::env::args().collect();
     let flag = |name: &str| {
-        let at = words
+        let at = args
             .iter()
             .position(|word| word == name)
             .ok_or_else(|| format!("{name} is missing"))?;
-        words
-            .get(at + 1)
+        args.get(at + 1)
             .map(PathBuf::from)
             .ok_or_else(|| format!("{name} needs a value"))
     };
-    let folder = PathBuf::from(format!("/var/tmp/shoal-measure-{}", std::process::id()));
-    fs::create_dir_all(&folder)?;
-    let measured = measure(&folder, &flag("--programs")?, &flag("--image")?).await;
-    fs::remove_dir_all(&folder)?;
+    let dir = PathBuf::from(format!("/var/tmp/shoal-measure-{}", std::process::id()));
+    fs::create_dir_all(&dir)?;
+    let measured = measure(&dir, &flag("--programs")?, &flag("--image")?).await;
+    fs::remove_dir_all(&dir)?;
     measured
 }
 
-async fn measure(folder: &Path, programs: &Path, image: &Path) -> Result<(), Box<dyn Error>> {
-    let run_dir = folder.join("run");
+async fn measure(dir: &Path, programs: &Path, image: &Path) -> Result<(), Box<dyn Error>> {
+    let run_dir = dir.join("run");
     let runtime = Runtime::open(RuntimeConfig {
-        state_dir: folder.join("state"),
+        state_dir: dir.join("state"),
         run_dir: run_dir.clone(),
-        logs_dir: folder.join("logs"),
-        volumes_dir: folder.join("volumes"),
+        logs_dir: dir.join("logs"),
+        volumes_dir: dir.join("volumes"),
         tag: format!("{:08x}", std::process::id()),
         shim: programs.join("shoal-shim"),
         spawn: programs.join("shoal-spawn"),
@@ -75,20 +74,20 @@ async fn measure(folder: &Path, programs: &Path, image: &Path) -> Result<(), Box
         reference: "hello:1".to_owned(),
         digest,
     };
-    let model = spec(&image, MODEL)?;
-    let id = model.id.clone();
-    runtime.create(model).await?;
-    let peer = Peer::like(&run_dir.join("containers").join(id.as_str()), folder);
+    let template = spec(&image, TEMPLATE_ID)?;
+    let id = template.id.clone();
+    runtime.create(template).await?;
+    let peer = Runc::from_container(&run_dir.join("containers").join(id.as_str()), dir);
     runtime.remove(&id).await?;
     runtime.forget_logs(&id).await?;
     let peer = peer?;
     for run in 0..RUNS {
-        tokio::time::sleep(APART).await;
+        tokio::time::sleep(PAUSE).await;
         let ours = run_ours(&runtime, spec(&image, run)?).await?;
-        tokio::time::sleep(APART).await;
-        let steps = peer.run(Way::Steps)?;
-        tokio::time::sleep(APART).await;
-        let once = peer.run(Way::Once)?;
+        tokio::time::sleep(PAUSE).await;
+        let steps = peer.run(RunMode::Steps)?;
+        tokio::time::sleep(PAUSE).await;
+        let once = peer.run(RunMode::Once)?;
         println!("{:.3} {:.3} {:.3}", millis(ours), millis(steps), millis(once));
     }
     Ok(())
@@ -113,12 +112,12 @@ fn spec(image: &PinnedImage, run: usize) -> Result<ContainerSpec, Box<dyn Error>
 
 async fn run_ours(runtime: &Runtime, spec: ContainerSpec) -> Result<Duration, Box<dyn Error>> {
     let id = spec.id.clone();
-    let begun = Instant::now();
+    let started = Instant::now();
     runtime.create(spec).await?;
     runtime.start(&id).await?;
     let exit = runtime.wait(&id).await?;
     runtime.remove(&id).await?;
-    let took = begun.elapsed();
+    let took = started.elapsed();
     runtime.forget_logs(&id).await?;
     if exit.code == 0 {
         Ok(took)

@@ -1,9 +1,9 @@
-//! runc through the steps of our own runtime, the way an engine takes it through them.
+//! Runs runc through the same steps as Shoal's runtime, as a container engine would.
 //!
-//! The same image, mounted for each run as an overlay of the same layers, and the same confinement: namespaces,
-//! mounts, masked paths, limits and capabilities are read from what our runtime wrote for an equal container, the
-//! filter is the same profile in OCI's form. Not timed, to runc's advantage: removing the upper directory. There is
-//! no process that stays with the container and no log: its output goes to `/dev/null`.
+//! runc gets the same image layers, mounted as an overlay for each run, and the same confinement. Namespaces,
+//! mounts, masked paths, limits and capabilities are copied from an equivalent Shoal container, and the
+//! seccomp profile is converted to OCI format. The comparison favours runc: removing the upper directory is
+//! not timed, and it has no shim and no log.
 
 use std::error::Error;
 use std::fs;
@@ -20,36 +20,36 @@ use shoal_run_dir::layout;
 use shoal_run_dir::process::FinalProcess;
 use shoal_run_dir::request::CreateRequest;
 
-/// How runc is called.
+/// How runc is invoked.
 #[derive(Clone, Copy)]
-pub(crate) enum Way {
-    /// `create`, `start`, waiting, `delete`: what an engine does, and what our runtime's calls do.
+pub(crate) enum RunMode {
+    /// `create`, `start`, wait and `delete`, like an engine and like Shoal's runtime.
     Steps,
-    /// `run`, which does all of it in one process and never lets go of the container.
+    /// `run`, which does everything in one foreground process.
     Once,
 }
 
-/// A bundle for runc and what its root file system is mounted of.
-pub(crate) struct Peer {
+/// A runc bundle and the layers of its root file system.
+pub(crate) struct Runc {
     bundle: PathBuf,
     state: PathBuf,
     lowers: Vec<PathBuf>,
 }
 
-/// A mounted root file system, which is not left behind where a step fails.
-struct Mounted<'a>(&'a Path);
+/// Unmounts the root file system on drop, even if a step fails.
+struct MountGuard<'a>(&'a Path);
 
-impl Peer {
-    /// A bundle equal to the container of this run directory.
-    pub(crate) fn like(container: &Path, folder: &Path) -> Result<Self, Box<dyn Error>> {
-        let bundle = folder.join("bundle");
+impl Runc {
+    /// Creates a bundle equivalent to the container in the given run directory.
+    pub(crate) fn from_container(container: &Path, dir: &Path) -> Result<Self, Box<dyn Error>> {
+        let bundle = dir.join("bundle");
         fs::create_dir_all(bundle.join("rootfs"))?;
         let create: CreateRequest = serde_json::from_slice(&fs::read(container.join(layout::CREATE))?)?;
         let process: FinalProcess = serde_json::from_slice(&fs::read(container.join(layout::PROCESS))?)?;
         let config = container.join(layout::BUNDLE).join(layout::CONFIG);
         let mut config: Value = serde_json::from_slice(&fs::read(config)?)?;
         config["root"]["path"] = json!("rootfs");
-        config["process"] = process_of(&process);
+        config["process"] = oci_process(&process);
         config["linux"]["resources"] = serde_json::from_str(&create.resources)?;
         config["linux"]["cgroupsPath"] = json!(format!("/shoal-peer-{}", std::process::id()));
         config["linux"]["seccomp"] = seccomp(docker_default(), process.capabilities.bounding)?;
@@ -61,7 +61,7 @@ impl Peer {
             let mount = mounts
                 .iter_mut()
                 .find(|mount| mount["destination"] == destination)
-                .ok_or("a container without the files that every container gets")?;
+                .ok_or("the container lacks a default /etc mount")?;
             let to = bundle.join(file);
             fs::copy(mount["source"].as_str().unwrap_or_default(), &to)?;
             mount["source"] = json!(to);
@@ -73,20 +73,20 @@ impl Peer {
             }));
         }
         fs::write(bundle.join("config.json"), serde_json::to_vec(&config)?)?;
-        // What `runc create` leaves to whoever called it, we reap, as an engine's shim does.
+        // Like an engine's shim, reap the process that `runc create` leaves behind.
         set_child_subreaper(Some(rustix::process::getpid()))?;
         Ok(Self {
             bundle,
-            state: folder.join("runc"),
+            state: dir.join("runc"),
             lowers: create.lowers,
         })
     }
 
-    /// From making the root file system to its end; what took so long.
-    pub(crate) fn run(&self, way: Way) -> Result<Duration, Box<dyn Error>> {
+    /// Runs one container and returns the time from mounting its root file system to unmounting it.
+    pub(crate) fn run(&self, mode: RunMode) -> Result<Duration, Box<dyn Error>> {
         let (upper, work) = (self.bundle.join("upper"), self.bundle.join("work"));
         let root = self.bundle.join("rootfs");
-        let begun = Instant::now();
+        let started = Instant::now();
         fs::create_dir(&upper)?;
         fs::create_dir(&work)?;
         let lowers: Vec<String> = self.lowers.iter().map(|l| l.display().to_string()).collect();
@@ -104,19 +104,19 @@ impl Peer {
             MountFlags::empty(),
             options.as_c_str(),
         )?;
-        let mounted = Mounted(&root);
-        match way {
-            Way::Steps => self.steps()?,
-            Way::Once => self.runc(&["run", "--bundle", &self.bundle.display().to_string(), "c"])?,
+        let mounted = MountGuard(&root);
+        match mode {
+            RunMode::Steps => self.run_steps()?,
+            RunMode::Once => self.runc(&["run", "--bundle", &self.bundle.display().to_string(), "c"])?,
         }
         drop(mounted);
-        let took = begun.elapsed();
+        let took = started.elapsed();
         fs::remove_dir_all(&upper)?;
         fs::remove_dir_all(&work)?;
         Ok(took)
     }
 
-    fn steps(&self) -> Result<(), Box<dyn Error>> {
+    fn run_steps(&self) -> Result<(), Box<dyn Error>> {
         let pid_file = self.bundle.join("pid");
         let (bundle, file) = (self.bundle.display().to_string(), pid_file.display().to_string());
         self.runc(&["create", "--bundle", &bundle, "--pid-file", &file, "c"])?;
@@ -127,35 +127,35 @@ impl Peer {
         self.runc(&["delete", "c"])?;
         match code {
             Some(0) => Ok(()),
-            other => Err(format!("runc's container ended with {other:?}").into()),
+            other => Err(format!("runc's container exited with {other:?}").into()),
         }
     }
 
-    fn runc(&self, words: &[&str]) -> Result<(), Box<dyn Error>> {
+    fn runc(&self, args: &[&str]) -> Result<(), Box<dyn Error>> {
         let status = Command::new("runc")
             .arg("--root")
             .arg(&self.state)
-            .args(words)
+            .args(args)
             .stdin(Stdio::null())
             .stdout(Stdio::null())
             .status()?;
         if status.success() {
             Ok(())
         } else {
-            Err(format!("runc {}: {status}", words.join(" ")).into())
+            Err(format!("runc {}: {status}", args.join(" ")).into())
         }
     }
 }
 
-impl Drop for Mounted<'_> {
+impl Drop for MountGuard<'_> {
     fn drop(&mut self) {
-        // Refused only where it is gone already.
+        // Fails only if it is already unmounted.
         let _gone = unmount(self.0, UnmountFlags::DETACH);
     }
 }
 
-/// What our runtime makes of the process at last, as runc is told it.
-fn process_of(process: &FinalProcess) -> Value {
+/// Converts the final process to runc's `process` config.
+fn oci_process(process: &FinalProcess) -> Value {
     let names = |bits: u64| -> Vec<&'static str> {
         CapabilitySet::from_bits(bits)
             .iter()
@@ -183,11 +183,11 @@ fn process_of(process: &FinalProcess) -> Value {
     })
 }
 
-/// The profile as an engine resolves it for one container.
+/// Resolves the profile for one container and converts it to OCI format.
 fn seccomp(profile: &Profile, capabilities: u64) -> Result<Value, Box<dyn Error>> {
     let native = Arch::native().ok_or("no seccomp profile for this machine's architecture")?;
     let release = fs::read_to_string("/proc/sys/kernel/osrelease")?;
-    let kernel = KernelVersion::parse(&release).ok_or("a kernel release without a version")?;
+    let kernel = KernelVersion::parse(&release).ok_or("cannot parse the kernel release")?;
     let capabilities = CapabilitySet::from_bits(capabilities);
     let rules: Vec<Value> = profile
         .rules_for(capabilities, native, kernel)

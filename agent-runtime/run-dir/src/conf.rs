@@ -1,6 +1,6 @@
-//! What the shim is told about its container, in `shim.conf`.
+//! The shim's configuration file, `shim.conf`.
 //!
-//! The daemon writes it before the shim starts; the shim reads it once and never changes it.
+//! The daemon writes it before starting the shim. The shim reads it once and never modifies it.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -9,33 +9,33 @@ use crate::RecordError;
 use crate::layout::SHIM_CONF;
 use crate::record::{Reader, Writer};
 
-/// The shim's settings.
+/// Configuration of one shim.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ShimConf {
-    /// The container's id.
+    /// Container ID.
     pub id: String,
-    /// The mark of the daemon's data directory.
+    /// Tag that identifies the daemon's data directory.
     pub tag: String,
-    /// Where the log files go; exists.
+    /// Directory for the log files. Must exist.
     pub log_dir: PathBuf,
-    /// Bytes of one log file before it is rotated.
+    /// Size in bytes at which a log file is rotated.
     pub log_max_size: u64,
-    /// Log files kept, the current one included.
+    /// Number of log files to keep, including the current one.
     pub log_max_files: u32,
     /// Whether the container has a terminal.
     pub terminal: bool,
-    /// The columns and rows of it, where somebody said them.
+    /// Initial terminal size as (columns, rows), if specified.
     pub terminal_size: Option<(u16, u16)>,
-    /// Whether its standard input is a pipe that the shim keeps open. A terminal is open anyway.
+    /// Whether stdin is a pipe that the shim keeps open. A terminal stays open regardless.
     pub stdin: bool,
-    /// A directory of the container in some cgroup hierarchy: who is in it belongs to the container.
+    /// The container's cgroup directory in any one hierarchy, used to list its processes.
     pub cgroup: PathBuf,
-    /// The file with a line `oom_kill N`, in the memory hierarchy; none without that controller.
+    /// The memory cgroup file that contains an `oom_kill N` line. `None` without the memory controller.
     pub oom_file: Option<PathBuf>,
 }
 
 impl ShimConf {
-    /// Writes it into a run directory.
+    /// Writes `shim.conf` to the given run directory.
     pub fn write(&self, directory: &Path) -> io::Result<()> {
         Writer::new()
             .field("id", &self.id)
@@ -44,15 +44,15 @@ impl ShimConf {
             .field("log-max-size", self.log_max_size)
             .field("log-max-files", self.log_max_files)
             .field("terminal", self.terminal)
-            .maybe("terminal-columns", self.terminal_size.map(|size| size.0))
-            .maybe("terminal-rows", self.terminal_size.map(|size| size.1))
+            .optional("terminal-columns", self.terminal_size.map(|size| size.0))
+            .optional("terminal-rows", self.terminal_size.map(|size| size.1))
             .field("stdin", self.stdin)
             .field("cgroup", self.cgroup.display())
-            .maybe("oom-file", self.oom_file.as_ref().map(|p| p.display()))
+            .optional("oom-file", self.oom_file.as_ref().map(|p| p.display()))
             .write(&directory.join(SHIM_CONF))
     }
 
-    /// Reads it from a run directory.
+    /// Reads `shim.conf` from the given run directory.
     pub fn read(directory: &Path) -> Result<Self, RecordError> {
         let reader = Reader::open(&directory.join(SHIM_CONF))?;
         Ok(Self {
@@ -63,11 +63,11 @@ impl ShimConf {
             log_max_files: reader.get("log-max-files")?,
             terminal: reader.get("terminal")?,
             terminal_size: reader
-                .maybe("terminal-columns")?
-                .zip(reader.maybe("terminal-rows")?),
-            stdin: reader.maybe("stdin")?.unwrap_or_default(),
+                .optional("terminal-columns")?
+                .zip(reader.optional("terminal-rows")?),
+            stdin: reader.optional("stdin")?.unwrap_or_default(),
             cgroup: reader.get("cgroup")?,
-            oom_file: reader.maybe("oom-file")?,
+            oom_file: reader.optional("oom-file")?,
         })
     }
 }

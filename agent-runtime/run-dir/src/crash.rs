@@ -1,18 +1,18 @@
-//! Named points at which a test build ends itself by SIGKILL.
+//! Crash points: named places at which a test build kills itself with SIGKILL.
 //!
-//! A test writes the name of one point into `<run>/crash` and watches what the next daemon makes of the remains.
-//! The file is taken away by whoever dies of it, so that a point strikes once. [`POINTS`] is the table that the
-//! test goes through; without the feature `crash-points` no point strikes.
+//! A test writes the name of a point to `<run>/crash` and checks how the next daemon recovers. The crashing
+//! process removes the file, so each point triggers once. The test iterates over [`POINTS`]. Without the
+//! `crash-points` feature, no point triggers.
 
 use std::path::Path;
 
-/// Is this a build with crash points?
+/// Whether this build has crash points.
 pub const ENABLED: bool = cfg!(feature = "crash-points");
 
-/// The file below the daemon's run directory that names the point.
+/// Name of the file, in the daemon's run directory, that selects the crash point.
 pub const FILE: &str = "crash";
 
-/// Every point, in the order in which a container's life meets them.
+/// All crash points, in container lifecycle order.
 pub const POINTS: &[&str] = &[
     "shoald.create.1-locked",
     "shoald.create.2-snapshot-prepared",
@@ -59,14 +59,14 @@ pub const POINTS: &[&str] = &[
     "shoald.remove.5-directory-gone",
 ];
 
-/// Ends this process if `<run>/crash` names this point.
+/// Kills this process if `<run>/crash` names `point`, which must be in [`POINTS`].
 pub fn reached(run: &Path, point: &str) {
-    assert!(!ENABLED || POINTS.contains(&point), "{point} is not in the table");
-    strike(run, point);
+    assert!(!ENABLED || POINTS.contains(&point), "unknown crash point {point}");
+    trigger(run, point);
 }
 
-/// The same for a point of another table.
-pub fn strike(run: &Path, point: &str) {
+/// Like [`reached`], for points that are not listed in [`POINTS`].
+pub fn trigger(run: &Path, point: &str) {
     if !ENABLED {
         return;
     }
@@ -78,15 +78,15 @@ pub fn strike(run: &Path, point: &str) {
     }
 }
 
-/// The point that this process is to die of, for one that will lose sight of the file: `shoal-spawn`, whose init
-/// changes its root.
+/// A crash point that was read in advance. Used by `shoal-spawn`, whose init process cannot see the file
+/// after changing its root.
 #[derive(Debug, Clone, Default)]
-pub struct Armed {
+pub struct ArmedCrashPoint {
     point: Option<String>,
 }
 
-impl Armed {
-    /// Takes the file if it names a point with one of these prefixes.
+impl ArmedCrashPoint {
+    /// Consumes the crash file if it names a point with one of `prefixes`.
     pub fn take(run: &Path, prefixes: &[&str]) -> Self {
         if !ENABLED {
             return Self::default();
@@ -101,9 +101,9 @@ impl Armed {
         Self { point }
     }
 
-    /// Ends this process if this is its point.
+    /// Kills this process if `point` is the armed point.
     pub fn reached(&self, point: &str) {
-        assert!(!ENABLED || POINTS.contains(&point), "{point} is not in the table");
+        assert!(!ENABLED || POINTS.contains(&point), "unknown crash point {point}");
         if self.point.as_deref() == Some(point) {
             die();
         }
@@ -111,7 +111,7 @@ impl Armed {
 }
 
 fn die() {
-    // A first process of a pid namespace does not die of its own SIGKILL; it does of an abort.
+    // PID 1 of a PID namespace ignores its own SIGKILL, so fall back to aborting.
     let _unkillable = rustix::process::kill_process(rustix::process::getpid(), rustix::process::Signal::KILL);
     std::process::abort();
 }

@@ -1,6 +1,7 @@
-//! How a container ended, in the file `exit`: written once, by the shim, or by the daemon for a shim that is gone.
+//! The `exit` file, which records how a container exited.
 //!
-//! Everybody else only reads it; once it is there the container has ended.
+//! It is written once: by the shim, or by the daemon if the shim has died. Its presence means that the
+//! container has exited.
 
 use std::fmt;
 use std::io;
@@ -10,34 +11,34 @@ use std::str::FromStr;
 use crate::RecordError;
 use crate::record::{self, Reader, Writer};
 
-/// Messages are cut here: an exit record is read whole by everyone who lists containers.
+/// Maximum message length in characters. Bounded because listing containers reads every exit record in full.
 const MAX_MESSAGE: usize = 4096;
 
-/// How a container ended.
+/// The exit status of a container.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ExitRecord {
-    /// The exit code, 128 plus the signal's number where a signal ended it.
+    /// Exit code, or 128 plus the signal number if the process was killed by a signal.
     pub code: i32,
-    /// The signal.
+    /// The terminating signal, if any.
     pub signal: Option<i32>,
-    /// How many of its processes the kernel killed for want of memory.
+    /// Number of the container's processes that the OOM killer killed.
     pub oom_kills: u64,
-    /// Why there is an end.
+    /// Cause of the exit.
     pub reason: ExitReason,
-    /// What the user needs to know, for [`ExitReason::NeverStarted`].
+    /// Error message for the user, set for [`ExitReason::NeverStarted`].
     pub message: String,
-    /// Nanoseconds since 1970.
+    /// Exit time in nanoseconds since the Unix epoch.
     pub at_ns: u64,
 }
 
-/// Why a container ended.
+/// The cause of a container's exit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ExitReason {
-    /// Its first process ended.
+    /// The init process exited.
     Exited,
-    /// Its shim was killed, and it with the shim.
+    /// The shim was killed, which also killed the container.
     ShimLost,
-    /// Its program could not be started.
+    /// The container's program could not be started.
     NeverStarted,
 }
 
@@ -70,12 +71,12 @@ impl FromStr for ExitReason {
 }
 
 impl ExitRecord {
-    /// Writes it to `exit` (or `ending`) of a run directory; a reader sees all of it or none.
+    /// Atomically writes the record to `file`, which is `exit` or `ending` in a run directory.
     pub fn write(&self, file: &Path) -> io::Result<()> {
         let message: String = self.message.chars().take(MAX_MESSAGE).collect();
         Writer::new()
             .field("code", self.code)
-            .maybe("signal", self.signal)
+            .optional("signal", self.signal)
             .field("oom-kills", self.oom_kills)
             .field("reason", self.reason)
             .field("message", message)
@@ -83,12 +84,12 @@ impl ExitRecord {
             .write(file)
     }
 
-    /// Takes the room that writing one to this file will need.
+    /// Reserves disk space for a later write to `file`.
     pub fn reserve(file: &Path) -> io::Result<()> {
         record::reserve(file)
     }
 
-    /// Reads it; `None` while there is none.
+    /// Reads the record. Returns `None` if the file does not exist.
     pub fn read(file: &Path) -> Result<Option<Self>, RecordError> {
         let reader = match Reader::open(file) {
             Err(error) if error.is_missing() => return Ok(None),
@@ -96,7 +97,7 @@ impl ExitRecord {
         };
         Ok(Some(Self {
             code: reader.get("code")?,
-            signal: reader.maybe("signal")?,
+            signal: reader.optional("signal")?,
             oom_kills: reader.get("oom-kills")?,
             reason: reader.get("reason")?,
             message: reader.get("message")?,
@@ -110,7 +111,7 @@ mod tests {
     use super::{ExitReason, ExitRecord};
 
     #[test]
-    fn reads_what_it_wrote() {
+    fn round_trips() {
         let directory = tempfile::tempdir().unwrap();
         let file = directory.path().join("exit");
         assert_eq!(ExitRecord::read(&file).unwrap(), None);

@@ -1,8 +1,8 @@
 //! The run directory of a container: the versioned protocol between `shoald`, `shoal-shim` and `shoal-spawn`.
 //!
-//! Everything that must outlive the daemon is here: the layout of the directory, the messages on the shim's socket,
-//! the exit record, and what `shoal-spawn` is asked to do. An old shim and a new daemon meet through this crate
-//! only, so every format starts with its version.
+//! Defines everything that must outlive the daemon: the directory layout, the messages on the shim's socket,
+//! the exit record and the requests to `shoal-spawn`. A new daemon must work with shims of an older version,
+//! so every format starts with a version number.
 
 pub mod conf;
 pub mod crash;
@@ -20,5 +20,5 @@ pub mod request;
 
 pub use record::RecordError;
 
-/// The version of the run directory; the messages on its socket have [`message::PROTOCOL`].
+/// Version of the run directory format. Socket messages are versioned by [`message::PROTOCOL`].
 pub const VERSION: u32 = 1;

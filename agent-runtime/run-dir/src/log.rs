@@ -1,14 +1,15 @@
-//! The log of a container: Docker's json-file, one JSON object a line, rotated by size.
+//! Container logs in Docker's json-file format: one JSON object per line, rotated by size.
 //!
-//! `<logs>/<id>/<id>-json.log` is written, `.1` is the one before it, and so on. A line that its program has not
-//! ended yet, or that is longer than [`PARTIAL`], is written in parts: only the last part's text ends in a newline.
+//! The current file is `<logs>/<id>/<id>-json.log`, the previous one has the suffix `.1`, and so on. A line
+//! that is incomplete or longer than [`MAX_RECORD_TEXT`] is split into several records, of which only the
+//! last ends in a newline.
 
 use std::path::{Path, PathBuf};
 
-/// Text of one record; a longer line is split, as Docker does at the same size.
-pub const PARTIAL: usize = 16 * 1024;
+/// Maximum bytes of text in one record. Docker splits lines at the same size.
+pub const MAX_RECORD_TEXT: usize = 16 * 1024;
 
-/// Where the text came from.
+/// The output stream of a log record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Stream {
     /// Standard output, or the terminal.
@@ -18,7 +19,7 @@ pub enum Stream {
 }
 
 impl Stream {
-    /// As in the record.
+    /// Returns the name used in log records.
     pub fn name(self) -> &'static str {
         match self {
             Self::Stdout => "stdout",
@@ -27,7 +28,7 @@ impl Stream {
     }
 }
 
-/// The file of a container's log: generation 0 is written, higher ones are older.
+/// Returns the path of a log file. Generation 0 is the current file; higher generations are older.
 pub fn file(log_dir: &Path, id: &str, generation: u32) -> PathBuf {
     match generation {
         0 => log_dir.join(format!("{id}-json.log")),
@@ -35,22 +36,22 @@ pub fn file(log_dir: &Path, id: &str, generation: u32) -> PathBuf {
     }
 }
 
-/// What every record begins with.
-const START: &[u8] = b"{\"log\":\"";
+/// The prefix of every record.
+const RECORD_PREFIX: &[u8] = b"{\"log\":\"";
 
-/// A newline in a record.
+/// A JSON-escaped newline.
 const NEWLINE: &[u8] = b"\\n";
 
-/// What every record of one stream and one time ends with. A program may write millions of lines in a second, and many
-/// of them are read at once.
+/// The encoded suffix shared by all records with the same stream and timestamp. It is computed once per read
+/// because a program may write millions of lines per second.
 #[derive(Debug)]
-pub struct RecordEnd {
-    /// After a newline, which is escaped.
-    of_line: Vec<u8>,
+pub struct RecordSuffix {
+    /// The suffix, preceded by an escaped newline.
+    with_newline: Vec<u8>,
 }
 
-impl RecordEnd {
-    /// Of what was read at this time, in nanoseconds since 1970.
+impl RecordSuffix {
+    /// Creates the suffix for output read at `at_ns`, in nanoseconds since the Unix epoch.
     pub fn new(stream: Stream, at_ns: u64) -> Self {
         let mut end = NEWLINE.to_vec();
         end.extend_from_slice(b"\",\"stream\":\"");
@@ -58,39 +59,40 @@ impl RecordEnd {
         end.extend_from_slice(b"\",\"time\":\"");
         append_time(&mut end, at_ns);
         end.extend_from_slice(b"\"}\n");
-        Self { of_line: end }
+        Self { with_newline: end }
     }
 }
 
-/// Appends the lines that `bytes` begin with, a record each; returns how many bytes and lines those are. It stops before a
-/// line that has no end yet or is longer than [`PARTIAL`].
-pub fn append_lines(out: &mut Vec<u8>, bytes: &[u8], end: &RecordEnd) -> (usize, u64) {
-    let (mut taken, mut lines) = (0, 0);
-    while let Some((length, is_plain)) = first_line(&bytes[taken..]) {
-        let text = &bytes[taken..taken + length];
+/// Appends one record for each complete line at the start of `bytes`. Returns the number of bytes and of
+/// lines consumed. Stops at a line that is incomplete or longer than [`MAX_RECORD_TEXT`].
+pub fn append_lines(out: &mut Vec<u8>, bytes: &[u8], suffix: &RecordSuffix) -> (usize, u64) {
+    let (mut consumed, mut lines) = (0, 0);
+    while let Some((length, is_plain)) = first_line(&bytes[consumed..]) {
+        let text = &bytes[consumed..consumed + length];
         if is_plain {
-            out.extend_from_slice(START);
+            out.extend_from_slice(RECORD_PREFIX);
             out.extend_from_slice(&text[..length - 1]);
-            out.extend_from_slice(&end.of_line);
+            out.extend_from_slice(&suffix.with_newline);
         } else {
-            append_record(out, text, end);
+            append_record(out, text, suffix);
         }
-        taken += length;
+        consumed += length;
         lines += 1;
     }
-    (taken, lines)
+    (consumed, lines)
 }
 
-/// The length of the first line with its newline, and whether its text is in a record as it is: printable ASCII without
-/// quotes and backslashes. An index, since iterators cost several times as much in programs that are not optimised.
+/// Returns the length of the first line including its newline, and whether it needs no escaping (printable
+/// ASCII without quotes or backslashes). Uses an index because iterators are several times slower in
+/// unoptimised builds.
 fn first_line(bytes: &[u8]) -> Option<(usize, bool)> {
-    let (mut place, mut is_plain) = (0, true);
-    let end = bytes.len().min(PARTIAL);
-    while place < end {
-        let byte = bytes[place];
-        place += 1;
+    let (mut index, mut is_plain) = (0, true);
+    let end = bytes.len().min(MAX_RECORD_TEXT);
+    while index < end {
+        let byte = bytes[index];
+        index += 1;
         if byte == b'\n' {
-            return Some((place, is_plain));
+            return Some((index, is_plain));
         }
         if byte < 0x20 || byte == b'"' || byte == b'\\' || byte >= 0x80 {
             is_plain = false;
@@ -100,26 +102,26 @@ fn first_line(bytes: &[u8]) -> Option<(usize, bool)> {
 }
 
 /// Appends one record to `out`. Bytes that are not UTF-8 become U+FFFD.
-pub fn append_record(out: &mut Vec<u8>, text: &[u8], end: &RecordEnd) {
-    out.extend_from_slice(START);
+pub fn append_record(out: &mut Vec<u8>, text: &[u8], suffix: &RecordSuffix) {
+    out.extend_from_slice(RECORD_PREFIX);
     for chunk in text.utf8_chunks() {
         escape(out, chunk.valid());
         if !chunk.invalid().is_empty() {
             out.extend_from_slice("\u{fffd}".as_bytes());
         }
     }
-    out.extend_from_slice(&end.of_line[NEWLINE.len()..]);
+    out.extend_from_slice(&suffix.with_newline[NEWLINE.len()..]);
 }
 
 fn escape(out: &mut Vec<u8>, text: &str) {
     const HEX: &[u8; 16] = b"0123456789abcdef";
     let mut rest = text.as_bytes();
-    while let Some(place) = rest
+    while let Some(index) = rest
         .iter()
         .position(|byte| matches!(byte, b'"' | b'\\' | 0..0x20))
     {
-        out.extend_from_slice(&rest[..place]);
-        match rest[place] {
+        out.extend_from_slice(&rest[..index]);
+        match rest[index] {
             b'"' => out.extend_from_slice(b"\\\""),
             b'\\' => out.extend_from_slice(b"\\\\"),
             b'\n' => out.extend_from_slice(b"\\n"),
@@ -131,16 +133,17 @@ fn escape(out: &mut Vec<u8>, text: &str) {
                 out.push(HEX[usize::from(byte & 15)]);
             }
         }
-        rest = &rest[place + 1..];
+        rest = &rest[index + 1..];
     }
     out.extend_from_slice(rest);
 }
 
-/// RFC 3339 with nanoseconds, in UTC: Go's `RFC3339Nano` with all nine digits, so that records sort as text.
+/// Appends an RFC 3339 UTC timestamp. Like Go's `RFC3339Nano`, but always with nine digits so that timestamps
+/// sort as text.
 pub fn append_time(out: &mut Vec<u8>, at_ns: u64) {
     let seconds = at_ns / 1_000_000_000;
     let (days, second) = (seconds / 86_400, seconds % 86_400);
-    let (year, month, day) = civil(days);
+    let (year, month, day) = civil_from_days(days);
     let text = format!(
         "{year:04}-{month:02}-{day:02}T{:02}:{:02}:{:02}.{:09}Z",
         second / 3600,
@@ -151,8 +154,9 @@ pub fn append_time(out: &mut Vec<u8>, at_ns: u64) {
     out.extend_from_slice(text.as_bytes());
 }
 
-/// Days since 1970 as a date (H. Hinnant, "chrono-compatible low-level date algorithms").
-fn civil(days: u64) -> (u64, u64, u64) {
+/// Converts days since the Unix epoch to (year, month, day). See H. Hinnant, "chrono-compatible low-level
+/// date algorithms".
+fn civil_from_days(days: u64) -> (u64, u64, u64) {
     let z = days + 719_468;
     let era = z / 146_097;
     let day_of_era = z % 146_097;
@@ -166,15 +170,15 @@ fn civil(days: u64) -> (u64, u64, u64) {
 
 #[cfg(test)]
 mod tests {
-    use super::{PARTIAL, RecordEnd, Stream, append_lines, append_record, append_time};
+    use super::{MAX_RECORD_TEXT, RecordSuffix, Stream, append_lines, append_record, append_time};
 
     #[test]
-    fn records_are_dockers() {
+    fn records_match_docker_format() {
         let mut out = Vec::new();
         append_record(
             &mut out,
             b"a\"\\\t\x01\xffz\n",
-            &RecordEnd::new(Stream::Stderr, 1_700_000_000_000_000_001),
+            &RecordSuffix::new(Stream::Stderr, 1_700_000_000_000_000_001),
         );
         let expected = "{\"log\":\"a\\\"\\\\\\t\\u0001\u{fffd}z\\n\",\"stream\":\"stderr\",\
                         \"time\":\"2023-11-14T22:13:20.000000001Z\"}\n";
@@ -182,9 +186,9 @@ mod tests {
     }
 
     #[test]
-    fn whole_lines_become_the_records_that_each_alone_would() {
-        let end = RecordEnd::new(Stream::Stdout, 7);
-        let long = "x".repeat(PARTIAL);
+    fn append_lines_matches_append_record() {
+        let end = RecordSuffix::new(Stream::Stdout, 7);
+        let long = "x".repeat(MAX_RECORD_TEXT);
         let longest = format!("{}\n", &long[1..]);
         for (text, lines) in [
             ("", &[][..]),
@@ -204,14 +208,14 @@ mod tests {
             for line in lines {
                 append_record(&mut expected, line.as_bytes(), &end);
             }
-            let taken = append_lines(&mut found, text.as_bytes(), &end);
-            assert_eq!(taken, (lines.concat().len(), lines.len() as u64));
+            let consumed = append_lines(&mut found, text.as_bytes(), &end);
+            assert_eq!(consumed, (lines.concat().len(), lines.len() as u64));
             assert_eq!(String::from_utf8(found), String::from_utf8(expected));
         }
     }
 
     #[test]
-    fn dates_of_leap_years() {
+    fn formats_leap_year_dates() {
         for (seconds, expected) in [
             (0_u64, "1970-01-01"),
             (951_782_400, "2000-02-29"),

@@ -1,137 +1,139 @@
-//! Messages on the shim's socket: `SOCK_SEQPACKET`, one message a packet, descriptors beside it.
+//! Messages on the shim's `SOCK_SEQPACKET` socket: one per packet, with file descriptors as ancillary data.
 //!
-//! A client opens with [`Request::Hello`] and what it speaks; the shim answers with what both will use. A
-//! connection carries one exec at most; closing it ends that exec. Signals to the container's first process do not
-//! come through here: the daemon sends them by pidfd, so that a shim that hangs cannot keep a container alive. Who is
-//! attached to the first process's streams needs no connection: its pipes say when it is gone.
+//! A client first sends [`Request::Hello`] with its supported versions, and the shim replies with the version
+//! to use. A connection carries at most one exec; closing it kills that exec. The daemon signals the init
+//! process directly through a pidfd, so a hung shim cannot keep a container alive. An attached client needs
+//! no open connection: the shim detects its departure on the pipes.
 
-/// The version of these messages; 2 added [`Request::Attach`] and [`Request::CloseStdin`].
+/// Current protocol version. Version 2 added [`Request::Attach`] and [`Request::CloseStdin`].
 pub const PROTOCOL: u32 = 2;
 
-/// The oldest version that a client still speaks: shims live on when a newer daemon comes.
+/// Oldest supported protocol version. Shims keep running across daemon upgrades.
 pub const OLDEST_PROTOCOL: u32 = 1;
 
-/// The longest message: an error text is cut long before, everything else is a few words.
+/// Maximum message size in bytes. Error texts are truncated well below it and all other messages are tiny.
 pub const MAX_MESSAGE: usize = 8 * 1024;
 
-/// The most descriptors in one message: `shoal-spawn`, the request, three streams.
+/// Maximum number of descriptors in a request: `shoal-spawn`, the exec request and three streams.
 pub const MAX_DESCRIPTORS: usize = 5;
 
-/// The most files of a log that are handed to a client: what a terminal can show of more is nobody's wish.
+/// Maximum number of log files passed to an attaching client. Replaying more to a terminal is not useful.
 pub const MAX_LOG_FILES: usize = 8;
 
-/// What a client asks.
+/// A request from a client to the shim.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Request {
-    /// First message of a connection: the versions that the client speaks.
+    /// Announces the client's supported versions. Must be the first message on a connection.
     Hello {
-        /// Lowest.
+        /// Oldest supported version.
         min: u32,
-        /// Highest.
+        /// Newest supported version.
         max: u32,
     },
-    /// Make the container, its program not started. With it: `shoal-spawn`.
+    /// Creates the container without starting its program. Descriptors: the `shoal-spawn` executable.
     Create,
-    /// Start the program.
+    /// Starts the container's program.
     Start,
-    /// Start a further process. With it: `shoal-spawn`, an [`crate::request::ExecRequest`] as JSON, and stdin,
-    /// stdout, stderr, or for a terminal the socket that its master is to be sent to.
+    /// Starts an additional process. Descriptors: the `shoal-spawn` executable, an
+    /// [`crate::request::ExecRequest`] as JSON, and then either stdin, stdout and stderr, or the socket that
+    /// receives the terminal master.
     Exec,
-    /// Send a signal to this connection's exec.
+    /// Sends a signal to this connection's exec.
     ExecSignal {
-        /// Its number.
+        /// Signal number.
         signal: i32,
     },
-    /// Follow what the container's first process writes from here on. With it: the pipes that its standard output
-    /// (or terminal) and its standard error are to be copied to. A copy that is not read holds the container up.
+    /// Attaches to the output of the init process. Descriptors: the pipes that receive copies of stdout (or
+    /// the terminal) and stderr. A pipe that is not read blocks the container's output.
     Attach {
-        /// Whether what it wrote before is asked for too.
+        /// Whether to replay earlier output too.
         replay: bool,
     },
-    /// Let the container's first process see the end of its standard input, once nobody else holds it open.
+    /// Closes the shim's end of the container's stdin. The process sees EOF once all clients have closed
+    /// theirs.
     CloseStdin,
 }
 
-/// What the shim answers.
+/// A reply from the shim.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Reply {
-    /// The version that both speak.
+    /// Completes the version negotiation.
     Hello {
-        /// The version.
+        /// The version to use.
         version: u32,
     },
-    /// The container is made.
+    /// The container has been created.
     Created {
-        /// Its first process.
+        /// PID of the init process.
         pid: u32,
     },
-    /// The program runs.
+    /// The program is running.
     Started {
-        /// Its process.
+        /// PID of the init process.
         pid: u32,
-        /// Since when, in nanoseconds since 1970.
+        /// Start time in nanoseconds since the Unix epoch.
         at_ns: u64,
     },
-    /// The exec runs.
+    /// The exec is running.
     ExecStarted {
-        /// Its process.
+        /// PID of the exec process.
         pid: u32,
     },
-    /// The exec has ended.
+    /// The exec has exited.
     ExecEnded {
-        /// Its exit code, 128 plus the signal's number where a signal ended it.
+        /// Exit code, or 128 plus the signal number if the process was killed by a signal.
         code: i32,
     },
-    /// Done.
+    /// The request succeeded.
     Done,
-    /// The client is attached. With it: where its input goes, if there is such a place, and then the files of the
-    /// log, the oldest first, if they were asked for; what follows them is in the pipes.
+    /// The client is attached. Descriptors: the container's input, if it has one, and then the log files,
+    /// oldest first, if replay was requested. Later output arrives on the pipes.
     Attached {
-        /// Whether there is somewhere to write to, or a terminal to be resized.
+        /// The kind of input descriptor.
         input: Input,
-        /// Bytes of the last of the files that belong to what was before.
+        /// Number of bytes of the newest log file that precede the output on the pipes.
         log_size: u64,
     },
-    /// It could not be done.
+    /// The request failed.
     Failed {
-        /// What kind of failure.
+        /// Category of the failure.
         kind: FailureKind,
-        /// What the program's exit code would be (126, 127), or an error number.
+        /// The equivalent exit code (126, 127), or an errno.
         code: i32,
-        /// What the user needs to know.
+        /// Error message for the user.
         message: String,
     },
 }
 
-/// What a client that attaches is given for its input.
+/// The kind of input descriptor that an attaching client receives.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Input {
-    /// Nothing: the container has no standard input, or it was closed.
+    /// No descriptor: the container has no stdin, or it was closed.
     None,
-    /// The writing end of the pipe that it reads from.
+    /// The write end of the container's stdin pipe.
     Pipe,
-    /// The master of its terminal.
+    /// The master of the container's terminal.
     Terminal,
 }
 
-/// What kind of failure.
+/// The category of a failure.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FailureKind {
-    /// The command cannot be run; `code` is what a shell would exit with.
+    /// The command cannot be executed. `code` is the exit code that a shell would use.
     Command,
-    /// The runtime could not do it.
+    /// A runtime error.
     Runtime,
-    /// Not in this state, or not understood.
+    /// The request is malformed or invalid in the current state.
     State,
 }
 
-/// A message was not understood.
+/// The error for a message that cannot be decoded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("malformed message on the shim's socket")]
 pub struct Malformed;
 
 impl Request {
-    /// As bytes.
+    /// Encodes the request as one packet.
     pub fn encode(&self) -> Vec<u8> {
         match self {
             Self::Hello { min, max } => packet(1, &[&min.to_le_bytes(), &max.to_le_bytes()]),
@@ -144,9 +146,9 @@ impl Request {
         }
     }
 
-    /// From bytes.
+    /// Decodes a request from one packet.
     pub fn decode(bytes: &[u8]) -> Result<Self, Malformed> {
-        let (kind, mut fields) = open(bytes)?;
+        let (kind, mut fields) = split_packet(bytes)?;
         let message = match kind {
             1 => Self::Hello {
                 min: fields.u32()?,
@@ -169,7 +171,7 @@ impl Request {
 }
 
 impl Reply {
-    /// As bytes.
+    /// Encodes the reply as one packet.
     pub fn encode(&self) -> Vec<u8> {
         match self {
             Self::Hello { version } => packet(1, &[&version.to_le_bytes()]),
@@ -208,9 +210,9 @@ impl Reply {
         }
     }
 
-    /// From bytes.
+    /// Decodes a reply from one packet.
     pub fn decode(bytes: &[u8]) -> Result<Self, Malformed> {
-        let (kind, mut fields) = open(bytes)?;
+        let (kind, mut fields) = split_packet(bytes)?;
         let message = match kind {
             1 => Self::Hello {
                 version: fields.u32()?,
@@ -258,12 +260,12 @@ fn packet(kind: u8, fields: &[&[u8]]) -> Vec<u8> {
     bytes
 }
 
-fn open(bytes: &[u8]) -> Result<(u8, Fields<'_>), Malformed> {
+fn split_packet(bytes: &[u8]) -> Result<(u8, Fields<'_>), Malformed> {
     let (kind, rest) = bytes.split_first().ok_or(Malformed)?;
     Ok((*kind, Fields(rest)))
 }
 
-/// Later versions append fields: what is left over is not an error.
+/// A cursor over a packet's fields. Trailing bytes are allowed because later versions may append fields.
 struct Fields<'a>(&'a [u8]);
 
 impl Fields<'_> {
@@ -295,7 +297,7 @@ mod tests {
     use super::{FailureKind, Input, Reply, Request};
 
     #[test]
-    fn every_message_survives_the_wire() {
+    fn messages_round_trip() {
         for request in [
             Request::Hello { min: 1, max: 7 },
             Request::Create,

@@ -1,7 +1,6 @@
-//! A process by pid and start time, so that a reused pid is never taken for it.
+//! Identifies a process by PID and start time, so that a reused PID is not mistaken for it.
 //!
-//! Start times are clock ticks since the machine came up, unique together with the pid; the boot id tells apart a
-//! run directory that outlived a reboot.
+//! The start time is in clock ticks since boot. The boot ID detects a run directory that survived a reboot.
 
 use std::fs;
 use std::io;
@@ -10,10 +9,10 @@ use std::path::Path;
 use crate::RecordError;
 use crate::record::{Reader, Writer};
 
-/// A process as it was when somebody wrote it down.
+/// The identity of a process.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PidRecord {
-    /// The pid in the host's namespace.
+    /// PID in the host's namespace.
     pub pid: u32,
     /// Field 22 of `/proc/<pid>/stat`.
     pub start_time: u64,
@@ -22,8 +21,8 @@ pub struct PidRecord {
 }
 
 impl PidRecord {
-    /// Describes a living process.
-    pub fn of(pid: u32) -> io::Result<Self> {
+    /// Returns the record of a running process.
+    pub fn for_pid(pid: u32) -> io::Result<Self> {
         Ok(Self {
             pid,
             start_time: start_time(pid)?,
@@ -31,13 +30,13 @@ impl PidRecord {
         })
     }
 
-    /// Whether a process of this pid is still the one that was written down (alive, or ended and not yet reaped).
+    /// Returns whether the PID still belongs to the recorded process, which may be a zombie.
     pub fn is_current(&self) -> bool {
         start_time(self.pid).is_ok_and(|now| now == self.start_time)
             && boot_id().is_ok_and(|now| now == self.boot_id)
     }
 
-    /// Writes it to a file.
+    /// Writes the record to `path`.
     pub fn write(&self, path: &Path) -> io::Result<()> {
         Writer::new()
             .field("pid", self.pid)
@@ -46,7 +45,7 @@ impl PidRecord {
             .write(path)
     }
 
-    /// Reads it; `None` if there is no such file.
+    /// Reads the record. Returns `None` if the file does not exist.
     pub fn read(path: &Path) -> Result<Option<Self>, RecordError> {
         let reader = match Reader::open(path) {
             Err(error) if error.is_missing() => return Ok(None),
@@ -60,9 +59,9 @@ impl PidRecord {
     }
 }
 
-/// Whether a process has ended. A zombie has as well: its parent only has not looked.
+/// Returns whether a process has exited. Zombies count as exited.
 pub fn has_ended(pid: u32) -> bool {
-    field(pid, 3).map_or(true, |state| matches!(state.as_str(), "Z" | "X"))
+    stat_field(pid, 3).map_or(true, |state| matches!(state.as_str(), "Z" | "X"))
 }
 
 /// Returns whether root started this process outside any container. Any user can choose a process's name and arguments.
@@ -73,22 +72,22 @@ pub fn is_host_root(pid: u32) -> bool {
         let line = status.lines().find_map(|line| line.strip_prefix(name));
         line.unwrap_or_default().split_whitespace()
     };
-    // The real user id comes first. A process has one id for each PID namespace that it is in.
+    // The first `Uid` value is the real UID. `NSpid` has one value per PID namespace that the process is in.
     values("Uid:").next() == Some("0") && values("NSpid:").count() <= 1
 }
 
 fn start_time(pid: u32) -> io::Result<u64> {
-    let ticks = field(pid, 22)?.parse();
+    let ticks = stat_field(pid, 22)?.parse();
     ticks.map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
 }
 
-/// A field of `/proc/<pid>/stat` that comes after the name, by its number in proc(5).
-fn field(pid: u32, number: usize) -> io::Result<String> {
+/// Returns a field of `/proc/<pid>/stat` by its number in proc(5). `number` must be at least 3.
+fn stat_field(pid: u32, number: usize) -> io::Result<String> {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat"))?;
-    // The name, in parentheses, may hold anything; the fields after it start with the third.
+    // The command name in parentheses may contain any character. Field 3 is the first one after it.
     let after_name = stat.rsplit_once(')').map_or("", |(_, rest)| rest);
-    let field = after_name.split_ascii_whitespace().nth(number - 3);
-    field
+    let stat_field = after_name.split_ascii_whitespace().nth(number - 3);
+    stat_field
         .map(str::to_owned)
         .ok_or_else(|| io::ErrorKind::InvalidData.into())
 }
@@ -105,7 +104,7 @@ mod tests {
     use std::process::Command;
 
     #[test]
-    fn a_process_that_nobody_has_waited_for_has_ended() {
+    fn zombie_counts_as_ended() {
         assert!(!has_ended(std::process::id()));
         let mut child = Command::new("cat")
             .stdin(std::process::Stdio::piped())
@@ -121,8 +120,8 @@ mod tests {
     }
 
     #[test]
-    fn another_start_time_is_another_process() {
-        let me = PidRecord::of(std::process::id()).unwrap();
+    fn different_start_time_or_boot_id_is_not_current() {
+        let me = PidRecord::for_pid(std::process::id()).unwrap();
         assert!(me.is_current());
         assert!(
             !PidRecord {

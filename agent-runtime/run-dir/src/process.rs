@@ -1,23 +1,23 @@
-//! The final process: what becomes of a container's first program, or of an exec, at the last moment.
+//! The final settings of a container's init process or of an exec.
 //!
-//! `libcontainer` builds the container as plain root; this is what `shoal-spawn` turns that into just before
-//! `execve`. Written by the daemon as JSON (`process.json`), read by `shoal-spawn`.
+//! `libcontainer` creates the process as root, and `shoal-spawn` applies these settings just before `execve`.
+//! The daemon writes them as JSON to `process.json`.
 
 use serde::{Deserialize, Serialize};
 
 /// The version of [`FinalProcess`] that this build writes and reads.
 pub const VERSION: u32 = 1;
 
-/// What a process in a container is, after everything was applied.
+/// The fully resolved settings of a process in a container.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FinalProcess {
     /// [`VERSION`].
     pub version: u32,
     /// The command line; `args[0]` is looked up in the `PATH` of `env`, inside the container.
     pub args: Vec<String>,
-    /// `NAME=value`, complete.
+    /// The complete environment, as `NAME=value`.
     pub env: Vec<String>,
-    /// Absolute; made (owned by root, as Docker does) if it does not exist.
+    /// Absolute working directory. Created if missing, owned by root as in Docker.
     pub cwd: String,
     /// User id.
     pub uid: u32,
@@ -27,7 +27,7 @@ pub struct FinalProcess {
     pub groups: Vec<u32>,
     /// File mode creation mask.
     pub umask: u32,
-    /// Resource limits; hard limits above what may be set are lowered to the inherited hard limit.
+    /// Resource limits. A hard limit that cannot be raised is clamped to the inherited one.
     pub rlimits: Vec<Rlimit>,
     /// Capability sets.
     pub capabilities: Capabilities,
@@ -39,14 +39,14 @@ pub struct FinalProcess {
     pub selinux: Option<String>,
     /// Written to `/proc/self/oom_score_adj`.
     pub oom_score_adj: i32,
-    /// Whether a process of ours is in its place, passes signals on to it, and reaps what it leaves.
+    /// Whether to run the program under a minimal init that forwards signals and reaps orphans.
     #[serde(default)]
     pub init: bool,
-    /// Whether it has a controlling terminal.
+    /// Whether the process has a controlling terminal.
     pub terminal: bool,
-    /// Whether the seccomp program in the container's `seccomp.bpf` is loaded.
+    /// Whether to load the container's `seccomp.bpf`.
     pub seccomp: bool,
-    /// The flags to load it with (`SECCOMP_FILTER_FLAG_*`).
+    /// `SECCOMP_FILTER_FLAG_*` flags for loading the filter.
     #[serde(default)]
     pub seccomp_flags: u32,
 }
@@ -56,23 +56,23 @@ pub struct FinalProcess {
 pub struct Rlimit {
     /// `RLIMIT_*`, the kernel's number.
     pub resource: u32,
-    /// The soft limit; `u64::MAX` is unlimited.
+    /// The soft limit; `u64::MAX_BYTES` is unlimited.
     pub soft: u64,
-    /// The hard limit; `u64::MAX` is unlimited.
+    /// The hard limit; `u64::MAX_BYTES` is unlimited.
     pub hard: u64,
 }
 
-/// The five capability sets, bit n for capability n.
+/// The five capability sets as bit masks: bit n is capability n.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Capabilities {
-    /// What may ever be gained.
+    /// Upper bound on the capabilities that can be gained.
     pub bounding: u64,
-    /// What the kernel checks.
+    /// Capabilities that the kernel checks.
     pub effective: u64,
-    /// What may be made effective.
+    /// Capabilities that can be made effective.
     pub permitted: u64,
-    /// What is kept over `execve` of a file with the same.
+    /// Capabilities preserved across `execve` of a file that has them as inheritable too.
     pub inheritable: u64,
-    /// What is kept over `execve` without privileges of the file.
+    /// Capabilities preserved across `execve` of an unprivileged file.
     pub ambient: u64,
 }

@@ -1,7 +1,7 @@
-//! Small files of `name=value` lines: what the shim reads and writes, without a JSON parser in it.
+//! Small files of `name=value` lines, so that the shim needs no JSON parser.
 //!
-//! Values are escaped so that a newline cannot forge a field. Written to a temporary name and renamed, so that a
-//! reader sees a whole record or none.
+//! Values are escaped so that a newline cannot forge a field. Writes are atomic: a temporary file is renamed
+//! into place.
 
 use std::fmt::Write as _;
 use std::fs;
@@ -9,52 +9,52 @@ use std::io::{self, Read, Write as _};
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
-/// A record's file is at most this long: the longest field is an error message, bounded at 4 KiB where it is made.
-const MAX_FILE: u64 = 64 * 1024;
+/// Maximum size of a record file. The longest field is an error message, which its writer limits to 4 KiB.
+const MAX_FILE_SIZE: u64 = 64 * 1024;
 
-/// A page: a memory file system gives out no less.
-const RESERVED: usize = 4096;
+/// Bytes reserved for a record: one page, the allocation unit of tmpfs.
+const RESERVED_SIZE: usize = 4096;
 
-/// A record could not be read.
+/// An error from reading a record.
 #[derive(Debug, thiserror::Error)]
 pub enum RecordError {
     /// The file could not be read.
     #[error("reading {path}")]
     Read {
-        /// Which file.
+        /// Path of the file.
         path: String,
-        /// Why.
+        /// The underlying error.
         #[source]
         source: io::Error,
     },
-    /// It says a version that this build does not know.
-    #[error("{path} is of version {version}, this build reads up to {known}: a newer shoal wrote it")]
+    /// The record has a newer version than this build supports.
+    #[error("{path} is of version {version}, this build reads up to {supported}: a newer shoal wrote it")]
     Version {
-        /// Which file.
+        /// Path of the file.
         path: String,
         /// The version found.
         version: u32,
-        /// The version that this build reads.
-        known: u32,
+        /// The newest version that this build supports.
+        supported: u32,
     },
-    /// A field is missing or is not what it should be.
+    /// A field is missing or malformed.
     #[error("{path}: field {field} is missing or malformed")]
     Field {
-        /// Which file.
+        /// Path of the file.
         path: String,
-        /// Which field.
+        /// Name of the field.
         field: &'static str,
     },
 }
 
 impl RecordError {
-    /// Whether the file simply is not there.
+    /// Returns whether the file does not exist.
     pub fn is_missing(&self) -> bool {
         matches!(self, Self::Read { source, .. } if source.kind() == io::ErrorKind::NotFound)
     }
 }
 
-/// Collects fields and writes them.
+/// A builder for a record.
 #[derive(Debug)]
 pub(crate) struct Writer(String);
 
@@ -70,17 +70,17 @@ impl Writer {
         self
     }
 
-    pub(crate) fn maybe(self, name: &str, value: Option<impl ToString>) -> Self {
+    pub(crate) fn optional(self, name: &str, value: Option<impl ToString>) -> Self {
         match value {
             Some(value) => self.field(name, value),
             None => self,
         }
     }
 
-    /// Writes the record; a reader sees all of it or none.
+    /// Writes the record atomically.
     pub(crate) fn write(self, path: &Path) -> io::Result<()> {
-        let temporary = staged(path);
-        // Not truncated before it is written: what `reserve` took would be given back first.
+        let temporary = temporary_path(path);
+        // Do not truncate on open: that would release the space that `reserve` allocated.
         let mut file = fs::File::options()
             .create(true)
             .write(true)
@@ -92,19 +92,19 @@ impl Writer {
     }
 }
 
-/// Takes the room that a later record of up to a page needs, so that it is written however full the run directory
-/// is by then.
+/// Reserves space for a later record of up to one page, so that it can be written even if the file system is
+/// full by then.
 pub(crate) fn reserve(path: &Path) -> io::Result<()> {
-    fs::write(staged(path), [0; RESERVED])
+    fs::write(temporary_path(path), [0; RESERVED_SIZE])
 }
 
-fn staged(path: &Path) -> PathBuf {
+fn temporary_path(path: &Path) -> PathBuf {
     let mut temporary = path.as_os_str().to_owned();
     temporary.push(".new");
     temporary.into()
 }
 
-/// The fields of a record.
+/// The parsed fields of a record.
 #[derive(Debug)]
 pub(crate) struct Reader {
     path: String,
@@ -116,7 +116,7 @@ impl Reader {
         let name = path.display().to_string();
         let mut text = String::new();
         fs::File::open(path)
-            .and_then(|file| file.take(MAX_FILE).read_to_string(&mut text))
+            .and_then(|file| file.take(MAX_FILE_SIZE).read_to_string(&mut text))
             .map_err(|source| RecordError::Read {
                 path: name.clone(),
                 source,
@@ -133,18 +133,18 @@ impl Reader {
             return Err(RecordError::Version {
                 path: reader.path,
                 version,
-                known: crate::VERSION,
+                supported: crate::VERSION,
             });
         }
         Ok(reader)
     }
 
-    pub(crate) fn maybe<T: FromStr>(&self, field: &'static str) -> Result<Option<T>, RecordError> {
+    pub(crate) fn optional<T: FromStr>(&self, field: &'static str) -> Result<Option<T>, RecordError> {
         match self.fields.iter().find(|(name, _)| name == field) {
             None => Ok(None),
             Some((_, value)) => match value.parse() {
                 Ok(value) => Ok(Some(value)),
-                Err(_unhelpful) => Err(RecordError::Field {
+                Err(_parse_error) => Err(RecordError::Field {
                     path: self.path.clone(),
                     field,
                 }),
@@ -153,7 +153,7 @@ impl Reader {
     }
 
     pub(crate) fn get<T: FromStr>(&self, field: &'static str) -> Result<T, RecordError> {
-        self.maybe(field)?.ok_or_else(|| RecordError::Field {
+        self.optional(field)?.ok_or_else(|| RecordError::Field {
             path: self.path.clone(),
             field,
         })
@@ -187,19 +187,19 @@ mod tests {
         let text = "a\\n\nb=c\\";
         Writer::new()
             .field("text", text)
-            .maybe("none", None::<u32>)
+            .optional("none", None::<u32>)
             .field("n", 7)
             .write(&path)
             .unwrap();
         let reader = Reader::open(&path).unwrap();
         assert_eq!(reader.get::<String>("text").unwrap(), text);
         assert_eq!(reader.get::<u32>("n").unwrap(), 7);
-        assert_eq!(reader.maybe::<u32>("none").unwrap(), None);
+        assert_eq!(reader.optional::<u32>("none").unwrap(), None);
         assert!(reader.get::<u32>("text").is_err());
     }
 
     #[test]
-    fn a_newer_version_is_named() {
+    fn error_names_unsupported_version() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("record");
         std::fs::write(&path, "version=99\n").unwrap();

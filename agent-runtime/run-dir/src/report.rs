@@ -1,36 +1,36 @@
-//! What `shoal-spawn` tells the shim, over a pipe that closes itself when the program runs.
+//! Status reports from `shoal-spawn` to the shim, one per line over a pipe.
 //!
-//! A line a record. The pipe's other ends are close-on-exec: end of file after `created` or `exec` means that
-//! `execve` succeeded or that nobody is left; a `failed` line before it says why not.
+//! The write ends are close-on-exec. EOF therefore means that `execve` succeeded or that all writers have
+//! exited. A failure is reported with a `failed` line before EOF.
 
 use crate::message::FailureKind;
 
-/// The longest line: a write of a pipe is atomic up to this many bytes (`PIPE_BUF`).
+/// Maximum line length: `PIPE_BUF`, up to which pipe writes are atomic.
 pub const MAX_LINE: usize = 4096;
 
-/// One line of the report.
+/// One report line.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Report {
-    /// The process exists: the container's first one, or an exec's.
+    /// The container's init process, or the exec process, has been created.
     Process {
-        /// In the host's pid namespace.
+        /// PID in the host's namespace.
         pid: u32,
     },
-    /// Everything is made; only `execve` is left.
+    /// Setup is complete; only `execve` remains.
     Ready,
-    /// It failed.
+    /// Setup or `execve` failed.
     Failed {
-        /// What kind of failure.
+        /// Category of the failure.
         kind: FailureKind,
-        /// What the program's exit code would be.
+        /// The equivalent exit code.
         code: i32,
-        /// What the user needs to know.
+        /// Error message for the user.
         message: String,
     },
 }
 
 impl Report {
-    /// As one line, its newline included.
+    /// Encodes the report as one line, including the newline.
     pub fn encode(&self) -> String {
         match self {
             Self::Process { pid } => format!("process {pid}\n"),
@@ -52,10 +52,10 @@ impl Report {
         }
     }
 
-    /// From one line without its newline.
+    /// Decodes a line without its newline.
     pub fn decode(line: &str) -> Option<Self> {
-        let (word, rest) = line.split_once(' ').unwrap_or((line, ""));
-        match word {
+        let (keyword, rest) = line.split_once(' ').unwrap_or((line, ""));
+        match keyword {
             "process" => Some(Self::Process {
                 pid: rest.parse().ok()?,
             }),
@@ -85,7 +85,7 @@ mod tests {
     use crate::message::FailureKind;
 
     #[test]
-    fn every_report_survives_the_pipe() {
+    fn reports_round_trip() {
         let failed = |message: &str| Report::Failed {
             kind: FailureKind::Command,
             code: 127,

@@ -1,6 +1,6 @@
-//! What `shoal-spawn` is asked to do, as JSON: `create.json` in the run directory, or an exec's own descriptor.
+//! JSON requests to `shoal-spawn`: `create.json` in the run directory, or a descriptor passed for an exec.
 //!
-//! The daemon writes it, `shoal-spawn` reads it; the shim passes it on without looking inside.
+//! The daemon writes them and `shoal-spawn` reads them. The shim passes them on without parsing.
 
 use std::path::PathBuf;
 
@@ -8,119 +8,120 @@ use serde::{Deserialize, Serialize};
 
 use crate::process::FinalProcess;
 
-/// What [`crate::layout::BUNDLE`] does not say about a container.
+/// Container settings that the OCI bundle ([`crate::layout::BUNDLE`]) does not cover.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CreateRequest {
     /// [`crate::VERSION`].
     pub version: u32,
     /// Layer directories, topmost first.
     pub lowers: Vec<PathBuf>,
-    /// The container's own files.
+    /// The overlay's upper directory: the container's writable layer.
     pub upper: PathBuf,
     /// The overlay's work directory.
     pub work: PathBuf,
     /// Whether `upper` outlives the container, so that `fsync` has to reach the disk.
     #[serde(default)]
     pub durable: bool,
-    /// Where the container's processes go.
+    /// The container's cgroup.
     pub cgroup: Cgroup,
-    /// Whether secrets and configs come with the request.
+    /// Whether secrets and configs are passed with the request.
     #[serde(default)]
     pub payloads: bool,
     /// `linux.resources` of the OCI specification, as JSON text.
     pub resources: String,
-    /// Whether the container has a network namespace of its own, whose loopback device is to be set up.
+    /// Whether the container has its own network namespace, whose loopback device must be brought up.
     pub own_network: bool,
-    /// Whether it sees its own part of cgroup v1 at `/sys/fs/cgroup`.
+    /// Whether to mount the container's cgroup v1 subtree at `/sys/fs/cgroup`.
     pub mount_cgroups: bool,
-    /// Whether it may change that part.
+    /// Whether that mount is writable.
     #[serde(default)]
     pub writable_cgroups: bool,
-    /// The bind mounts of which the configuration does not say everything.
+    /// Bind mounts that need options beyond the OCI configuration.
     #[serde(default)]
     pub binds: Vec<Bind>,
-    /// Whether it has a terminal.
+    /// Whether the container has a terminal.
     pub terminal: bool,
 }
 
-/// What `libcontainer` does not carry out of a bind mount.
+/// Bind mount options that `libcontainer` does not implement.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Bind {
-    /// Its destination in the configuration.
+    /// The mount's destination in the OCI configuration.
     pub target: PathBuf,
-    /// What of its source is mounted; links in it do not lead out of the source.
+    /// Path within the source to mount. Symlinks cannot escape the source.
     pub subpath: Option<PathBuf>,
-    /// Which later mounts are seen on the other side. None for a mount that only has a subpath.
+    /// Mount propagation. `None` for a mount that only has a subpath.
     pub propagation: Option<Propagation>,
-    /// The mount namespace of another container, whose file at the same destination is mounted in the place of the source.
+    /// Another container's mount namespace. If set, the file at the same destination there replaces the
+    /// source.
     #[serde(default)]
     pub namespace: Option<PathBuf>,
-    /// The layers of an image, topmost first, whose files are mounted in the place of the source, read-only.
+    /// Image layers, topmost first. If non-empty, they are mounted read-only in place of the source.
     #[serde(default)]
     pub layers: Vec<PathBuf>,
 }
 
-/// Which mounts made later below a bind mount are seen on its other side.
+/// The propagation mode of a bind mount.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Propagation {
-    /// None.
+    /// Mounts do not propagate.
     Private,
-    /// The container sees the host's.
+    /// Mounts propagate from the host to the container.
     Slave,
-    /// Both see the other's.
+    /// Mounts propagate in both directions.
     Shared,
 }
 
-/// An exec.
+/// A request to run an additional process in a container.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ExecRequest {
     /// [`crate::VERSION`].
     pub version: u32,
-    /// What to run.
+    /// The process to run.
     pub process: FinalProcess,
-    /// Where it goes: the container's place.
+    /// The container's cgroup, which the process joins.
     pub cgroup: Cgroup,
-    /// Whether its standard input is used; else it is `/dev/null`.
+    /// Whether stdin is connected. Otherwise it is `/dev/null`.
     pub stdin: bool,
-    /// Columns and rows of its terminal.
+    /// Terminal size as (columns, rows).
     pub terminal_size: Option<(u16, u16)>,
 }
 
-/// A place in the control groups.
+/// The location of a container's cgroup.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Cgroup {
-    /// Absolute within each hierarchy: `/shoal-<tag>/<id>`.
+    /// Absolute path within each hierarchy: `/shoal-<tag>/<id>`.
     pub path: String,
-    /// Whether controllers are on v2.
+    /// Whether the controllers use cgroup v2.
     pub v2: bool,
-    /// The hierarchies to be placed in.
+    /// The hierarchies to join.
     pub hierarchies: Vec<Hierarchy>,
 }
 
-/// One mounted hierarchy.
+/// A mounted cgroup hierarchy.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Hierarchy {
-    /// Its mount point.
+    /// Mount point of the hierarchy.
     pub mount_point: PathBuf,
-    /// Its controllers; `name=systemd` for systemd's own.
+    /// Controllers of the hierarchy; `name=systemd` for systemd's.
     pub controllers: Vec<String>,
 }
 
 impl Cgroup {
-    /// The container's directory in each hierarchy.
+    /// Returns the container's directory in each hierarchy.
     pub fn directories(&self) -> impl Iterator<Item = PathBuf> + '_ {
         self.hierarchies
             .iter()
             .map(|h| h.mount_point.join(self.path.trim_start_matches('/')))
     }
 
-    /// The container's directory in the hierarchy of a controller.
+    /// Returns the container's directory in the hierarchy that has `controller`.
     pub fn directory(&self, controller: &str) -> Option<PathBuf> {
-        let found = self
+        let hierarchy = self
             .hierarchies
             .iter()
             .find(|h| h.controllers.iter().any(|c| c == controller));
-        found.map(|h| h.mount_point.join(self.path.trim_start_matches('/')))
+        hierarchy.map(|h| h.mount_point.join(self.path.trim_start_matches('/')))
     }
 }

@@ -1,6 +1,6 @@
-//! One connection of the daemon: packets in, packets and descriptors.
+//! A connection from the daemon, carrying packets and file descriptors.
 //!
-//! Called by the shim's loop; never blocks, and drops a daemon that does not keep to the protocol.
+//! Driven by the shim's event loop. Never blocks; a client that violates the protocol is disconnected.
 
 use std::io::{IoSlice, IoSliceMut};
 use std::mem::MaybeUninit;
@@ -13,41 +13,41 @@ use rustix::net::{
 };
 use shoal_run_dir::message::{FailureKind, MAX_DESCRIPTORS, MAX_LOG_FILES, MAX_MESSAGE, Reply, Request};
 
-/// One connection of the daemon.
+/// A connection from the daemon.
 #[derive(Debug)]
 pub(crate) struct Connection {
     pub(crate) socket: OwnedFd,
-    /// Never reused within a shim's life.
+    /// Unique for the lifetime of the shim.
     pub(crate) id: u64,
-    /// Whether the client has said which version it speaks.
-    pub(crate) greeted: bool,
+    /// Whether version negotiation has completed.
+    pub(crate) negotiated: bool,
 }
 
-/// What a connection brought.
+/// The result of reading from a connection.
 #[derive(Debug)]
 pub(crate) enum Incoming {
     /// A request and its descriptors.
     Request(Request, Vec<OwnedFd>),
-    /// Something that is not one.
+    /// A packet that is not a valid request.
     Malformed,
-    /// Nothing more for now.
-    Nothing,
-    /// The client is gone.
+    /// No packet is available.
+    WouldBlock,
+    /// The client has disconnected.
     Closed,
 }
 
 impl Connection {
-    /// The next waiting connection.
+    /// Accepts a pending connection, if any.
     pub(crate) fn accept(listener: &OwnedFd, id: u64) -> Option<Self> {
         let socket = accept_with(listener, SocketFlags::CLOEXEC | SocketFlags::NONBLOCK).ok()?;
         Some(Self {
             socket,
             id,
-            greeted: false,
+            negotiated: false,
         })
     }
 
-    /// The next packet.
+    /// Receives the next packet.
     pub(crate) fn receive(&self) -> Incoming {
         let mut bytes = [0; MAX_MESSAGE];
         let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(MAX_DESCRIPTORS))];
@@ -60,7 +60,7 @@ impl Connection {
         );
         let count = match received {
             Ok(message) => message.bytes,
-            Err(Errno::AGAIN | Errno::INTR) => return Incoming::Nothing,
+            Err(Errno::AGAIN | Errno::INTR) => return Incoming::WouldBlock,
             Err(_broken) => return Incoming::Closed,
         };
         let mut descriptors = Vec::new();
@@ -78,26 +78,26 @@ impl Connection {
         }
     }
 
-    /// Answers. A client that does not read its few answers, or is gone, misses them.
+    /// Sends a reply. It is dropped if the client has disconnected or is not reading.
     pub(crate) fn send(&self, reply: &Reply) {
         self.send_with(reply, &[]);
     }
 
-    /// Answers, and hands descriptors over.
+    /// Sends a reply with file descriptors.
     pub(crate) fn send_with(&self, reply: &Reply, descriptors: &[OwnedFd]) {
         let bytes = reply.encode();
         let borrowed: Vec<_> = descriptors.iter().map(AsFd::as_fd).collect();
         let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(MAX_LOG_FILES + 1))];
         let mut control = SendAncillaryBuffer::new(&mut space);
         if !borrowed.is_empty() && !control.push(SendAncillaryMessage::ScmRights(&borrowed)) {
-            return self.refuse("more descriptors than an answer carries");
+            return self.reject("too many descriptors for one reply");
         }
         let flags = SendFlags::NOSIGNAL | SendFlags::DONTWAIT;
         let _missed = sendmsg(&self.socket, &[IoSlice::new(&bytes)], &mut control, flags);
     }
 
-    /// Answers that it cannot be done now.
-    pub(crate) fn refuse(&self, message: &str) {
+    /// Sends a [`FailureKind::State`] error.
+    pub(crate) fn reject(&self, message: &str) {
         self.send(&Reply::Failed {
             kind: FailureKind::State,
             code: 0,

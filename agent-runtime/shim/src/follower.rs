@@ -1,7 +1,7 @@
-//! Who follows what the container writes: copies into pipes, beside the log.
+//! Copies the container's output to the pipes of attached clients (followers).
 //!
-//! Called by the shim's loop, and never waits. A copy that is full holds its stream up, so that nothing is lost on the
-//! way to a reader who is slow; a copy that nobody can read any more is dropped.
+//! Driven by the shim's event loop and never blocks. A full pipe applies backpressure to its stream, so a
+//! slow reader loses nothing. A follower whose reader has closed the pipe is removed.
 
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
@@ -11,97 +11,98 @@ use rustix::io::Errno;
 use rustix::pipe::fcntl_setpipe_size;
 use shoal_run_dir::log::Stream;
 
-/// Two for each client: more clients than ever look at one container.
+/// Maximum number of followers. Each client uses two, so this allows 32 clients.
 const MAX_FOLLOWERS: usize = 64;
 
-/// What an ended stream may leave unread: as much as a pipe can be made to hold without asking the administrator.
-pub(crate) const LEAVING: usize = 1024 * 1024;
+/// Maximum unread output per follower after the container exits: the default limit for a pipe's capacity.
+pub(crate) const MAX_BACKLOG_AT_EXIT: usize = 1024 * 1024;
 
-/// One copy of one stream.
+/// One client's copy of one stream.
 #[derive(Debug)]
 struct Follower {
-    /// Never reused within a shim's life.
+    /// Unique for the lifetime of the shim.
     id: u64,
     stream: Stream,
     pipe: OwnedFd,
-    /// Read from the container, not yet taken by the pipe.
+    /// Output not yet written to the pipe.
     pending: Vec<u8>,
-    /// Whether nothing more comes.
+    /// Whether the stream has ended.
     ended: bool,
 }
 
-/// All copies of the container's streams.
+/// All followers of the container's streams.
 #[derive(Debug, Default)]
 pub(crate) struct Followers {
     all: Vec<Follower>,
-    last: u64,
+    last_id: u64,
 }
 
 impl Followers {
-    /// Another copy of a stream, beginning with what is held of a line.
-    pub(crate) fn add(&mut self, stream: Stream, pipe: OwnedFd, held: &[u8]) -> io::Result<()> {
+    /// Adds a follower of `stream`. Its output starts with `partial_line`.
+    pub(crate) fn add(&mut self, stream: Stream, pipe: OwnedFd, partial_line: &[u8]) -> io::Result<()> {
         if self.all.len() >= MAX_FOLLOWERS {
             return Err(io::Error::other(
                 "too many clients are attached to this container",
             ));
         }
         rustix::io::ioctl_fionbio(&pipe, true)?;
-        self.last += 1;
+        self.last_id += 1;
         let mut follower = Follower {
-            id: self.last,
+            id: self.last_id,
             stream,
             pipe,
-            pending: held.to_vec(),
+            pending: partial_line.to_vec(),
             ended: false,
         };
-        if follower.push() {
+        if follower.flush() {
             self.all.push(follower);
         }
         Ok(())
     }
 
-    /// What the container has just written.
+    /// Copies new output to all followers of `stream`.
     pub(crate) fn copy(&mut self, stream: Stream, bytes: &[u8]) {
         self.all.retain_mut(|follower| {
             if follower.stream != stream {
                 return true;
             }
             follower.pending.extend_from_slice(bytes);
-            follower.push()
+            follower.flush()
         });
     }
 
-    /// Whether some copy of a stream has to be read before more of it is.
-    pub(crate) fn hold_up(&self, stream: Stream, room: usize) -> bool {
-        let full = |follower: &Follower| follower.stream == stream && follower.pending.len() > room;
+    /// Returns whether a follower of `stream` has more than `max_pending` unwritten bytes, so that reading
+    /// must pause.
+    pub(crate) fn is_blocked(&self, stream: Stream, max_pending: usize) -> bool {
+        let full = |follower: &Follower| follower.stream == stream && follower.pending.len() > max_pending;
         self.all.iter().any(full)
     }
 
-    /// The stream has ended: so do its copies, once they are read or fit into their pipes.
+    /// Marks `stream` as ended. Each follower is closed once its pending output has been written.
     pub(crate) fn end(&mut self, stream: Stream) {
         for follower in self.all.iter_mut().filter(|f| f.stream == stream) {
             follower.ended = true;
             if !follower.pending.is_empty() {
-                // Without more room it waits for its reader for a while.
-                let _as_large_as_it_was = fcntl_setpipe_size(&follower.pipe, LEAVING);
+                // If the pipe cannot grow, the shim waits for the reader for a limited time.
+                let _best_effort = fcntl_setpipe_size(&follower.pipe, MAX_BACKLOG_AT_EXIT);
             }
         }
-        self.all.retain_mut(Follower::push);
+        self.all.retain_mut(Follower::flush);
     }
 
-    /// There is room in a pipe, or nobody reads it any more.
-    pub(crate) fn ready(&mut self, id: u64, gone: bool) {
+    /// Handles a poll event: the pipe is writable, or its reader has `closed` it.
+    pub(crate) fn ready(&mut self, id: u64, closed: bool) {
         self.all
-            .retain_mut(|follower| follower.id != id || (!gone && follower.push()));
+            .retain_mut(|follower| follower.id != id || (!closed && follower.flush()));
     }
 
-    /// Whether anything is on its way still.
+    /// Returns whether all output has been written.
     pub(crate) fn is_idle(&self) -> bool {
         self.all.iter().all(|follower| follower.pending.is_empty())
     }
 
-    /// What to look at: a pipe whose reader goes says so whatever it is asked for.
-    pub(crate) fn watched(&self) -> impl Iterator<Item = (u64, BorrowedFd<'_>, PollFlags)> {
+    /// Returns the descriptors to poll. A closed reader is reported even with empty flags.
+    pub(crate) fn poll_fds(&self) -> impl Iterator<Item = (u64, BorrowedFd<'_>, PollFlags)> {
         self.all.iter().map(|follower| {
             let flags = if follower.pending.is_empty() {
                 PollFlags::empty()
@@ -114,8 +115,8 @@ impl Followers {
 }
 
 impl Follower {
-    /// Writes what the pipe takes. False when this copy is over.
-    fn push(&mut self) -> bool {
+    /// Writes as much as the pipe accepts. Returns false if the follower should be removed.
+    fn flush(&mut self) -> bool {
         while !self.pending.is_empty() {
             match rustix::io::write(&self.pipe, &self.pending) {
                 Ok(count) => {
@@ -123,10 +124,10 @@ impl Follower {
                 }
                 Err(Errno::INTR) => {}
                 Err(Errno::AGAIN) => return true,
-                Err(_nobody_reads) => return false,
+                Err(_broken_pipe) => return false,
             }
         }
-        // A quiet container costs no buffer.
+        // Free the buffer so that a quiet container uses no memory.
         self.pending = Vec::new();
         !self.ended
     }
@@ -138,12 +139,12 @@ mod tests {
     use rustix::pipe::{PipeFlags, pipe_with};
     use std::io::Read as _;
 
-    /// What a pipe holds by default.
-    const PIPE: usize = 64 * 1024;
+    /// Default pipe capacity.
+    const PIPE_CAPACITY: usize = 64 * 1024;
 
-    fn follow(followers: &mut Followers, held: &[u8]) -> std::fs::File {
+    fn follow(followers: &mut Followers, partial_line: &[u8]) -> std::fs::File {
         let (reading, pipe) = pipe_with(PipeFlags::CLOEXEC).unwrap();
-        followers.add(Stream::Stdout, pipe, held).unwrap();
+        followers.add(Stream::Stdout, pipe, partial_line).unwrap();
         reading.into()
     }
 
@@ -154,42 +155,45 @@ mod tests {
     }
 
     #[test]
-    fn a_full_copy_holds_its_stream_up_and_loses_nothing() {
+    fn full_pipe_applies_backpressure_without_loss() {
         let mut followers = Followers::default();
         let mut slow = follow(&mut followers, b"held");
         followers.copy(Stream::Stderr, b"of the other stream");
-        followers.copy(Stream::Stdout, &[b'x'; PIPE]);
-        assert!(followers.hold_up(Stream::Stdout, 0) && !followers.hold_up(Stream::Stderr, 0));
-        assert!(!followers.hold_up(Stream::Stdout, PIPE));
-        let id = followers.watched().next().unwrap().0;
-        assert_eq!(followers.watched().next().unwrap().2, PollFlags::OUT);
+        followers.copy(Stream::Stdout, &[b'x'; PIPE_CAPACITY]);
+        assert!(followers.is_blocked(Stream::Stdout, 0) && !followers.is_blocked(Stream::Stderr, 0));
+        assert!(!followers.is_blocked(Stream::Stdout, PIPE_CAPACITY));
+        let id = followers.poll_fds().next().unwrap().0;
+        assert_eq!(followers.poll_fds().next().unwrap().2, PollFlags::OUT);
         assert_eq!(read(&mut slow, 4), b"held");
-        assert_eq!(read(&mut slow, PIPE / 2), vec![b'x'; PIPE / 2]);
+        assert_eq!(read(&mut slow, PIPE_CAPACITY / 2), vec![b'x'; PIPE_CAPACITY / 2]);
         followers.ready(id, false);
-        assert!(!followers.hold_up(Stream::Stdout, 0) && followers.is_idle());
-        followers.copy(Stream::Stdout, &[b'y'; PIPE]);
+        assert!(!followers.is_blocked(Stream::Stdout, 0) && followers.is_idle());
+        followers.copy(Stream::Stdout, &[b'y'; PIPE_CAPACITY]);
         followers.end(Stream::Stdout);
-        assert!(followers.is_idle(), "an ended stream fits into a larger pipe");
+        assert!(followers.is_idle(), "the pipe should grow when the stream ends");
         let mut rest = Vec::new();
         slow.read_to_end(&mut rest).unwrap();
-        assert_eq!(rest, [vec![b'x'; PIPE / 2], vec![b'y'; PIPE]].concat());
+        assert_eq!(
+            rest,
+            [vec![b'x'; PIPE_CAPACITY / 2], vec![b'y'; PIPE_CAPACITY]].concat()
+        );
     }
 
     #[test]
-    fn a_copy_that_nobody_reads_is_dropped() {
+    fn removes_follower_with_closed_reader() {
         let mut followers = Followers::default();
         drop(follow(&mut followers, b""));
-        let kept = follow(&mut followers, b"");
-        let id = followers.watched().next().unwrap().0;
+        let reader = follow(&mut followers, b"");
+        let id = followers.poll_fds().next().unwrap().0;
         followers.ready(id, true);
-        assert_eq!(followers.watched().count(), 1);
-        drop(kept);
+        assert_eq!(followers.poll_fds().count(), 1);
+        drop(reader);
         followers.copy(Stream::Stdout, b"x");
-        assert_eq!(followers.watched().count(), 0);
+        assert_eq!(followers.poll_fds().count(), 0);
     }
 
     #[test]
-    fn there_is_a_bound() {
+    fn limits_number_of_followers() {
         let mut followers = Followers::default();
         let readers: Vec<_> = (0..MAX_FOLLOWERS).map(|_| follow(&mut followers, b"")).collect();
         let (_reading, pipe) = pipe_with(PipeFlags::CLOEXEC).unwrap();

@@ -1,14 +1,14 @@
-//! Writing the log: whole records only, rotated by size, never in the container's way.
+//! Writes the container's log in whole records and rotates it by size.
 //!
-//! A full disk loses records, not the container: what could not be written is counted, and said in the log once there
-//! is room again.
+//! A full disk never blocks the container. Records that cannot be written are dropped and counted, and the
+//! count is logged once writing succeeds again.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::os::fd::OwnedFd;
 use std::path::PathBuf;
 
-use shoal_run_dir::log::{self, RecordEnd, Stream};
+use shoal_run_dir::log::{self, RecordSuffix, Stream};
 use shoal_run_dir::message::MAX_LOG_FILES;
 
 /// The log of one container.
@@ -24,7 +24,7 @@ pub(crate) struct Log {
 }
 
 impl Log {
-    /// Nothing is opened before there is something to write.
+    /// Creates a log. The file is opened on the first write.
     pub(crate) fn new(directory: PathBuf, id: String, max_size: u64, max_files: u32) -> Self {
         Self {
             directory,
@@ -37,7 +37,7 @@ impl Log {
         }
     }
 
-    /// Appends whole records.
+    /// Appends `count` complete records.
     pub(crate) fn append(&mut self, records: &[u8], count: u64, at_ns: u64) {
         if records.is_empty() {
             return;
@@ -45,7 +45,11 @@ impl Log {
         if self.lost > 0 {
             let mut note = Vec::new();
             let text = format!("shoal: {} records of this log could not be written\n", self.lost);
-            log::append_record(&mut note, text.as_bytes(), &RecordEnd::new(Stream::Stderr, at_ns));
+            log::append_record(
+                &mut note,
+                text.as_bytes(),
+                &RecordSuffix::new(Stream::Stderr, at_ns),
+            );
             if self.write(&note).is_ok() {
                 self.lost = 0;
             }
@@ -55,7 +59,7 @@ impl Log {
         }
     }
 
-    /// The files as they are now, for a client to read: the oldest first, and the size of the last.
+    /// Opens the log files for a client. Returns them oldest first, with the size of the newest.
     pub(crate) fn files(&self) -> io::Result<(Vec<OwnedFd>, u64)> {
         let mut files = Vec::new();
         for generation in (0..self.max_files).take(MAX_LOG_FILES) {
@@ -83,8 +87,8 @@ impl Log {
                 Ok(())
             }
             Err(error) => {
-                // Half a record is worse than none: readers would take the next one for its end.
-                let _nothing_more_to_do = file.set_len(size);
+                // Remove the partial record: readers would merge it with the next one.
+                let _best_effort = file.set_len(size);
                 Err(error)
             }
         }
@@ -103,7 +107,7 @@ impl Log {
         Ok(self.file.insert(file))
     }
 
-    /// What cannot be renamed stays where it is, and is written on.
+    /// Rotates the files. If the current file cannot be renamed, writing continues in it.
     fn rotate(&mut self) {
         let name = |generation| log::file(&self.directory, &self.id, generation);
         let oldest = self.max_files - 1;
@@ -121,7 +125,7 @@ mod tests {
     use super::Log;
 
     #[test]
-    fn rotates_by_size_and_keeps_as_many_files_as_told() {
+    fn rotates_by_size_and_keeps_max_files() {
         let directory = tempfile::tempdir().unwrap();
         let mut log = Log::new(directory.path().to_owned(), "c".to_owned(), 10, 3);
         for text in ["11111\n", "22222\n", "33333\n", "44444\n"] {
@@ -135,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn one_file_starts_over() {
+    fn single_file_restarts_on_rotation() {
         let directory = tempfile::tempdir().unwrap();
         let mut log = Log::new(directory.path().to_owned(), "c".to_owned(), 10, 1);
         log.append(b"11111\n", 1, 0);
@@ -148,14 +152,14 @@ mod tests {
     }
 
     #[test]
-    fn what_could_not_be_written_is_counted_and_said() {
+    fn reports_number_of_dropped_records() {
         let directory = tempfile::tempdir().unwrap();
-        let place = directory.path().join("later");
-        let mut log = Log::new(place.clone(), "c".to_owned(), 1000, 1);
+        let log_dir = directory.path().join("later");
+        let mut log = Log::new(log_dir.clone(), "c".to_owned(), 1000, 1);
         log.append(b"lost\nlost\n", 2, 0);
-        std::fs::create_dir(&place).unwrap();
+        std::fs::create_dir(&log_dir).unwrap();
         log.append(b"kept\n", 1, 0);
-        let text = std::fs::read_to_string(place.join("c-json.log")).unwrap();
+        let text = std::fs::read_to_string(log_dir.join("c-json.log")).unwrap();
         assert!(text.contains("2 records") && text.ends_with("kept\n"), "{text}");
     }
 }

@@ -1,11 +1,11 @@
-//! `shoal-shim`: one per container. Holds its streams, writes its log, reaps it, records its exit.
+//! `shoal-shim`: one process per container. Owns its streams, writes its log, reaps it and records its exit.
 //!
-//! Started by the daemon in the container's run directory, with the listening socket as standard input and the lock
-//! of the container's snapshot as standard output. Single-threaded around one `poll`, without an allocator's worth
-//! of dependencies: it is alive for as long as the container, once per container. It outlives the daemon.
+//! The daemon starts the shim in the container's run directory, with the listening socket as stdin and the
+//! snapshot lock as stdout. The shim outlives the daemon. Because there is one for every container, it is
+//! kept small: a single thread around `poll`, with few dependencies.
 
+mod batching;
 mod connection;
-mod flood;
 mod follower;
 mod log;
 mod process;
@@ -22,26 +22,27 @@ use shoal_run_dir::exit::ExitRecord;
 use shoal_run_dir::layout;
 use shoal_run_dir::pid::PidRecord;
 
-/// The kernel's next-to-last choice when memory runs out: without its shim a container has no log and no exit code.
+/// Makes the shim the OOM killer's last choice: without it, a container has no log and no exit code.
 const OOM_SCORE: &str = "-999";
 
 fn main() -> ExitCode {
     match run() {
         Ok(()) => ExitCode::SUCCESS,
-        // Nobody reads our standard error; the daemon sees that the socket answers no more.
+        // Stderr is not read. The daemon notices the failure when the socket closes.
         Err(_error) => ExitCode::FAILURE,
     }
 }
 
 fn run() -> std::io::Result<()> {
-    // A session of our own: a terminal or a service manager that stops the daemon does not mean us.
+    // Start a new session, so that stopping the daemon from a terminal or service manager does not stop the
+    // shim.
     let _leader_already = rustix::process::setsid();
-    // Without CAP_SYS_RESOURCE it stays as it is.
-    let _stays = std::fs::write("/proc/self/oom_score_adj", OOM_SCORE);
-    let here = Path::new(".");
-    let conf = ShimConf::read(here).map_err(std::io::Error::other)?;
+    // Fails without `CAP_SYS_RESOURCE`, which is acceptable.
+    let _best_effort = std::fs::write("/proc/self/oom_score_adj", OOM_SCORE);
+    let run_dir = Path::new(".");
+    let conf = ShimConf::read(run_dir).map_err(std::io::Error::other)?;
     let (listener, lock) = sys::take_standard_streams()?;
-    PidRecord::of(std::process::id())?.write(Path::new(layout::SHIM_PID))?;
+    PidRecord::for_pid(std::process::id())?.write(Path::new(layout::SHIM_PID))?;
     ExitRecord::reserve(Path::new(layout::ENDING))?;
     shim::Shim::new(conf, listener, lock)?.run()
 }

@@ -1,64 +1,62 @@
-//! Children: how they ended, and the words for it.
-//!
-//! Called when the kernel tells of a child's end; never decides what follows from it.
+//! Reaps child processes and converts their wait status to exit codes.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use rustix::process::{Pid, WaitOptions, WaitStatus};
 
-/// A child that has ended.
+/// The exit status of a child.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Ended {
+pub(crate) struct ChildExit {
     pub(crate) pid: u32,
-    /// 128 plus the signal's number where a signal ended it.
+    /// Exit code, or 128 plus the signal number if the child was killed by a signal.
     pub(crate) code: i32,
     pub(crate) signal: Option<i32>,
 }
 
-/// What there is to reap.
+/// The result of [`reap`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Reaped {
-    /// This child.
-    Child(Ended),
-    /// Children live, none has ended.
-    Nothing,
+pub(crate) enum ReapResult {
+    /// A child has exited.
+    Child(ChildExit),
+    /// There are children, but none has exited.
+    NoneExited,
     /// There are no children.
     NoChildren,
 }
 
-/// The next child that has ended, if any.
-pub(crate) fn reap() -> Reaped {
+/// Reaps one exited child without blocking.
+pub(crate) fn reap() -> ReapResult {
     match rustix::process::wait(WaitOptions::NOHANG) {
-        Ok(Some((pid, status))) => Reaped::Child(ended(pid, status)),
-        Ok(None) => Reaped::Nothing,
-        Err(_none) => Reaped::NoChildren,
+        Ok(Some((pid, status))) => ReapResult::Child(child_exit(pid, status)),
+        Ok(None) => ReapResult::NoneExited,
+        Err(_none) => ReapResult::NoChildren,
     }
 }
 
-fn ended(pid: Pid, status: WaitStatus) -> Ended {
+fn child_exit(pid: Pid, status: WaitStatus) -> ChildExit {
     let signal = status.terminating_signal();
     let code = match signal {
         Some(signal) => 128 + signal,
         None => status.exit_status().unwrap_or(255),
     };
-    Ended {
-        pid: number(pid),
+    ChildExit {
+        pid: raw_pid(pid),
         code,
         signal,
     }
 }
 
-/// A pid as the protocol carries it.
-pub(crate) fn number(pid: Pid) -> u32 {
+/// Converts a PID to its protocol representation.
+pub(crate) fn raw_pid(pid: Pid) -> u32 {
     pid.as_raw_nonzero().get().cast_unsigned()
 }
 
-/// A pid of a child that is not reaped yet.
+/// Converts a number to a PID. Only safe to signal while the child has not been reaped.
 pub(crate) fn pid(number: u32) -> Option<Pid> {
     i32::try_from(number).ok().and_then(Pid::from_raw)
 }
 
-/// Nanoseconds since 1970.
+/// Returns the time in nanoseconds since the Unix epoch.
 pub(crate) fn now_ns() -> u64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     u64::try_from(since.as_nanos()).unwrap_or(u64::MAX)

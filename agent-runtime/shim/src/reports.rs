@@ -1,43 +1,41 @@
-//! Reading the report pipe of one `shoal-spawn`.
-//!
-//! Called by the shim's loop as bytes come; never waits for the rest of a report.
+//! Non-blocking reader for the report pipe of one `shoal-spawn`.
 
 use std::os::fd::OwnedFd;
 
 use shoal_run_dir::report::{MAX_LINE, Report};
 
-/// The reading end of a report pipe.
+/// The read end of a report pipe.
 #[derive(Debug)]
-pub(crate) struct Reports {
+pub(crate) struct ReportReader {
     pub(crate) pipe: OwnedFd,
     partial: Vec<u8>,
-    ended: bool,
+    eof: bool,
 }
 
-impl Reports {
-    /// Of a non-blocking pipe.
+impl ReportReader {
+    /// Wraps a pipe, which must be non-blocking.
     pub(crate) fn new(pipe: OwnedFd) -> Self {
         Self {
             pipe,
             partial: Vec::new(),
-            ended: false,
+            eof: false,
         }
     }
 
-    /// Everything that can be read now.
+    /// Returns all complete reports that are available.
     pub(crate) fn read(&mut self) -> Vec<Report> {
         let mut buffer = [0; MAX_LINE];
         loop {
             match rustix::io::read(&self.pipe, &mut buffer) {
                 Ok(0) => {
-                    self.ended = true;
+                    self.eof = true;
                     break;
                 }
                 Ok(count) => self.partial.extend_from_slice(&buffer[..count]),
                 Err(rustix::io::Errno::INTR) => {}
                 Err(rustix::io::Errno::AGAIN) => break,
                 Err(_broken) => {
-                    self.ended = true;
+                    self.eof = true;
                     break;
                 }
             }
@@ -50,8 +48,8 @@ impl Reports {
         reports
     }
 
-    /// Whether nobody holds the other end any more.
-    pub(crate) fn ended(&self) -> bool {
-        self.ended
+    /// Returns whether all write ends have been closed.
+    pub(crate) fn eof(&self) -> bool {
+        self.eof
     }
 }

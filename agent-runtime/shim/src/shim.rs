@@ -1,9 +1,8 @@
-//! The state of a shim and its one loop.
+//! The shim's state machine and event loop.
 //!
-//! ```text
-//! new ─create→ creating ─process→ created ─start→ starting ─execve→ running ─┐
-//!  └ nobody came     └ failed ─────────┴─ killed ────┴─ failed ──────────────┴→ ending ─log drained→ over
-//! ```
+//! The normal phases are `New`, `Creating`, `Created`, `Starting`, `Running`, `Ending` (draining the log) and
+//! `Exited`. A container that fails or is killed in an earlier phase goes directly to `Ending`. A shim that
+//! receives no create request exits from `New`.
 
 mod attach;
 mod container;
@@ -17,26 +16,28 @@ use shoal_run_dir::conf::ShimConf;
 use shoal_run_dir::exit::ExitRecord;
 use shoal_run_dir::message::{OLDEST_PROTOCOL, PROTOCOL, Reply, Request};
 
+use crate::batching::ReadBatcher;
 use crate::connection::{Connection, Incoming};
-use crate::flood::Flood;
-use crate::follower::{Followers, LEAVING};
+use crate::follower::{Followers, MAX_BACKLOG_AT_EXIT};
 use crate::log::Log;
-use crate::process::{self, Reaped};
-use crate::reports::Reports;
-use crate::stream::{Read, Source};
+use crate::process::{self, ReapResult};
+use crate::reports::ReportReader;
+use crate::stream::{ReadOutcome, Source};
 use crate::sys;
 
-use container::Failed;
+use container::StartFailure;
 use exec::Exec;
 
-/// Connections at once, one for each exec: more than the health checks and sessions of one container come to.
+/// Maximum number of connections. Each exec uses one; this is ample for health checks and interactive
+/// sessions.
 const MAX_CONNECTIONS: usize = 256;
 
-/// A shim whose daemon died before it asked for a container ends itself.
-const LONELY: Duration = Duration::from_secs(10);
+/// How long a new shim waits for a create request. It exits afterwards, assuming that the daemon has died.
+const CREATE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What is left in the pipes of an ended container is read at once, unless somebody outside holds their other ends.
-const DRAIN: Duration = Duration::from_secs(2);
+/// Time limit for draining an exited container's pipes. Only reached if a process outside the container holds
+/// them open.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Debug)]
 enum Phase {
@@ -46,33 +47,33 @@ enum Phase {
     Starting,
     Running { at_ns: u64 },
     Ending { until: Instant, record: ExitRecord },
-    Over { until: Instant },
+    Exited { until: Instant },
 }
 
-/// One shim.
+/// The state of the shim.
 #[derive(Debug)]
 pub(crate) struct Shim {
     conf: ShimConf,
     listener: OwnedFd,
     children: OwnedFd,
-    /// Held, not used: released when we are gone.
+    /// Held until the shim exits.
     _snapshot_lock: OwnedFd,
     phase: Phase,
-    init: Option<container::First>,
-    reports: Option<Reports>,
+    init: Option<container::InitProcess>,
+    reports: Option<ReportReader>,
     ready: bool,
-    failed: Option<Failed>,
-    /// Whether the code of the start was let go of.
-    settled: bool,
-    /// Ended before `shoal-spawn` could name them.
-    unclaimed: Vec<process::Ended>,
-    /// Connections that wait for the container to be created or started.
+    failed: Option<StartFailure>,
+    /// Whether the code pages used during startup have been released.
+    code_released: bool,
+    /// Children that exited before `shoal-spawn` reported their PID.
+    unclaimed: Vec<process::ChildExit>,
+    /// Connections waiting for a reply to a create or start request.
     waiting: Vec<u64>,
     console: Option<OwnedFd>,
-    /// Where the container's standard input comes from, as long as it is to stay open.
+    /// The write end of the container's stdin pipe, held to keep it open.
     stdin: Option<OwnedFd>,
     sources: Vec<Source>,
-    flood: Flood,
+    batcher: ReadBatcher,
     followers: Followers,
     log: Log,
     connections: Vec<Connection>,
@@ -87,7 +88,7 @@ enum Token {
     Console,
     Reports,
     Source(usize),
-    Follower { id: u64, gone: bool },
+    Follower { id: u64, closed: bool },
     Connection(u64),
 }
 
@@ -99,19 +100,19 @@ impl Shim {
             listener,
             _snapshot_lock: lock,
             phase: Phase::New {
-                until: Instant::now() + LONELY,
+                until: Instant::now() + CREATE_TIMEOUT,
             },
             init: None,
             reports: None,
             ready: false,
             failed: None,
-            settled: false,
+            code_released: false,
             unclaimed: Vec::new(),
             waiting: Vec::new(),
             console: None,
             stdin: None,
             sources: Vec::new(),
-            flood: Flood::default(),
+            batcher: ReadBatcher::default(),
             followers: Followers::default(),
             log: Log::new(
                 conf.log_dir.clone(),
@@ -126,7 +127,7 @@ impl Shim {
         })
     }
 
-    /// Until the container has ended and everything is written down.
+    /// Runs until the container has exited and its log and exit record are written.
     pub(crate) fn run(mut self) -> std::io::Result<()> {
         self.crash_point("shim.create.1-up");
         loop {
@@ -135,14 +136,17 @@ impl Shim {
             for token in tokens {
                 self.handle(token);
             }
-            self.flood.advance(Instant::now());
+            self.batcher.advance(Instant::now());
             let childless = self.reap();
             if self.advance(childless) {
                 return Ok(());
             }
-            if matches!(self.phase, Phase::Running { .. }) && self.connections.is_empty() && !self.settled {
-                self.settled = true;
-                sys::let_go_of_code();
+            if matches!(self.phase, Phase::Running { .. })
+                && self.connections.is_empty()
+                && !self.code_released
+            {
+                self.code_released = true;
+                sys::release_code_pages();
             }
         }
     }
@@ -156,14 +160,16 @@ impl Shim {
         tokens.extend(self.reports.iter().map(|r| (Token::Reports, r.pipe.as_fd())));
         let execs = self.execs.iter().filter_map(|e| e.reports.as_ref());
         tokens.extend(execs.map(|r| (Token::Reports, r.pipe.as_fd())));
-        // What an ended container has left is read while there is room for it: its end is not to wait for a reader.
+        // After the container exits, allow a backlog so that a slow reader does not delay the exit record.
         let ending = matches!(self.phase, Phase::Ending { .. });
-        let room = if ending { LEAVING } else { 0 };
+        let max_pending = if ending { MAX_BACKLOG_AT_EXIT } else { 0 };
         tokens.extend(
             self.sources
                 .iter()
                 .enumerate()
-                .filter(|(_, s)| !self.flood.is_resting() && !self.followers.hold_up(s.stream(), room))
+                .filter(|(_, s)| {
+                    !self.batcher.is_paused() && !self.followers.is_blocked(s.stream(), max_pending)
+                })
                 .map(|(i, s)| (Token::Source(i), s.descriptor.as_fd())),
         );
         tokens.extend(
@@ -175,14 +181,14 @@ impl Shim {
             .iter()
             .map(|(_, fd)| PollFd::from_borrowed_fd(*fd, PollFlags::IN))
             .collect();
-        for (id, pipe, flags) in self.followers.watched() {
-            tokens.push((Token::Follower { id, gone: false }, pipe));
+        for (id, pipe, flags) in self.followers.poll_fds() {
+            tokens.push((Token::Follower { id, closed: false }, pipe));
             polled.push(PollFd::from_borrowed_fd(pipe, flags));
         }
-        let first = self.deadline().into_iter().chain(self.flood.deadline()).min();
+        let first = self.deadline().into_iter().chain(self.batcher.deadline()).min();
         let timeout = first.map(|until| {
             let left = until.saturating_duration_since(Instant::now());
-            // Rounded up, so that the deadline has passed when poll returns.
+            // Pass the full precision, so that the deadline has passed when `poll` returns.
             Timespec {
                 tv_sec: i64::try_from(left.as_secs()).unwrap_or(i64::MAX),
                 tv_nsec: i64::from(left.subsec_nanos()),
@@ -200,7 +206,7 @@ impl Shim {
             .map(|(fd, (token, _))| match token {
                 Token::Follower { id, .. } => Token::Follower {
                     id: *id,
-                    gone: fd.revents().contains(PollFlags::ERR),
+                    closed: fd.revents().contains(PollFlags::ERR),
                 },
                 other => *other,
             })
@@ -210,7 +216,7 @@ impl Shim {
     fn deadline(&self) -> Option<Instant> {
         match &self.phase {
             Phase::New { until } if self.connections.is_empty() => Some(*until),
-            Phase::Ending { until, .. } | Phase::Over { until } => Some(*until),
+            Phase::Ending { until, .. } | Phase::Exited { until } => Some(*until),
             Phase::New { .. }
             | Phase::Creating
             | Phase::Created
@@ -219,20 +225,20 @@ impl Shim {
         }
     }
 
-    /// Moves on where only time or the end of something else decides. True when there is nothing left to do.
+    /// Performs transitions that depend on a deadline or on draining. Returns true when the shim should exit.
     fn advance(&mut self, childless: bool) -> bool {
-        let late = self.deadline().is_some_and(|until| Instant::now() >= until);
+        let expired = self.deadline().is_some_and(|until| Instant::now() >= until);
         match &self.phase {
-            Phase::New { .. } => late,
+            Phase::New { .. } => expired,
             Phase::Ending { .. } => {
-                if late || self.sources.is_empty() {
+                if expired || self.sources.is_empty() {
                     self.finish();
-                    // Nothing may wake us up again: whoever is waited for next has often ended already.
+                    // Check now: the children have often exited already, so no further event may arrive.
                     return childless && self.followers.is_idle();
                 }
                 false
             }
-            Phase::Over { .. } => late || (childless && self.followers.is_idle()),
+            Phase::Exited { .. } => expired || (childless && self.followers.is_idle()),
             Phase::Creating | Phase::Created | Phase::Starting | Phase::Running { .. } => false,
         }
     }
@@ -242,14 +248,14 @@ impl Shim {
             Token::Listener => self.accept(),
             Token::Children => {
                 let mut information = [0; 1024];
-                // What it says is asked again with waitpid.
-                let _only_a_hint = rustix::io::read(&self.children, &mut information);
+                // Only drain the signalfd; `reap` gets the details from `waitpid`.
+                let _drained = rustix::io::read(&self.children, &mut information);
             }
             Token::Console => self.receive_console(),
-            // Read already.
+            // Already handled by `read_reports`.
             Token::Reports => {}
             Token::Source(index) => self.read_source(index),
-            Token::Follower { id, gone } => self.followers.ready(id, gone),
+            Token::Follower { id, closed } => self.followers.ready(id, closed),
             Token::Connection(id) => self.receive(id),
         }
     }
@@ -259,15 +265,16 @@ impl Shim {
         let Some(source) = self.sources.get_mut(index) else {
             return;
         };
-        let (buffer, records) = self.flood.buffers();
+        let (buffer, records) = self.batcher.buffers();
         let (read, count) = source.read(buffer, records, at_ns, &mut self.followers);
         self.log.append(records, count, at_ns);
-        // A terminal holds too little to be left alone.
-        if let (Read::Some(bytes), false) = (&read, self.conf.terminal) {
-            self.flood.read(*bytes, Instant::now());
+        // Do not batch terminal output: a terminal's buffer is too small.
+        if let (ReadOutcome::Data(bytes), false) = (&read, self.conf.terminal) {
+            self.batcher.record_read(*bytes, Instant::now());
         }
-        // Removed when all were handled, so that the other indexes stay right: an ended source is readable again.
-        if read == Read::End {
+        // Removal shifts the indexes of later tokens. That is harmless: a skipped source is still readable at
+        // the next poll.
+        if read == ReadOutcome::End {
             let ended = self.sources.remove(index);
             self.followers.end(ended.stream());
         }
@@ -279,7 +286,7 @@ impl Shim {
             if self.connections.len() < MAX_CONNECTIONS {
                 self.connections.push(connection);
             } else {
-                connection.refuse("this container has too many sessions");
+                connection.reject("this container has too many sessions");
             }
         }
     }
@@ -289,17 +296,17 @@ impl Shim {
             return;
         };
         match connection.receive() {
-            Incoming::Nothing => {}
-            Incoming::Closed => self.closed(id),
+            Incoming::WouldBlock => {}
+            Incoming::Closed => self.handle_close(id),
             Incoming::Malformed => {
-                connection.refuse("not understood");
-                self.closed(id);
+                connection.reject("malformed request");
+                self.handle_close(id);
             }
-            Incoming::Request(request, descriptors) => self.request(id, &request, descriptors),
+            Incoming::Request(request, descriptors) => self.handle_request(id, &request, descriptors),
         }
     }
 
-    fn request(&mut self, id: u64, request: &Request, descriptors: Vec<OwnedFd>) {
+    fn handle_request(&mut self, id: u64, request: &Request, descriptors: Vec<OwnedFd>) {
         let Some(connection) = self.connections.iter_mut().find(|c| c.id == id) else {
             return;
         };
@@ -307,13 +314,13 @@ impl Shim {
             Request::Hello { min, max } => {
                 let version = PROTOCOL.min(*max);
                 if version >= OLDEST_PROTOCOL.max(*min) {
-                    connection.greeted = true;
+                    connection.negotiated = true;
                     connection.send(&Reply::Hello { version });
                 } else {
-                    connection.refuse(&format!("this shim speaks version {PROTOCOL}"));
+                    connection.reject(&format!("this shim speaks version {PROTOCOL}"));
                 }
             }
-            _ if !connection.greeted => connection.refuse("say hello first"),
+            _ if !connection.negotiated => connection.reject("expected Hello as the first request"),
             Request::Create => self.create(id, descriptors),
             Request::Start => self.start(id),
             Request::Exec => self.exec(id, descriptors),
@@ -323,7 +330,7 @@ impl Shim {
         }
     }
 
-    fn closed(&mut self, id: u64) {
+    fn handle_close(&mut self, id: u64) {
         self.connections.retain(|c| c.id != id);
         self.waiting.retain(|waiting| *waiting != id);
         self.abandon_exec(id);
@@ -340,20 +347,20 @@ impl Shim {
         self.read_exec_reports();
     }
 
-    /// True when there are no children any more.
+    /// Reaps all exited children. Returns true if no children remain.
     fn reap(&mut self) -> bool {
         loop {
             match process::reap() {
-                Reaped::Child(ended) => self.child_ended(ended),
-                Reaped::Nothing => return false,
-                Reaped::NoChildren => return true,
+                ReapResult::Child(ended) => self.child_ended(ended),
+                ReapResult::NoneExited => return false,
+                ReapResult::NoChildren => return true,
             }
         }
     }
 
-    fn child_ended(&mut self, ended: process::Ended) {
-        // A short program may have begun and ended since the pipes were looked at: who it was and that it ran was said
-        // before its end, and counts before it.
+    fn child_ended(&mut self, ended: process::ChildExit) {
+        // A short-lived program may have started and exited since the last read. Its PID and readiness were
+        // reported before its exit and must be processed first.
         self.read_reports();
         if self.init.as_ref().is_some_and(|init| init.pid == ended.pid) {
             self.container_ended(ended);
@@ -363,7 +370,7 @@ impl Shim {
         }
     }
 
-    #[expect(clippy::unused_self, reason = "reads as an act of the shim")]
+    #[expect(clippy::unused_self, reason = "a method for consistency at the call sites")]
     fn crash_point(&self, name: &str) {
         shoal_run_dir::crash::reached(std::path::Path::new("../.."), name);
     }

@@ -1,15 +1,15 @@
-//! One stream of the container, cut into records: a line a record, long lines in parts.
+//! Splits one output stream of the container into log records: one per line, several for a long line.
 //!
-//! Called by the shim's loop; never holds more of a line than one record takes.
+//! Buffers at most one record's worth of an incomplete line.
 
 use std::os::fd::OwnedFd;
 
 use rustix::io::Errno;
-use shoal_run_dir::log::{PARTIAL, RecordEnd, Stream, append_lines, append_record};
+use shoal_run_dir::log::{MAX_RECORD_TEXT, RecordSuffix, Stream, append_lines, append_record};
 
 use crate::follower::Followers;
 
-/// One stream of the container.
+/// One output stream of the container.
 #[derive(Debug)]
 pub(crate) struct Source {
     pub(crate) descriptor: OwnedFd,
@@ -17,19 +17,19 @@ pub(crate) struct Source {
     line: Vec<u8>,
 }
 
-/// What a read brought.
+/// The result of one read.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Read {
-    /// So many bytes, and perhaps there is more.
-    Some(usize),
-    /// Nothing for now.
-    Nothing,
+pub(crate) enum ReadOutcome {
+    /// This many bytes were read; more may be available.
+    Data(usize),
+    /// No data is available.
+    WouldBlock,
     /// The stream has ended.
     End,
 }
 
 impl Source {
-    /// Of a non-blocking descriptor.
+    /// Wraps a descriptor, which must be non-blocking.
     pub(crate) fn new(descriptor: OwnedFd, stream: Stream) -> Self {
         Self {
             descriptor,
@@ -38,88 +38,91 @@ impl Source {
         }
     }
 
-    /// Which stream it is.
     pub(crate) fn stream(&self) -> Stream {
         self.stream
     }
 
-    /// What no record says yet.
-    pub(crate) fn held(&self) -> &[u8] {
+    /// Returns the buffered bytes that are not yet part of a record.
+    pub(crate) fn partial_line(&self) -> &[u8] {
         &self.line
     }
 
-    /// Reads once, copies it to the followers, and appends complete records to `out`. Returns how many with what came
-    /// of it.
+    /// Reads once, copies the bytes to the followers and appends complete records to `out`. Returns the
+    /// outcome and the number of records.
     pub(crate) fn read(
         &mut self,
         buffer: &mut [u8],
         out: &mut Vec<u8>,
         at_ns: u64,
         followers: &mut Followers,
-    ) -> (Read, u64) {
+    ) -> (ReadOutcome, u64) {
         match rustix::io::read(&self.descriptor, &mut *buffer) {
-            Ok(0) => (Read::End, self.flush(out, at_ns)),
+            Ok(0) => (ReadOutcome::End, self.flush(out, at_ns)),
             Ok(count) => {
                 followers.copy(self.stream, &buffer[..count]);
-                (Read::Some(count), self.cut(&buffer[..count], out, at_ns))
+                (
+                    ReadOutcome::Data(count),
+                    self.split_records(&buffer[..count], out, at_ns),
+                )
             }
-            Err(Errno::AGAIN | Errno::INTR) => (Read::Nothing, 0),
-            // A terminal whose last user is gone says EIO.
-            Err(_ended) => (Read::End, self.flush(out, at_ns)),
+            Err(Errno::AGAIN | Errno::INTR) => (ReadOutcome::WouldBlock, 0),
+            // A terminal master returns `EIO` once its last slave descriptor is closed.
+            Err(_ended) => (ReadOutcome::End, self.flush(out, at_ns)),
         }
     }
 
-    /// A last line without a newline.
+    /// Appends the buffered incomplete line, if any. Returns the number of records.
     pub(crate) fn flush(&mut self, out: &mut Vec<u8>, at_ns: u64) -> u64 {
         if self.line.is_empty() {
             return 0;
         }
-        append_record(out, &self.line, &RecordEnd::new(self.stream, at_ns));
+        append_record(out, &self.line, &RecordSuffix::new(self.stream, at_ns));
         self.line = Vec::new();
         1
     }
 
-    fn cut(&mut self, mut bytes: &[u8], out: &mut Vec<u8>, at_ns: u64) -> u64 {
+    fn split_records(&mut self, mut bytes: &[u8], out: &mut Vec<u8>, at_ns: u64) -> u64 {
         let mut records = 0;
-        let end_of_record = RecordEnd::new(self.stream, at_ns);
+        let suffix = RecordSuffix::new(self.stream, at_ns);
         loop {
-            // Most lines arrive whole, and need not be put together first.
+            // Fast path: most lines arrive complete and need no buffering.
             if self.line.is_empty() {
-                let (taken, lines) = append_lines(out, bytes, &end_of_record);
-                bytes = &bytes[taken..];
+                let (consumed, lines) = append_lines(out, bytes, &suffix);
+                bytes = &bytes[consumed..];
                 records += lines;
             }
             if bytes.is_empty() {
                 break;
             }
-            let room = PARTIAL - self.line.len();
+            let room = MAX_RECORD_TEXT - self.line.len();
             let newline = bytes.iter().position(|b| *b == b'\n').map(|at| at + 1);
             let end = newline.unwrap_or(bytes.len()).min(room);
             let (part, rest) = bytes.split_at(end);
             self.line.extend_from_slice(part);
             bytes = rest;
-            if self.line.ends_with(b"\n") || self.line.len() == PARTIAL {
+            if self.line.ends_with(b"\n") || self.line.len() == MAX_RECORD_TEXT {
                 let keep = if self.line.ends_with(b"\n") {
                     0
                 } else {
-                    unfinished_character(&self.line)
+                    incomplete_utf8_len(&self.line)
                 };
                 let text = self.line.len() - keep;
-                append_record(out, &self.line[..text], &end_of_record);
+                append_record(out, &self.line[..text], &suffix);
                 self.line.drain(..text);
                 records += 1;
             }
         }
         if self.line.is_empty() {
-            // A quiet container costs no buffer.
+            // Free the buffer so that a quiet container uses no memory.
             self.line = Vec::new();
         }
         records
     }
 }
 
-/// How many bytes at the end are the beginning of a UTF-8 character: they go into the next part.
-fn unfinished_character(bytes: &[u8]) -> usize {
+/// Returns the length of the incomplete UTF-8 sequence at the end of `bytes`. It is carried over to the next
+/// record.
+fn incomplete_utf8_len(bytes: &[u8]) -> usize {
     for back in 1..=3.min(bytes.len()) {
         let byte = bytes[bytes.len() - back];
         let length = match byte {
@@ -137,15 +140,15 @@ fn unfinished_character(bytes: &[u8]) -> usize {
 #[cfg(test)]
 mod tests {
     use super::Source;
-    use shoal_run_dir::log::{PARTIAL, Stream};
+    use shoal_run_dir::log::{MAX_RECORD_TEXT, Stream};
 
-    fn texts(pieces: &[&[u8]]) -> Vec<String> {
+    fn record_texts(pieces: &[&[u8]]) -> Vec<String> {
         let (reading, _writing) = rustix::pipe::pipe().unwrap();
         let mut source = Source::new(reading, Stream::Stdout);
         let mut out = Vec::new();
         let mut records = 0;
         for piece in pieces {
-            records += source.cut(piece, &mut out, 0);
+            records += source.split_records(piece, &mut out, 0);
         }
         records += source.flush(&mut out, 0);
         let text = String::from_utf8(out).unwrap();
@@ -162,18 +165,18 @@ mod tests {
     }
 
     #[test]
-    fn a_line_is_a_record_however_it_arrives() {
+    fn emits_one_record_per_line_across_reads() {
         assert_eq!(
-            texts(&[b"a\nb", b"c\n", b"\n", b"end"]),
+            record_texts(&[b"a\nb", b"c\n", b"\n", b"end"]),
             ["a\\n", "bc\\n", "\\n", "end"]
         );
     }
 
     #[test]
-    fn long_lines_come_in_parts_and_keep_their_characters() {
-        let line = "ü".repeat(PARTIAL / 2 * 2 + 3) + "\n";
+    fn splits_long_lines_at_character_boundaries() {
+        let line = "ü".repeat(MAX_RECORD_TEXT / 2 * 2 + 3) + "\n";
         let odd = format!("x{line}");
-        let parts = texts(&[odd.as_bytes()]);
+        let parts = record_texts(&[odd.as_bytes()]);
         assert!(parts.len() > 2 && parts[..parts.len() - 1].iter().all(|p| !p.ends_with("\\n")));
         assert_eq!(parts.concat(), odd.replace('\n', "\\n"));
     }

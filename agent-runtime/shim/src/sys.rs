@@ -1,9 +1,9 @@
-//! The only unsafe code of the shim: signals, and starting `shoal-spawn`.
+//! All unsafe code of the shim: signal handling and starting `shoal-spawn`.
 //!
-//! One operation a block, each with the reason why it is sound; nothing here decides anything.
+//! Each unsafe block contains one operation. The module holds no policy.
 #![expect(
     unsafe_code,
-    reason = "system calls without a safe wrapper; the only module that may"
+    reason = "system calls without a safe wrapper are confined to this module"
 )]
 
 use std::ffi::CString;
@@ -14,8 +14,8 @@ use std::ptr;
 
 use rustix::process::Pid;
 
-/// Signals that must not end the shim: only its container's end and SIGKILL do.
-const IGNORED: [libc::c_int; 6] = [
+/// Signals that the shim ignores. It exits only when its container does, or on SIGKILL.
+const IGNORED_SIGNALS: [libc::c_int; 6] = [
     libc::SIGHUP,
     libc::SIGINT,
     libc::SIGQUIT,
@@ -24,13 +24,14 @@ const IGNORED: [libc::c_int; 6] = [
     libc::SIGUSR1,
 ];
 
-/// Descriptors below this number are handed to `shoal-spawn` by number.
-const FIRST_FREE: libc::c_int = 16;
+/// Descriptor numbers below this one are reserved for passing to `shoal-spawn`.
+const FIRST_FREE_FD: libc::c_int = 16;
 
-/// Takes the socket from standard input and the lock from standard output, and leaves `/dev/null` in their place.
+/// Takes the listening socket from stdin and the snapshot lock from stdout, and redirects all standard
+/// streams to `/dev/null`.
 pub(crate) fn take_standard_streams() -> io::Result<(OwnedFd, OwnedFd)> {
-    let listener = rustix::io::fcntl_dupfd_cloexec(rustix::stdio::stdin(), FIRST_FREE)?;
-    let lock = rustix::io::fcntl_dupfd_cloexec(rustix::stdio::stdout(), FIRST_FREE)?;
+    let listener = rustix::io::fcntl_dupfd_cloexec(rustix::stdio::stdin(), FIRST_FREE_FD)?;
+    let lock = rustix::io::fcntl_dupfd_cloexec(rustix::stdio::stdout(), FIRST_FREE_FD)?;
     let null = File::options().read(true).write(true).open("/dev/null")?;
     rustix::stdio::dup2_stdin(&null)?;
     rustix::stdio::dup2_stdout(&null)?;
@@ -38,14 +39,14 @@ pub(crate) fn take_standard_streams() -> io::Result<(OwnedFd, OwnedFd)> {
     Ok((listener, lock))
 }
 
-/// Ignores what must not end us, and turns SIGCHLD into a descriptor to poll.
+/// Ignores [`IGNORED_SIGNALS`] and returns a signalfd for SIGCHLD.
 pub(crate) fn child_signals() -> io::Result<OwnedFd> {
-    for signal in IGNORED {
+    for signal in IGNORED_SIGNALS {
         // SAFETY: SIG_IGN is a valid disposition.
         unsafe { libc::signal(signal, libc::SIG_IGN) };
     }
     let children = child_set();
-    // SAFETY: the set is initialised; the old mask is not asked for.
+    // SAFETY: the set is initialised, and the old mask may be null.
     if unsafe { libc::sigprocmask(libc::SIG_BLOCK, &raw const children, ptr::null_mut()) } != 0 {
         return Err(io::Error::last_os_error());
     }
@@ -54,23 +55,24 @@ pub(crate) fn child_signals() -> io::Result<OwnedFd> {
     if number < 0 {
         return Err(io::Error::last_os_error());
     }
-    // SAFETY: the kernel has just made this descriptor for us.
+    // SAFETY: the descriptor is new and has no other owner.
     Ok(unsafe { OwnedFd::from_raw_fd(number) })
 }
 
 fn child_set() -> libc::sigset_t {
     // SAFETY: an all-zero sigset_t is valid storage; sigemptyset fills it below.
     let mut set: libc::sigset_t = unsafe { std::mem::zeroed() };
-    // SAFETY: the set is ours.
+    // SAFETY: the pointer refers to a local set.
     unsafe { libc::sigemptyset(&raw mut set) };
-    // SAFETY: the set is ours, the signal exists.
+    // SAFETY: the set is initialised and the signal is valid.
     unsafe { libc::sigaddset(&raw mut set, libc::SIGCHLD) };
     set
 }
 
-/// Unmaps our own code until it runs again: what started the container is most of it, and is not needed while one
-/// waits for the container's end. Only what is executable: other segments hold relocated data.
-pub(crate) fn let_go_of_code() {
+/// Drops the shim's resident code pages to save memory; they are paged in again on demand. Most of the code
+/// is only needed to start the container. Only executable mappings are dropped, because the others hold
+/// relocated data.
+pub(crate) fn release_code_pages() {
     let maps = std::fs::read_to_string("/proc/self/maps").unwrap_or_default();
     for line in maps
         .lines()
@@ -80,7 +82,8 @@ pub(crate) fn let_go_of_code() {
         let number = |text: &str| usize::from_str_radix(text, 16).ok();
         if let Some((Some(start), Some(end))) = range.map(|(start, end)| (number(start), number(end))) {
             let address = ptr::without_provenance_mut::<libc::c_void>(start);
-            // SAFETY: the mapping is private, of a file, and never written: its pages come back from the file.
+            // SAFETY: the mapping is private, file-backed and never written, so its pages are reloaded from
+            // the file.
             unsafe { libc::madvise(address, end - start, libc::MADV_DONTNEED) };
         }
     }
@@ -88,58 +91,59 @@ pub(crate) fn let_go_of_code() {
 
 /// Sends any signal, real-time ones included.
 pub(crate) fn kill(pid: Pid, signal: i32) -> io::Result<()> {
-    // SAFETY: the kernel checks both numbers.
+    // SAFETY: the kernel validates both arguments.
     match unsafe { libc::kill(pid.as_raw_nonzero().get(), signal) } {
         0 => Ok(()),
         _ => Err(io::Error::last_os_error()),
     }
 }
 
-/// Starts a program from its descriptor, its standard streams and further descriptors by number, with an empty
-/// environment.
+/// Forks and executes `program` with an empty environment. `descriptors` maps descriptor numbers in the child
+/// to their sources.
 pub(crate) fn start(
     program: BorrowedFd<'_>,
-    words: &[&str],
+    args: &[&str],
     descriptors: &[(RawFd, BorrowedFd<'_>)],
 ) -> io::Result<Pid> {
-    let words: Vec<CString> = words.iter().map(|w| CString::new(*w)).collect::<Result<_, _>>()?;
-    let mut arguments: Vec<*const libc::c_char> = words.iter().map(|w| w.as_ptr()).collect();
+    let args: Vec<CString> = args.iter().map(|w| CString::new(*w)).collect::<Result<_, _>>()?;
+    let mut arguments: Vec<*const libc::c_char> = args.iter().map(|w| w.as_ptr()).collect();
     arguments.push(ptr::null());
-    // Out of the way first, so that no target number is a source, or the program, that is still needed.
-    let program = rustix::io::fcntl_dupfd_cloexec(program, FIRST_FREE)?;
+    // Move the descriptors above the reserved range, so that `dup2` cannot overwrite one that is still
+    // needed.
+    let program = rustix::io::fcntl_dupfd_cloexec(program, FIRST_FREE_FD)?;
     let mut moved = Vec::with_capacity(descriptors.len());
     for (target, source) in descriptors {
-        moved.push((*target, rustix::io::fcntl_dupfd_cloexec(source, FIRST_FREE)?));
+        moved.push((*target, rustix::io::fcntl_dupfd_cloexec(source, FIRST_FREE_FD)?));
     }
-    // SAFETY: the process has one thread; the child calls only what is async-signal-safe.
+    // SAFETY: the process is single-threaded, and the child only makes async-signal-safe calls.
     match unsafe { libc::fork() } {
         -1 => Err(io::Error::last_os_error()),
         0 => {
-            become_program(program.as_fd(), &arguments, &moved);
-            // SAFETY: ends the child at once, without running anything of the parent's.
+            exec_program(program.as_fd(), &arguments, &moved);
+            // SAFETY: exits the child without running the parent's exit handlers.
             unsafe { libc::_exit(127) }
         }
         pid => Pid::from_raw(pid).ok_or_else(io::Error::last_os_error),
     }
 }
 
-/// In the forked child; returns only if it failed.
-fn become_program(
+/// Executes the program in the forked child. Returns only on failure.
+fn exec_program(
     program: BorrowedFd<'_>,
     arguments: &[*const libc::c_char],
     descriptors: &[(RawFd, OwnedFd)],
 ) {
     for (target, source) in descriptors {
-        // SAFETY: both numbers are valid, and dup2 leaves the new one open on exec.
+        // SAFETY: both descriptors are valid. `dup2` clears close-on-exec on the new one.
         if unsafe { libc::dup2(source.as_fd().as_raw_fd(), *target) } < 0 {
             return;
         }
     }
     let children = child_set();
-    // SAFETY: the set is initialised; the old mask is not asked for.
+    // SAFETY: the set is initialised, and the old mask may be null.
     unsafe { libc::sigprocmask(libc::SIG_UNBLOCK, &raw const children, ptr::null_mut()) };
     let environment: [*const libc::c_char; 1] = [ptr::null()];
-    // SAFETY: the arguments and the environment end in null pointers and point to strings that live in the caller.
+    // SAFETY: both arrays are null-terminated and point to strings that the caller keeps alive.
     unsafe {
         libc::syscall(
             libc::SYS_execveat,

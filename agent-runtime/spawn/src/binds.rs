@@ -1,8 +1,10 @@
-//! Mounts that `libcontainer` cannot make: binds with a propagation, of a folder in a volume, of the host's control groups, or
-//! in the place of `/dev`, where it would make device files on the host; shared memory of another container; images.
+//! Mounts that `libcontainer` cannot make: bind mounts with propagation, volume subpaths, the host's cgroups,
+//! a bind over `/dev` (where it would create device nodes on the host), another container's shared memory,
+//! and images.
 //!
-//! Their trees are taken while the host's mounts are still in sight. A folder is put where `libcontainer` finds it; the
-//! others are attached when it is done, since they must neither be seen by it nor lose their propagation to it.
+//! The source trees are cloned while the host's mounts are still visible. Subpaths and images are staged in
+//! the run directory for `libcontainer` to bind. The others are attached after it has finished, so that it
+//! neither writes to them nor resets their propagation.
 
 use std::fs;
 use std::os::fd::{AsFd, OwnedFd};
@@ -16,11 +18,11 @@ use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use shoal_run_dir::layout;
 use shoal_run_dir::request::{Bind, Propagation};
 
-use crate::failure::{Doing, Failure};
+use crate::failure::{Context, Failure};
 use crate::rootfs::{Layers, open_path};
 use crate::sys::{self, MountChange};
 
-/// Where the terminal of a container is mounted.
+/// Mount point of the container's terminal.
 const CONSOLE: &str = "/dev/console";
 
 /// Clones the mount of a descriptor, without the mounts below it.
@@ -28,28 +30,29 @@ const CLONE_MOUNT: OpenTreeFlags = OpenTreeFlags::OPEN_TREE_CLONE
     .union(OpenTreeFlags::OPEN_TREE_CLOEXEC)
     .union(OpenTreeFlags::AT_EMPTY_PATH);
 
-/// The trees of such mounts, with their place among the mounts of the configuration.
+/// The sources of these mounts, each with its index among the mounts of the OCI configuration.
 #[derive(Debug)]
 pub(crate) struct Binds(Vec<(Bind, usize, Source)>);
 
 #[derive(Debug)]
 enum Source {
     Tree(OwnedFd),
-    /// Its layers are merged when it is staged: a mount that is nowhere cannot be cloned in part.
+    /// An image. Its layers are merged only when staging, because a subtree of a detached mount cannot be
+    /// cloned.
     Image,
 }
 
-/// A mount that is attached last.
+/// A mount that is attached after `libcontainer` has finished.
 #[derive(Debug)]
 pub(crate) struct LateBind {
     tree: OwnedFd,
     target: PathBuf,
-    /// What is mounted inside it, in order.
+    /// Mount points below `target`, in mount order.
     inner: Vec<PathBuf>,
 }
 
 impl Binds {
-    /// Takes the trees. Called in the host's mount namespace.
+    /// Clones the source trees. Must be called in the host's mount namespace.
     pub(crate) fn open(binds: &[Bind], config: &Spec) -> Result<Self, Failure> {
         let mounts = config.mounts().as_deref().unwrap_or_default();
         let open = |bind: &Bind| {
@@ -68,8 +71,8 @@ impl Binds {
         binds.iter().map(open).collect::<Result<_, _>>().map(Self)
     }
 
-    /// Gives `libcontainer` something to mount in their place; true if the configuration changed. Called in a mount
-    /// namespace of our own.
+    /// Replaces the mounts' sources with ones that `libcontainer` can mount. Returns whether the
+    /// configuration may have changed. Must be called in a private mount namespace.
     pub(crate) fn stage(&self, config: &mut Spec) -> Result<bool, Failure> {
         let mut mounts = config.mounts().clone().unwrap_or_default();
         for (bind, index, source) in &self.0 {
@@ -77,7 +80,7 @@ impl Binds {
             if let Source::Image = source {
                 mount.set_source(Some(stage_image(bind, *index)?));
             } else if let (None, Source::Tree(tree)) = (bind.propagation, source) {
-                mount.set_source(Some(stage_folder(tree, &index.to_string())?));
+                mount.set_source(Some(stage_tree(tree, &index.to_string())?));
             } else if bind.target == Path::new("/dev") {
                 let options = ["nosuid", "mode=755", "size=65536k"].map(str::to_owned).to_vec();
                 mount
@@ -90,8 +93,9 @@ impl Binds {
         Ok(!self.0.is_empty())
     }
 
-    /// Those that are left to be attached. The configuration's mount points are without links now.
-    pub(crate) fn late(self, config: &Spec) -> Vec<LateBind> {
+    /// Returns the mounts that remain to be attached. The mount points in `config` must already be free of
+    /// symlinks.
+    pub(crate) fn into_late_binds(self, config: &Spec) -> Vec<LateBind> {
         let mounts = config.mounts().as_deref().unwrap_or_default();
         let linux = config.linux().as_ref();
         let masked = linux.and_then(|linux| linux.masked_paths().as_ref());
@@ -110,7 +114,7 @@ impl Binds {
             let later = mounts[index + 1..]
                 .iter()
                 .map(|mount| mount.destination().clone());
-            // On a shared mount they would hide the host's files from the host.
+            // On a shared mount, masks would propagate and hide the host's files from the host.
             let hidden = hidden
                 .iter()
                 .filter(|_| bind.propagation != Some(Propagation::Shared));
@@ -126,19 +130,19 @@ impl Binds {
 }
 
 impl LateBind {
-    /// In the container, after its root has changed: takes the place of what `libcontainer` mounted there.
+    /// Replaces the mount that `libcontainer` made at the target. Called in the container after `pivot_root`.
     pub(crate) fn attach(&self) -> Result<(), Failure> {
-        let doing = format!("mounting {}", self.target.display());
-        // What is not there was not mounted either.
+        let action = format!("mounting {}", self.target.display());
+        // A path that does not exist has no mount to preserve.
         let inner = self.inner.iter().filter_map(|path| {
-            let place = place(path).ok()?;
-            Some((path, clone_tree(&place).ok()?))
+            let fd = open_no_symlinks(path).ok()?;
+            Some((path, clone_tree(&fd).ok()?))
         });
         let inner: Vec<(&PathBuf, OwnedFd)> = inner.collect();
-        unmount(&self.target, UnmountFlags::DETACH | UnmountFlags::NOFOLLOW).doing(&doing)?;
-        attach_at(&self.tree, &self.target).doing(&doing)?;
+        unmount(&self.target, UnmountFlags::DETACH | UnmountFlags::NOFOLLOW).context(&action)?;
+        attach_at(&self.tree, &self.target).context(&action)?;
         for (path, tree) in inner {
-            attach_at(&tree, path).doing(format_args!("mounting {}", path.display()))?;
+            attach_at(&tree, path).context(format_args!("mounting {}", path.display()))?;
         }
         Ok(())
     }
@@ -146,15 +150,15 @@ impl LateBind {
 
 fn open_source(bind: &Bind, mount: &Mount) -> Result<OwnedFd, Failure> {
     if let Some(namespace) = &bind.namespace {
-        return tree_of_container(namespace, &bind.target);
+        return clone_container_tree(namespace, &bind.target);
     }
     let source = mount.source().clone().unwrap_or_default();
     let flags = OFlags::PATH | OFlags::CLOEXEC;
     let mut opened =
-        openat(CWD, &source, flags, Mode::empty()).doing(format_args!("opening {}", source.display()))?;
+        openat(CWD, &source, flags, Mode::empty()).context(format_args!("opening {}", source.display()))?;
     if let Some(subpath) = &bind.subpath {
-        opened = open_inside(&opened, subpath).doing(format_args!(
-            "mounting {} of the volume at {}: it must be there before",
+        opened = open_inside(&opened, subpath).context(format_args!(
+            "mounting {} of the volume at {}: the subpath must already exist",
             subpath.display(),
             bind.target.display()
         ))?;
@@ -164,110 +168,114 @@ fn open_source(bind: &Bind, mount: &Mount) -> Result<OwnedFd, Failure> {
         true => open_tree(&opened, "", CLONE_MOUNT),
         false => clone_tree(&opened),
     };
-    let tree = tree.doing(format_args!("mounting {}", bind.target.display()))?;
+    let tree = tree.context(format_args!("mounting {}", bind.target.display()))?;
     if let Some(propagation) = bind.propagation {
-        for change in changes(propagation, options) {
-            sys::change_mount(tree.as_fd(), change)
-                .doing(format_args!("mounting {} as asked", bind.target.display()))?;
+        for change in mount_changes(propagation, options) {
+            sys::change_mount(tree.as_fd(), change).context(format_args!(
+                "setting the mount options of {}",
+                bind.target.display()
+            ))?;
         }
     }
     Ok(tree)
 }
 
-/// A part of a volume or image; links in it do not lead out.
-fn open_inside(whole: &OwnedFd, subpath: &Path) -> rustix::io::Result<OwnedFd> {
+/// Opens a subpath of a volume or image. Symlinks cannot escape `root`.
+fn open_inside(root: &OwnedFd, subpath: &Path) -> rustix::io::Result<OwnedFd> {
     let flags = OFlags::PATH | OFlags::CLOEXEC;
     let inside = ResolveFlags::BENEATH | ResolveFlags::NO_MAGICLINKS;
-    openat2(whole, subpath, flags, Mode::empty(), inside)
+    openat2(root, subpath, flags, Mode::empty(), inside)
 }
 
-/// A tree that another container has. The kernel copies trees of one's own mount namespace alone, so that the container's is
-/// entered for it, and left again.
-fn tree_of_container(namespace: &Path, path: &Path) -> Result<OwnedFd, Failure> {
-    let doing = format!("sharing {} of another container", path.display());
+/// Clones a mount tree of another container. The kernel only clones from the caller's own mount namespace, so
+/// this temporarily enters the container's.
+fn clone_container_tree(namespace: &Path, path: &Path) -> Result<OwnedFd, Failure> {
+    let action = format!("sharing {} of another container", path.display());
     let open = |path: &Path| openat(CWD, path, OFlags::RDONLY | OFlags::CLOEXEC, Mode::empty());
-    let own = open(Path::new("/proc/self/ns/mnt")).doing(&doing)?;
-    let here = open(Path::new(".")).doing(&doing)?;
-    let theirs = open(namespace).doing(&doing)?;
+    let own = open(Path::new("/proc/self/ns/mnt")).context(&action)?;
+    let cwd = open(Path::new(".")).context(&action)?;
+    let theirs = open(namespace).context(&action)?;
     let kind = Some(LinkNameSpaceType::Mount);
-    move_into_link_name_space(theirs.as_fd(), kind).doing(&doing)?;
-    let tree = place(path).and_then(|place| clone_tree(&place));
-    move_into_link_name_space(own.as_fd(), kind).doing(&doing)?;
-    // A change of the mount namespace leads to its root.
-    fchdir(&here).doing(&doing)?;
-    tree.doing(&doing)
+    move_into_link_name_space(theirs.as_fd(), kind).context(&action)?;
+    let tree = open_no_symlinks(path).and_then(|fd| clone_tree(&fd));
+    move_into_link_name_space(own.as_fd(), kind).context(&action)?;
+    // Switching mount namespaces resets the working directory.
+    fchdir(&cwd).context(&action)?;
+    tree.context(&action)
 }
 
-/// As the configuration has them: `rro` makes the mounts below it read-only too, `ro` does not.
-fn changes(propagation: Propagation, options: &[String]) -> [MountChange; 2] {
-    let has = |word: &str| options.iter().any(|option| option == word);
-    let all = MountChange {
+/// Converts mount options to attribute changes. `rro` also makes submounts read-only; `ro` does not.
+fn mount_changes(propagation: Propagation, options: &[String]) -> [MountChange; 2] {
+    let has = |name: &str| options.iter().any(|option| option == name);
+    let recursive = MountChange {
         recursive: true,
         read_only: has("rro"),
         propagation: Some(propagation),
         ..MountChange::default()
     };
-    let first = MountChange {
+    let top_level = MountChange {
         read_only: has("ro"),
         no_suid: has("nosuid"),
         no_devices: has("nodev"),
         no_exec: has("noexec"),
         ..MountChange::default()
     };
-    [all, first]
+    [recursive, top_level]
 }
 
 fn clone_tree(source: &OwnedFd) -> rustix::io::Result<OwnedFd> {
     open_tree(source, "", CLONE_MOUNT | OpenTreeFlags::AT_RECURSIVE)
 }
 
-/// A place in the container's tree. Others may write to its volumes: a link that was put there meanwhile is refused.
-fn place(path: &Path) -> rustix::io::Result<OwnedFd> {
+/// Opens a path in the container without following symlinks, which another writer of a volume may have
+/// planted.
+fn open_no_symlinks(path: &Path) -> rustix::io::Result<OwnedFd> {
     let flags = OFlags::PATH | OFlags::CLOEXEC;
     openat2(CWD, path, flags, Mode::empty(), ResolveFlags::NO_SYMLINKS)
 }
 
 fn attach_at(tree: &OwnedFd, path: &Path) -> rustix::io::Result<()> {
     let flags = MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH | MoveMountFlags::MOVE_MOUNT_T_EMPTY_PATH;
-    move_mount(tree, "", place(path)?, "", flags)
+    move_mount(tree, "", open_no_symlinks(path)?, "", flags)
 }
 
-/// Merges the layers of an image in the run directory, in our mount namespace alone, and takes the wanted part of them.
+/// Mounts an image's layers under the run directory, in our mount namespace only. Returns the path of the
+/// image or of its subpath.
 fn stage_image(bind: &Bind, number: usize) -> Result<PathBuf, Failure> {
-    let doing = format!("mounting an image at {}", bind.target.display());
-    let here = std::env::current_dir().doing(&doing)?;
-    let whole = here.join(layout::BINDS).join(number.to_string());
-    fs::create_dir_all(&whole).doing(&doing)?;
+    let action = format!("mounting an image at {}", bind.target.display());
+    let cwd = std::env::current_dir().context(&action)?;
+    let root = cwd.join(layout::BINDS).join(number.to_string());
+    fs::create_dir_all(&root).context(&action)?;
     let layers = Layers {
         lowers: &bind.layers,
-        above: None,
+        writable: None,
         volatile: false,
     };
-    layers.mount_at(&format!("the image at {}", bind.target.display()), &whole)?;
+    layers.mount_at(&format!("the image at {}", bind.target.display()), &root)?;
     let Some(subpath) = &bind.subpath else {
-        return Ok(whole);
+        return Ok(root);
     };
-    let part = open_inside(&open_path(&whole).doing(&doing)?, subpath).doing(format_args!(
-        "mounting {} of the image at {}: the image has no such file or folder",
+    let part = open_inside(&open_path(&root).context(&action)?, subpath).context(format_args!(
+        "mounting {} of the image at {}: the image has no such file or directory",
         subpath.display(),
         bind.target.display()
     ))?;
-    stage_folder(&clone_tree(&part).doing(&doing)?, &format!("{number}-part"))
+    stage_tree(&clone_tree(&part).context(&action)?, &format!("{number}-part"))
 }
 
-/// Attaches it in the run directory, in our mount namespace alone.
-fn stage_folder(tree: &OwnedFd, name: &str) -> Result<PathBuf, Failure> {
-    let doing = "preparing a folder that is mounted";
-    let here = std::env::current_dir().doing(doing)?;
-    let staged = here.join(layout::BINDS).join(name);
-    fs::create_dir_all(here.join(layout::BINDS)).doing(doing)?;
+/// Attaches `tree` under the run directory, in our mount namespace only, and returns its path.
+fn stage_tree(tree: &OwnedFd, name: &str) -> Result<PathBuf, Failure> {
+    let action = "staging a mount";
+    let cwd = std::env::current_dir().context(action)?;
+    let staged = cwd.join(layout::BINDS).join(name);
+    fs::create_dir_all(cwd.join(layout::BINDS)).context(action)?;
     let kind = fstat(tree)
         .map(|stat| FileType::from_raw_mode(stat.st_mode))
-        .doing(doing)?;
+        .context(action)?;
     match kind {
-        FileType::Directory => fs::create_dir(&staged).doing(doing)?,
-        _ => fs::write(&staged, "").doing(doing)?,
+        FileType::Directory => fs::create_dir(&staged).context(action)?,
+        _ => fs::write(&staged, "").context(action)?,
     }
-    attach_at(tree, &staged).doing(doing)?;
+    attach_at(tree, &staged).context(action)?;
     Ok(staged)
 }

@@ -1,6 +1,7 @@
-//! What `libcontainer` says about its failures: only `tracing` events carry the cause across its processes.
+//! Captures the root cause of `libcontainer` failures, which crosses its process boundaries only as `tracing`
+//! events.
 //!
-//! Events of level ERROR are appended to a memfd that all clones share, and read back when a step failed.
+//! ERROR events are appended to a memfd shared by all cloned processes, and read back after a failure.
 
 use std::fmt::{Debug, Write as _};
 use std::fs::File;
@@ -12,16 +13,16 @@ use tracing::field::{Field, Visit};
 use tracing::span::{Attributes, Id, Record};
 use tracing::{Event, Level, Metadata, Subscriber};
 
-/// What is read back at most: the message that it becomes is cut shorter still.
+/// Maximum bytes read back. The resulting message is truncated further.
 const MAX_READ: u64 = 16 * 1024;
 
-/// The causes seen so far.
+/// The error events recorded so far.
 #[derive(Debug)]
 pub(crate) struct Causes(OwnedFd);
 
 struct Recorder(OwnedFd);
 
-/// Starts collecting. Without a memfd there are only the bare errors.
+/// Starts recording error events. Returns `None` if that fails, in which case errors lack their cause.
 pub(crate) fn collect() -> Option<Causes> {
     let memory = memfd_create("shoal-spawn-causes", MemfdFlags::CLOEXEC).ok()?;
     let recorder = Recorder(memory.try_clone().ok()?);
@@ -30,7 +31,7 @@ pub(crate) fn collect() -> Option<Causes> {
 }
 
 impl Causes {
-    /// What was said first: later events repeat it one level up.
+    /// Returns the first error event, which is the root cause. Later events repeat it from outer layers.
     pub(crate) fn first(&self) -> Option<String> {
         let mut file = File::from(self.0.try_clone().ok()?);
         file.rewind().ok()?;
@@ -61,7 +62,7 @@ impl Subscriber for Recorder {
         event.record(&mut line);
         let text = format!("{}{}", line.message, line.fields).replace('\n', " ");
         let Ok(memory) = self.0.try_clone() else { return };
-        let _only_a_hint = File::from(memory).write_all(format!("{text}\n").as_bytes());
+        let _best_effort = File::from(memory).write_all(format!("{text}\n").as_bytes());
     }
 
     fn enter(&self, _: &Id) {}

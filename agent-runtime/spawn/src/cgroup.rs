@@ -1,9 +1,8 @@
-//! A container's place in the control groups: made, limited and joined before `libcontainer` runs.
+//! Creates, limits and joins the container's cgroup before `libcontainer` runs.
 //!
-//! `libcontainer` would join by `cgroup.procs`, which waits for an RCU grace period (7–11 ms on an idle host). A
-//! process that writes `0` to v1's `tasks`, or that is cloned into a v2 cgroup, does not. So the place is made here,
-//! limits are set, and the hierarchy is then hidden from `libcontainer`, in our own mount
-//! namespace.
+//! `libcontainer` would join through `cgroup.procs`, which waits for an RCU grace period (7–11 ms on an idle
+//! host). Writing `0` to v1's `tasks`, or cloning into a v2 cgroup, does not. The cgroup is therefore set up
+//! here, and the hierarchy is then hidden from `libcontainer` in our mount namespace.
 
 mod block_io;
 mod v1;
@@ -18,60 +17,61 @@ use rustix::fs::{CWD, Mode, OFlags, openat};
 use shoal_run_dir::request::{Cgroup, Hierarchy};
 
 use crate::devices;
-use crate::failure::{Doing, Failure};
+use crate::failure::{Context, Failure};
 use crate::sys;
 
-/// Limits that would slow down or stop the creation itself; set when it is done.
+/// Limits that would slow down or break container creation, and are applied after it.
 #[derive(Debug)]
 pub(crate) struct LateLimits {
     files: Vec<(OwnedFd, &'static str, String)>,
 }
 
-/// A removal of the last other container takes the parent with it, perhaps between our two steps; only another
-/// removal could do it again.
-const MAKE_ATTEMPTS: usize = 10;
+/// Attempts to create a cgroup. Removing the last sibling also removes the parent, possibly between our two
+/// `mkdir` calls. Each further failure requires another removal.
+const MAX_CREATE_ATTEMPTS: usize = 10;
 
-/// Makes the container's directory in every hierarchy. They must not exist: a leftover belongs to somebody.
-pub(crate) fn make(cgroup: &Cgroup) -> Result<(), Failure> {
+/// Creates the container's directory in every hierarchy. Fails if one exists, since it may belong to another
+/// container.
+pub(crate) fn create(cgroup: &Cgroup) -> Result<(), Failure> {
     check_path(&cgroup.path)?;
     for hierarchy in &cgroup.hierarchies {
-        let place = directory(hierarchy, &cgroup.path);
-        let parent = place.parent().unwrap_or(&hierarchy.mount_point);
-        let mut made = make_one(cgroup, hierarchy, parent, &place);
-        for _attempt in 1..MAKE_ATTEMPTS {
-            if made.is_ok() || place.exists() {
+        let dir = directory(hierarchy, &cgroup.path);
+        let parent = dir.parent().unwrap_or(&hierarchy.mount_point);
+        let mut result = create_one(cgroup, hierarchy, parent, &dir);
+        for _attempt in 1..MAX_CREATE_ATTEMPTS {
+            if result.is_ok() || dir.exists() {
                 break;
             }
-            made = make_one(cgroup, hierarchy, parent, &place);
+            result = create_one(cgroup, hierarchy, parent, &dir);
         }
-        made?;
+        result?;
     }
     Ok(())
 }
 
-fn make_one(cgroup: &Cgroup, hierarchy: &Hierarchy, parent: &Path, place: &Path) -> Result<(), Failure> {
-    fs::create_dir_all(parent).doing(format_args!("making cgroup {}", parent.display()))?;
+fn create_one(cgroup: &Cgroup, hierarchy: &Hierarchy, parent: &Path, dir: &Path) -> Result<(), Failure> {
+    fs::create_dir_all(parent).context(format_args!("making cgroup {}", parent.display()))?;
     if cgroup.v2 {
         enable_controllers(&hierarchy.mount_point, &hierarchy.mount_point);
         enable_controllers(&hierarchy.mount_point, parent);
     }
     inherit_cpuset(hierarchy, parent)?;
-    fs::create_dir(place).doing(format_args!("making cgroup {}", place.display()))?;
-    inherit_cpuset(hierarchy, place)
+    fs::create_dir(dir).context(format_args!("making cgroup {}", dir.display()))?;
+    inherit_cpuset(hierarchy, dir)
 }
 
-/// Applies limits, except the ones that would hinder the creation, which are returned.
-pub(crate) fn limit(cgroup: &Cgroup, mut resources: LinuxResources) -> Result<LateLimits, Failure> {
+/// Applies the limits, except those that would hinder creation, which are returned.
+pub(crate) fn apply_limits(cgroup: &Cgroup, mut resources: LinuxResources) -> Result<LateLimits, Failure> {
     let late = late_limits(cgroup, &mut resources)?;
     if cgroup.v2 {
-        let place = cgroup.directories().next().unwrap_or_default();
+        let dir = cgroup.directories().next().unwrap_or_default();
         let rules = resources.devices().as_deref().unwrap_or_default();
-        let program = devices::compile(&devices::with_always(rules))?;
-        let directory = open_directory(&place)?;
+        let program = devices::compile(&devices::with_defaults(rules))?;
+        let directory = open_directory(&dir)?;
         sys::attach_device_program(directory.as_fd(), &program)
-            .doing("attaching the device filter (a container without one could open every device)")?;
+            .context("attaching the device filter (required to restrict device access)")?;
         resources.set_devices(None);
-    } else if v1::covers(&resources) {
+    } else if v1::supports(&resources) {
         v1::apply(cgroup, &resources)?;
         return Ok(late);
     }
@@ -80,40 +80,42 @@ pub(crate) fn limit(cgroup: &Cgroup, mut resources: LinuxResources) -> Result<La
         systemd_cgroup: false,
         container_name: String::new(),
     };
-    let manager = create_cgroup_manager(config).doing("opening the control groups")?;
+    let manager = create_cgroup_manager(config).context("opening the cgroup")?;
     let options = ControllerOpt {
         resources: &resources,
         disable_oom_killer: false,
         oom_score_adj: None,
         freezer_state: None,
     };
-    manager.apply(&options).doing("applying the container's limits")?;
+    manager
+        .apply(&options)
+        .context("applying the container's limits")?;
     Ok(late)
 }
 
-/// Joins every v1 hierarchy. On v2 one has to be cloned into the cgroup: see [`enter_v2`].
+/// Joins every v1 hierarchy. For v2, see [`open_v2`].
 pub(crate) fn join_v1(cgroup: &Cgroup) -> Result<(), Failure> {
-    for place in cgroup.directories() {
-        fs::write(place.join("tasks"), "0").doing(format_args!("joining cgroup {}", place.display()))?;
+    for dir in cgroup.directories() {
+        fs::write(dir.join("tasks"), "0").context(format_args!("joining cgroup {}", dir.display()))?;
     }
     Ok(())
 }
 
-/// The v2 directory to be cloned into.
-pub(crate) fn enter_v2(cgroup: &Cgroup) -> Result<Option<OwnedFd>, Failure> {
+/// Opens the v2 cgroup directory to clone into. Returns `None` on v1.
+pub(crate) fn open_v2(cgroup: &Cgroup) -> Result<Option<OwnedFd>, Failure> {
     match cgroup.directories().next() {
-        Some(place) if cgroup.v2 => open_directory(&place).map(Some),
+        Some(dir) if cgroup.v2 => open_directory(&dir).map(Some),
         _ => Ok(None),
     }
 }
 
 impl LateLimits {
-    /// Sets them.
+    /// Applies the limits.
     pub(crate) fn apply(&self) -> Result<(), Failure> {
         for (directory, name, value) in &self.files {
             let file = openat(directory, *name, OFlags::WRONLY | OFlags::CLOEXEC, Mode::empty());
             let written = file.and_then(|file| rustix::io::write(file, value.as_bytes()));
-            written.doing(format_args!("setting {name} to {value}"))?;
+            written.context(format_args!("setting {name} to {value}"))?;
         }
         Ok(())
     }
@@ -122,8 +124,10 @@ impl LateLimits {
 fn late_limits(cgroup: &Cgroup, resources: &mut LinuxResources) -> Result<LateLimits, Failure> {
     let mut files = Vec::new();
     let mut add = |controller: &str, name: &'static str, value: String| {
-        let place = cgroup.directory(controller).ok_or_else(|| missing(controller))?;
-        files.push((open_directory(&place)?, name, value));
+        let dir = cgroup
+            .directory(controller)
+            .ok_or_else(|| missing_controller(controller))?;
+        files.push((open_directory(&dir)?, name, value));
         Ok::<(), Failure>(())
     };
     if let Some(pids) = resources.pids().as_ref().filter(|pids| pids.limit() > 0) {
@@ -132,8 +136,8 @@ fn late_limits(cgroup: &Cgroup, resources: &mut LinuxResources) -> Result<LateLi
     resources.set_pids(None);
     if let Some(io) = resources.block_io() {
         let controller = if cgroup.v2 { "io" } else { "blkio" };
-        let place = cgroup.directory(controller).unwrap_or_default();
-        for (name, value) in block_io::files(io, cgroup.v2, |name| place.join(name).exists()) {
+        let dir = cgroup.directory(controller).unwrap_or_default();
+        for (name, value) in block_io::files(io, cgroup.v2, |name| dir.join(name).exists()) {
             add(controller, name, value)?;
         }
     }
@@ -160,27 +164,30 @@ fn late_limits(cgroup: &Cgroup, resources: &mut LinuxResources) -> Result<LateLi
     Ok(LateLimits { files })
 }
 
-fn missing(controller: &str) -> Failure {
+fn missing_controller(controller: &str) -> Failure {
     Failure::runtime(format_args!(
-        "a limit needs the {controller} cgroup controller, which this host does not have: enable it in the kernel's \
-         command line or take the limit away"
+        "a limit needs the {controller} cgroup controller, which this host does not have: enable it on \
+         the kernel command line or remove the limit"
     ))
 }
 
-/// `/shoal-<tag>/<id>` and nothing else: whoever removes it kills everything that is in it.
+/// Checks that `path` has the form `/shoal-<tag>/<id>`, because removing the cgroup later kills all its
+/// processes.
 fn check_path(path: &str) -> Result<(), Failure> {
     let mut parts = path.split('/');
     let plain = |part: &str| !part.is_empty() && part != "." && part != "..";
-    let ours = parts.next() == Some("")
+    let is_valid = parts.next() == Some("")
         && parts
             .next()
             .is_some_and(|part| part.starts_with("shoal-") && part.len() > "shoal-".len())
         && parts.next().is_some_and(plain)
         && parts.next().is_none();
-    if ours {
+    if is_valid {
         Ok(())
     } else {
-        Err(Failure::runtime(format_args!("{path:?} is not a cgroup of ours")))
+        Err(Failure::runtime(format_args!(
+            "invalid cgroup path {path:?}: expected /shoal-<tag>/<id>"
+        )))
     }
 }
 
@@ -195,18 +202,19 @@ fn open_directory(path: &Path) -> Result<OwnedFd, Failure> {
         OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC,
         Mode::empty(),
     )
-    .doing(format_args!("opening cgroup {}", path.display()))
+    .context(format_args!("opening cgroup {}", path.display()))
 }
 
-/// A controller that cannot be enabled shows where a limit needs it.
+/// Enables all available controllers for the children of `directory`. Failures surface later, if a limit
+/// needs the controller.
 fn enable_controllers(root: &Path, directory: &Path) {
     let available = fs::read_to_string(root.join("cgroup.controllers")).unwrap_or_default();
     for controller in available.split_ascii_whitespace() {
-        let _shows_later = fs::write(directory.join("cgroup.subtree_control"), format!("+{controller}"));
+        let _best_effort = fs::write(directory.join("cgroup.subtree_control"), format!("+{controller}"));
     }
 }
 
-/// A new v1 cpuset is empty, and nobody can join it before it has cpus and memory nodes.
+/// Copies the parent's CPUs and memory nodes. A new v1 cpuset is empty and cannot be joined without them.
 fn inherit_cpuset(hierarchy: &Hierarchy, directory: &Path) -> Result<(), Failure> {
     if !hierarchy.controllers.iter().any(|c| c == "cpuset") || directory.join("cgroup.controllers").exists() {
         return Ok(());
@@ -215,9 +223,9 @@ fn inherit_cpuset(hierarchy: &Hierarchy, directory: &Path) -> Result<(), Failure
     for name in ["cpuset.cpus", "cpuset.mems"] {
         let own = fs::read_to_string(directory.join(name)).unwrap_or_default();
         if own.trim().is_empty() {
-            let inherited =
-                fs::read_to_string(parent.join(name)).doing(format_args!("reading {name} of the parent"))?;
-            fs::write(directory.join(name), inherited.trim()).doing(format_args!("setting {name}"))?;
+            let inherited = fs::read_to_string(parent.join(name))
+                .context(format_args!("reading {name} of the parent"))?;
+            fs::write(directory.join(name), inherited.trim()).context(format_args!("setting {name}"))?;
         }
     }
     Ok(())
@@ -228,7 +236,7 @@ mod tests {
     use super::check_path;
 
     #[test]
-    fn only_our_own_places_are_taken() {
+    fn accepts_only_shoal_cgroup_paths() {
         assert!(check_path("/shoal-01234567/abc").is_ok());
         for bad in [
             "",

@@ -1,7 +1,7 @@
-//! Turning a root process inside the container into what its specification says: user, limits, filter, capabilities.
+//! Confines a root process in the container: user, resource limits, seccomp filter and capabilities.
 //!
-//! Used for a container's first program and for every exec alike, so that both are confined by the same lines. In
-//! two halves: [`prepare`] fails while the container is being created, [`become_program`] ends in `execve`.
+//! The init process and execs share this code. It has two phases: [`prepare`] runs during creation, so that
+//! its errors are creation errors, and [`exec_program`] ends in `execve`.
 
 use std::fs;
 use std::io;
@@ -14,47 +14,48 @@ use rustix::thread::{
     remove_capability_from_bounding_set, set_capabilities, set_keep_capabilities, set_no_new_privs,
     set_thread_groups, set_thread_res_gid, set_thread_res_uid,
 };
-use shoal_run_dir::crash::Armed;
+use shoal_run_dir::crash::ArmedCrashPoint;
 use shoal_run_dir::process::{Capabilities, FinalProcess};
 use shoal_run_dir::report::Report;
 
-use crate::failure::{Doing, Failure};
+use crate::failure::{Context, Failure};
 use crate::init;
 use crate::label;
 use crate::lookup;
 use crate::report::ReportPipe;
 use crate::sys::{self, Program};
 
-/// Capability sets are 64 bits wide; the kernel refuses the numbers that it does not know.
-const CAPABILITIES: u32 = 64;
+/// Width of a capability set in bits. The kernel rejects numbers that it does not support.
+const CAPABILITY_BITS: u32 = 64;
 
-/// The first half: everything that does not take privileges away for good. Returns what to execute.
-pub(crate) fn prepare(process: &FinalProcess, make_cwd: bool) -> Result<Program, Failure> {
-    give_streams(process);
+/// Applies all settings that do not drop privileges permanently. Returns the program to execute.
+pub(crate) fn prepare(process: &FinalProcess, create_cwd: bool) -> Result<Program, Failure> {
+    chown_stdio(process);
     rustix::process::umask(rustix::fs::Mode::from_raw_mode(process.umask));
     for limit in &process.rlimits {
         sys::set_rlimit(limit.resource, limit.soft, limit.hard)
-            .doing(format_args!("setting resource limit {}", limit.resource))?;
+            .context(format_args!("setting resource limit {}", limit.resource))?;
     }
-    let early = enter_cwd(&process.cwd, make_cwd);
-    become_user(process)?;
-    if let Err(failure) = early {
-        // A directory that only the user may enter (root squash): try as the user; the first error says more.
+    let chdir_as_root = enter_cwd(&process.cwd, create_cwd);
+    switch_user(process)?;
+    if let Err(failure) = chdir_as_root {
+        // With root squashing, only the user may be able to enter the directory. Retry as the user, but keep
+        // the first, more precise error.
         rustix::process::chdir(process.cwd.as_str()).map_err(|_same| failure)?;
     }
     verify_cwd(&process.cwd)?;
-    let all = rustix::thread::capabilities(None).doing("reading capabilities")?;
-    let as_the_program = CapabilitySet::from_bits_retain(process.capabilities.effective) & all.permitted;
+    let all = rustix::thread::capabilities(None).context("reading capabilities")?;
+    let program_caps = CapabilitySet::from_bits_retain(process.capabilities.effective) & all.permitted;
     set_capabilities(
         None,
         CapabilitySets {
-            effective: as_the_program,
+            effective: program_caps,
             ..all
         },
     )
-    .doing("setting capabilities")?;
+    .context("setting capabilities")?;
     let command = process.args.first().map_or("", String::as_str);
-    let found = lookup::find(command, &process.env);
+    let resolved = lookup::find(command, &process.env);
     set_capabilities(
         None,
         CapabilitySets {
@@ -62,22 +63,22 @@ pub(crate) fn prepare(process: &FinalProcess, make_cwd: bool) -> Result<Program,
             ..all
         },
     )
-    .doing("setting capabilities")?;
+    .context("setting capabilities")?;
     let nul = || {
         Failure::not_found(format_args!(
-            "exec: {command:?}: an argument or variable holds a NUL byte"
+            "exec: {command:?}: an argument or environment variable contains a NUL byte"
         ))
     };
-    Program::new(&found?, &process.args, &process.env).ok_or_else(nul)
+    Program::new(&resolved?, &process.args, &process.env).ok_or_else(nul)
 }
 
-/// The second half: gives up privileges and becomes the program. Returns only with a failure.
-pub(crate) fn become_program(
+/// Drops privileges and executes the program. Returns only on failure.
+pub(crate) fn exec_program(
     process: &FinalProcess,
     program: &Program,
     seccomp: Option<&[u8]>,
     report: &ReportPipe,
-    armed: &Armed,
+    armed: &ArmedCrashPoint,
 ) -> Failure {
     if let Err(failure) = confine(process, seccomp, report) {
         return failure;
@@ -85,7 +86,7 @@ pub(crate) fn become_program(
     armed.reached("spawn.exec.4-confined");
     report.send(&Report::Ready);
     if process.init
-        && let Err(failure) = init::split()
+        && let Err(failure) = init::fork_program()
     {
         return failure;
     }
@@ -103,21 +104,21 @@ fn confine(process: &FinalProcess, seccomp: Option<&[u8]>, report: &ReportPipe) 
     sys::reset_signals();
     label::set(process)?;
     if process.no_new_privileges {
-        set_no_new_privs(true).doing("setting no_new_privs")?;
+        set_no_new_privs(true).context("setting no_new_privs")?;
     }
-    // Before the filter: a custom profile need not allow close_range.
-    sys::close_on_exec_from(3).doing("closing descriptors on exec")?;
-    // Needs CAP_SYS_ADMIN unless no_new_privs is set, so it comes before the capabilities go.
+    // Must precede the seccomp filter: a custom profile may forbid `close_range`.
+    sys::close_on_exec_from(3).context("closing descriptors on exec")?;
+    // Loading needs `CAP_SYS_ADMIN` unless `no_new_privs` is set, so it precedes dropping capabilities.
     if let Some(filter) = seccomp {
-        sys::load_seccomp(filter, process.seccomp_flags).doing("loading the seccomp filter")?;
+        sys::load_seccomp(filter, process.seccomp_flags).context("loading the seccomp filter")?;
     }
     drop_capabilities(&process.capabilities)?;
-    // Credentials have changed for the last time, which unties us.
+    // Changing credentials clears the parent-death signal, so set it again after the last change.
     report.tie_to_shim()
 }
 
-/// A program that is not root must be able to open its own /dev/stdout again.
-fn give_streams(process: &FinalProcess) {
+/// Makes the user the owner of the standard streams, so that a non-root program can reopen `/dev/stdout`.
+fn chown_stdio(process: &FinalProcess) {
     let null = rustix::fs::stat("/dev/null").map(|s| s.st_rdev);
     let streams = [
         rustix::stdio::stdin(),
@@ -127,16 +128,16 @@ fn give_streams(process: &FinalProcess) {
     for stream in streams {
         let is_null = rustix::fs::fstat(stream).is_ok_and(|s| Ok(s.st_rdev) == null && s.st_rdev != 0);
         if !is_null {
-            // A descriptor of a read-only or foreign file system stays as it is, as in runc.
-            let _stays = rustix::fs::fchown(stream, Some(Uid::from_raw(process.uid)), None);
+            // As in runc, ignore failures on read-only or foreign file systems.
+            let _best_effort = rustix::fs::fchown(stream, Some(Uid::from_raw(process.uid)), None);
         }
     }
 }
 
-fn enter_cwd(cwd: &str, make: bool) -> Result<(), Failure> {
+fn enter_cwd(cwd: &str, create: bool) -> Result<(), Failure> {
     let enter = || rustix::process::chdir(cwd);
     let outcome = match enter() {
-        Err(Errno::NOENT) if make => fs::create_dir_all(cwd).and_then(|()| Ok(enter()?)),
+        Err(Errno::NOENT) if create => fs::create_dir_all(cwd).and_then(|()| Ok(enter()?)),
         other => other.map_err(io::Error::from),
     };
     outcome.map_err(|error| match error.raw_os_error() {
@@ -153,10 +154,11 @@ fn enter_cwd(cwd: &str, make: bool) -> Result<(), Failure> {
     })
 }
 
-/// A path through /proc/self/fd could lead out of the container (CVE-2024-21626): the kernel then cannot name it.
+/// Checks that the working directory is inside the container. A path through `/proc/self/fd` could escape
+/// (CVE-2024-21626), in which case `getcwd` returns no absolute path.
 fn verify_cwd(cwd: &str) -> Result<(), Failure> {
-    let here = rustix::process::getcwd(Vec::new()).doing("reading the working directory")?;
-    if here.as_bytes().starts_with(b"/") {
+    let actual = rustix::process::getcwd(Vec::new()).context("reading the working directory")?;
+    if actual.as_bytes().starts_with(b"/") {
         return Ok(());
     }
     Err(Failure::runtime(format_args!(
@@ -164,46 +166,46 @@ fn verify_cwd(cwd: &str) -> Result<(), Failure> {
     )))
 }
 
-/// Changes the user and keeps the capabilities, which [`confine`] takes away later.
-fn become_user(process: &FinalProcess) -> Result<(), Failure> {
+/// Switches user and groups but keeps the capabilities, which [`confine`] drops later.
+fn switch_user(process: &FinalProcess) -> Result<(), Failure> {
     let (uid, gid) = (Uid::from_raw(process.uid), Gid::from_raw(process.gid));
     let groups: Vec<Gid> = process.groups.iter().copied().map(Gid::from_raw).collect();
-    set_keep_capabilities(true).doing("keeping capabilities")?;
-    set_thread_groups(&groups).doing("setting supplementary groups")?;
-    set_thread_res_gid(gid, gid, gid).doing(format_args!("setting group {}", process.gid))?;
-    set_thread_res_uid(uid, uid, uid).doing(format_args!("setting user {}", process.uid))?;
-    set_keep_capabilities(false).doing("keeping capabilities")?;
-    let kept = rustix::thread::capabilities(None).doing("reading capabilities")?;
+    set_keep_capabilities(true).context("keeping capabilities")?;
+    set_thread_groups(&groups).context("setting supplementary groups")?;
+    set_thread_res_gid(gid, gid, gid).context(format_args!("setting group {}", process.gid))?;
+    set_thread_res_uid(uid, uid, uid).context(format_args!("setting user {}", process.uid))?;
+    set_keep_capabilities(false).context("keeping capabilities")?;
+    let caps = rustix::thread::capabilities(None).context("reading capabilities")?;
     set_capabilities(
         None,
         CapabilitySets {
-            effective: kept.permitted,
-            ..kept
+            effective: caps.permitted,
+            ..caps
         },
     )
-    .doing("raising capabilities")?;
+    .context("raising capabilities")?;
     rustix::process::set_parent_process_death_signal(Some(Signal::KILL))
-        .doing("tying the process to its shim")
+        .context("setting the parent-death signal")
 }
 
-fn drop_capabilities(wanted: &Capabilities) -> Result<(), Failure> {
-    for number in (0..CAPABILITIES).filter(|n| wanted.bounding & (1 << n) == 0) {
+fn drop_capabilities(caps: &Capabilities) -> Result<(), Failure> {
+    for number in (0..CAPABILITY_BITS).filter(|n| caps.bounding & (1 << n) == 0) {
         match remove_capability_from_bounding_set(CapabilitySet::from_bits_retain(1 << number)) {
-            // The kernel knows no higher number.
+            // Past the last capability that the kernel supports.
             Err(Errno::INVAL) => break,
-            other => other.doing(format_args!("dropping capability {number}"))?,
+            other => other.context(format_args!("dropping capability {number}"))?,
         }
     }
     let sets = CapabilitySets {
-        effective: CapabilitySet::from_bits_retain(wanted.effective),
-        permitted: CapabilitySet::from_bits_retain(wanted.permitted),
-        inheritable: CapabilitySet::from_bits_retain(wanted.inheritable),
+        effective: CapabilitySet::from_bits_retain(caps.effective),
+        permitted: CapabilitySet::from_bits_retain(caps.permitted),
+        inheritable: CapabilitySet::from_bits_retain(caps.inheritable),
     };
-    set_capabilities(None, sets).doing("setting capabilities")?;
-    clear_ambient_capability_set().doing("clearing ambient capabilities")?;
-    for number in (0..CAPABILITIES).filter(|n| wanted.ambient & (1 << n) != 0) {
+    set_capabilities(None, sets).context("setting capabilities")?;
+    clear_ambient_capability_set().context("clearing ambient capabilities")?;
+    for number in (0..CAPABILITY_BITS).filter(|n| caps.ambient & (1 << n) != 0) {
         configure_capability_in_ambient_set(CapabilitySet::from_bits_retain(1 << number), true)
-            .doing(format_args!("raising ambient capability {number}"))?;
+            .context(format_args!("raising ambient capability {number}"))?;
     }
     Ok(())
 }

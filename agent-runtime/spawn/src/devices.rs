@@ -1,16 +1,15 @@
-//! The device rules of a container as a BPF program: what the devices controller was on cgroup v1.
+//! Compiles a container's device rules to a BPF program, cgroup v2's replacement for the devices controller.
 //!
-//! `libcgroups` has one behind a feature that brings libbpf, libelf and zlib as C libraries, and that silently does
-//! nothing when off. The rules of a container are a denial of everything and a list of exceptions, which is a page of
-//! instructions.
+//! The `libcgroups` implementation needs a feature that links libbpf, libelf and zlib, and silently does
+//! nothing without it. Container rules are always "deny all" plus exceptions, which is simple to compile.
 
 use oci_spec::runtime::{LinuxDeviceCgroup, LinuxDeviceType};
 
 use crate::failure::Failure;
 
-/// What every container may do besides its own rules, as in Docker: make device files of any kind, and use the null
-/// devices, terminals and tunnels.
-const ALWAYS: [(LinuxDeviceType, Option<i64>, Option<i64>, &str); 12] = [
+/// Rules added to every container, as in Docker: `mknod` of any device, and access to the null, zero, full
+/// and random devices, terminals and `/dev/net/tun`.
+const DEFAULT_RULES: [(LinuxDeviceType, Option<i64>, Option<i64>, &str); 12] = [
     (LinuxDeviceType::C, Some(1), Some(3), "rwm"),
     (LinuxDeviceType::C, Some(1), Some(5), "rwm"),
     (LinuxDeviceType::C, Some(1), Some(7), "rwm"),
@@ -38,9 +37,9 @@ const ACCESS: u8 = 3;
 const MAJOR: u8 = 4;
 const MINOR: u8 = 5;
 
-/// A container's own rules and those of every container.
-pub(crate) fn with_always(own: &[LinuxDeviceCgroup]) -> Vec<LinuxDeviceCgroup> {
-    let always = ALWAYS.map(|(kind, major, minor, access)| {
+/// Returns `rules` followed by [`DEFAULT_RULES`].
+pub(crate) fn with_defaults(rules: &[LinuxDeviceCgroup]) -> Vec<LinuxDeviceCgroup> {
+    let defaults = DEFAULT_RULES.map(|(kind, major, minor, access)| {
         let mut rule = LinuxDeviceCgroup::default();
         rule.set_allow(true)
             .set_typ(Some(kind))
@@ -49,10 +48,10 @@ pub(crate) fn with_always(own: &[LinuxDeviceCgroup]) -> Vec<LinuxDeviceCgroup> {
             .set_access(Some(access.to_owned()));
         rule
     });
-    own.iter().cloned().chain(always).collect()
+    rules.iter().cloned().chain(defaults).collect()
 }
 
-/// `struct bpf_insn` in memory order.
+/// Encodes a `struct bpf_insn` in native byte order.
 fn instruction(code: u8, destination: u8, source: u8, offset: i16, immediate: u32) -> u64 {
     let registers = if cfg!(target_endian = "little") {
         source << 4 | destination
@@ -77,11 +76,11 @@ fn copy(to: u8, from: u8) -> u64 {
     instruction(0xbc, to, from, 0, 0)
 }
 
-fn unless_equal_skip(register: u8, value: u32, count: i16) -> u64 {
+fn skip_if_not_equal(register: u8, value: u32, count: i16) -> u64 {
     instruction(0x55, register, 0, count, value)
 }
 
-fn answer(allowed: bool) -> [u64; 2] {
+fn return_verdict(allowed: bool) -> [u64; 2] {
     [
         instruction(0xb7, R0, 0, 0, u32::from(allowed)),
         instruction(0x95, 0, 0, 0, 0),
@@ -95,8 +94,8 @@ fn allows_everything(rule: &LinuxDeviceCgroup) -> Result<bool, Failure> {
     Ok(rule.allow() && any && access(rule)? == EVERY_ACCESS)
 }
 
-/// Compiles a denial of everything followed by exceptions, of which one may allow everything. Other lists are refused:
-/// they would mean something else.
+/// Compiles a "deny all" rule followed by allow rules, one of which may allow everything. Other rule lists
+/// are rejected because the program would not preserve their meaning.
 pub(crate) fn compile(rules: &[LinuxDeviceCgroup]) -> Result<Vec<u64>, Failure> {
     let mut program = vec![
         load_word(TYPE, 0),
@@ -108,8 +107,8 @@ pub(crate) fn compile(rules: &[LinuxDeviceCgroup]) -> Result<Vec<u64>, Failure> 
     ];
     for (index, rule) in rules.iter().enumerate() {
         if allows_everything(rule)? {
-            // The kernel refuses programs with instructions that are never reached.
-            program.extend(answer(true));
+            // The verifier rejects unreachable instructions.
+            program.extend(return_verdict(true));
             return Ok(program);
         }
         if rule.allow() {
@@ -124,7 +123,7 @@ pub(crate) fn compile(rules: &[LinuxDeviceCgroup]) -> Result<Vec<u64>, Failure> 
             ));
         }
     }
-    program.extend(answer(false));
+    program.extend(return_verdict(false));
     Ok(program)
 }
 
@@ -148,17 +147,17 @@ fn append_exception(program: &mut Vec<u64>, rule: &LinuxDeviceCgroup) -> Result<
         ]);
     }
     for (register, number) in [(MAJOR, rule.major()), (MINOR, rule.minor())] {
-        // A negative number is every number.
+        // A negative number is a wildcard.
         if let Some(number) = number.and_then(|n| u32::try_from(n).ok()) {
             tests.push(vec![(None, register, number)]);
         }
     }
-    // Compiled backwards, so that each test knows how many instructions its failure skips.
-    let mut block: Vec<u64> = answer(true).to_vec();
+    // Emit in reverse, so that each test's jump distance is known.
+    let mut block: Vec<u64> = return_verdict(true).to_vec();
     for test in tests.into_iter().rev() {
         let skip = i16::try_from(block.len()).unwrap_or(i16::MAX);
         let (_, register, value) = test[test.len() - 1];
-        block.insert(0, unless_equal_skip(register, value, skip));
+        block.insert(0, skip_if_not_equal(register, value, skip));
         for (before, ..) in test.into_iter().rev() {
             if let Some(before) = before {
                 block.insert(0, before);

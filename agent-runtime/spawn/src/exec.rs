@@ -1,6 +1,8 @@
-//! A further process in a running container: its cgroup, its namespaces, and the same confinement.
+//! The `exec` command: starts an additional process in a running container's cgroup and namespaces, with the
+//! same confinement.
 //!
-//! `libcontainer`'s own way runs as root, without the seccomp filter and outside the user namespace.
+//! `libcontainer`'s own exec is not used: it runs as root, without the seccomp filter and outside the user
+//! namespace.
 
 use std::fs::File;
 use std::io::{Read, Write};
@@ -9,49 +11,50 @@ use std::os::fd::{AsFd, OwnedFd};
 use rustix::pipe::{PipeFlags, pipe_with};
 use rustix::process::DumpableBehavior;
 use rustix::thread::ThreadNameSpaceType;
-use shoal_run_dir::crash::Armed;
+use shoal_run_dir::crash::ArmedCrashPoint;
 use shoal_run_dir::report::Report;
 use shoal_run_dir::request::ExecRequest;
 
 use crate::cgroup;
 use crate::confine;
 use crate::create::{check_version, read_seccomp, set_oom_score};
-use crate::failure::{Doing, Failure};
+use crate::failure::{Context, Failure};
 use crate::report::ReportPipe;
 use crate::sys;
 use crate::terminal;
 
-/// An environment is bounded by the kernel at a quarter of the stack limit (2 MiB); JSON at most doubles it.
-const MAX_REQUEST: u64 = 4 * 1024 * 1024;
+/// Maximum request size. The kernel limits arguments and environment to a quarter of the stack limit (2 MiB),
+/// and JSON at most doubles that.
+const MAX_REQUEST_SIZE: u64 = 4 * 1024 * 1024;
 
-/// Starts the process that descriptor 4 describes in the container that descriptor 5 is.
-pub(crate) fn run(report: &ReportPipe, armed: &Armed) -> Result<(), Failure> {
+/// Starts the process described by descriptor 4 in the container whose pidfd is descriptor 5.
+pub(crate) fn run(report: &ReportPipe, armed: &ArmedCrashPoint) -> Result<(), Failure> {
     report.tie_to_shim()?;
     let request = read_request()?;
-    let container = sys::inherited(sys::CONTAINER);
-    let console = request.process.terminal.then(|| sys::inherited(sys::CONSOLE));
+    let container = sys::inherited(sys::CONTAINER_FD);
+    let console = request.process.terminal.then(|| sys::inherited(sys::CONSOLE_FD));
     let seccomp = read_seccomp(&request.process)?;
     armed.reached("spawn.exec.1-request-read");
     set_oom_score(&request.process)?;
-    // Nothing inside may look at us while we still hold descriptors of the host.
+    // Prevent container processes from inspecting this one while it holds host descriptors.
     rustix::process::set_dumpable_behavior(DumpableBehavior::NotDumpable)
-        .doing("hiding from the container")?;
-    let place = cgroup::enter_v2(&request.cgroup)?;
-    if place.is_none() {
+        .context("making the process non-dumpable")?;
+    let cgroup_dir = cgroup::open_v2(&request.cgroup)?;
+    if cgroup_dir.is_none() {
         cgroup::join_v1(&request.cgroup)?;
     }
-    enter(&container)?;
+    enter_namespaces(&container)?;
     armed.reached("spawn.exec.2-joined");
-    let (go, tell) = pipe_with(PipeFlags::CLOEXEC).doing("making a pipe")?;
-    let child =
-        sys::clone_process(sys::CLONE_PARENT, place.as_ref().map(AsFd::as_fd)).doing("starting a process")?;
+    let (release_rx, release_tx) = pipe_with(PipeFlags::CLOEXEC).context("making a pipe")?;
+    let child = sys::clone_process(sys::CLONE_PARENT, cgroup_dir.as_ref().map(AsFd::as_fd))
+        .context("starting a process")?;
     let Some(pid) = child else {
-        drop(tell);
-        return Err(inside(
+        drop(release_tx);
+        return Err(run_child(
             (&request, &container),
             console,
             seccomp.as_deref(),
-            File::from(go),
+            File::from(release_rx),
             report,
             armed,
         ));
@@ -60,62 +63,65 @@ pub(crate) fn run(report: &ReportPipe, armed: &Armed) -> Result<(), Failure> {
     report.send(&Report::Process {
         pid: pid.as_raw_nonzero().get().cast_unsigned(),
     });
-    // Only now does the shim know whom to reap, and the process may go on.
-    File::from(tell).write_all(b"g").doing("releasing the process")
+    // Release the child only after the shim has been sent its PID.
+    File::from(release_tx)
+        .write_all(b"g")
+        .context("releasing the process")
 }
 
-/// The new process, in the container. Returns only with a failure.
-fn inside(
+/// Runs in the new process inside the container. Returns only on failure.
+fn run_child(
     (request, container): (&ExecRequest, &OwnedFd),
     console: Option<OwnedFd>,
     seccomp: Option<&[u8]>,
-    mut go: File,
+    mut release_rx: File,
     report: &ReportPipe,
-    armed: &Armed,
+    armed: &ArmedCrashPoint,
 ) -> Failure {
     let mut released = [0];
-    if go.read(&mut released).ok() != Some(1) {
-        return Failure::runtime("shoal-spawn ended before the process was known");
+    if release_rx.read(&mut released).ok() != Some(1) {
+        return Failure::runtime("shoal-spawn exited before reporting the process");
     }
-    let prepared = enter_cgroups(request, container)
-        .and_then(|()| rustix::process::setsid().doing("making a session"))
+    let prepared = enter_cgroup_namespace(request, container)
+        .and_then(|()| rustix::process::setsid().context("making a session"))
         .and_then(|_session| terminal::connect(request, console))
         .and_then(|()| confine::prepare(&request.process, false));
     match prepared {
         Err(failure) => failure,
-        Ok(program) => confine::become_program(&request.process, &program, seccomp, report, armed),
+        Ok(program) => confine::exec_program(&request.process, &program, seccomp, report, armed),
     }
 }
 
-/// Every namespace of the container's first process but that of its control groups. The pid namespace is for our
-/// children.
-fn enter(container: &OwnedFd) -> Result<(), Failure> {
+/// Enters the namespaces of the container's init process, except the cgroup namespace. The PID namespace
+/// applies only to children.
+fn enter_namespaces(container: &OwnedFd) -> Result<(), Failure> {
     let namespaces = ThreadNameSpaceType::MOUNT
         | ThreadNameSpaceType::HOST_NAME_AND_NIS_DOMAIN_NAME
         | ThreadNameSpaceType::INTER_PROCESS_COMMUNICATION
         | ThreadNameSpaceType::NETWORK
         | ThreadNameSpaceType::PROCESS_ID;
     rustix::thread::move_into_thread_name_spaces(container.as_fd(), namespaces)
-        .doing("entering the container's namespaces")
+        .context("entering the container's namespaces")
 }
 
-/// On v2 a container has a namespace of control groups. Where these are mounted with `nsdelegate`, as systemd does,
-/// nobody in it may be cloned into a group from outside: hence the process itself enters, being in the group already.
-fn enter_cgroups(request: &ExecRequest, container: &OwnedFd) -> Result<(), Failure> {
+/// Enters the container's cgroup namespace (v2 only). With the `nsdelegate` mount option, which systemd sets,
+/// cloning into the cgroup fails if the parent has already entered the namespace. The child therefore enters
+/// it after the clone.
+fn enter_cgroup_namespace(request: &ExecRequest, container: &OwnedFd) -> Result<(), Failure> {
     if !request.cgroup.v2 {
         return Ok(());
     }
     rustix::thread::move_into_thread_name_spaces(container.as_fd(), ThreadNameSpaceType::CONTROL_GROUP)
-        .doing("entering the container's namespace of control groups")
+        .context("entering the container's cgroup namespace")
 }
 
 fn read_request() -> Result<ExecRequest, Failure> {
     let mut text = Vec::new();
-    File::from(sys::inherited(sys::REQUEST))
-        .take(MAX_REQUEST)
+    File::from(sys::inherited(sys::REQUEST_FD))
+        .take(MAX_REQUEST_SIZE)
         .read_to_end(&mut text)
-        .doing("reading the request")?;
-    let request: ExecRequest = serde_json::from_slice(&text).doing("reading the request")?;
+        .context("reading the request")?;
+    let request: ExecRequest = serde_json::from_slice(&text).context("reading the request")?;
     check_version(request.version)?;
     Ok(request)
 }

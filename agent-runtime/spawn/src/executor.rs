@@ -1,7 +1,7 @@
-//! The last steps of a container's first process: what `libcontainer` calls instead of its own `execve`.
+//! The executor that `libcontainer` calls in the container's init process instead of its own `execve`.
 //!
-//! `libcontainer` gets a specification of plain root with all capabilities, and does namespaces, mounts and the change
-//! of root. Everything about the process itself is ours, in `confine`, the same for an exec.
+//! `libcontainer` receives a spec for root with all capabilities and handles only namespaces, mounts and
+//! `pivot_root`. All process settings are applied by `confine`, as for an exec.
 
 use std::cell::RefCell;
 use std::collections::HashMap;
@@ -10,33 +10,33 @@ use std::rc::Rc;
 
 use libcontainer::oci_spec::runtime::Spec;
 use libcontainer::workload::{Executor, ExecutorError, ExecutorSetEnvsError, ExecutorValidationError};
-use shoal_run_dir::crash::Armed;
+use shoal_run_dir::crash::ArmedCrashPoint;
 use shoal_run_dir::process::FinalProcess;
 
 use crate::binds::LateBind;
 use crate::confine;
-use crate::failure::{Doing, Failure};
+use crate::failure::{Context, Failure};
 use crate::report::ReportPipe;
 use crate::rootfs;
 use crate::sys::{self, Program};
 
-/// The first process of a container, in its own clone of our memory.
+/// The executor of the container's init process, which runs in a clone of this process.
 #[derive(Debug, Clone)]
-pub(crate) struct FirstProcess {
+pub(crate) struct InitExecutor {
     pub(crate) process: Rc<FinalProcess>,
     pub(crate) seccomp: Option<Rc<Vec<u8>>>,
     pub(crate) own_network: bool,
     pub(crate) cgroups: Option<Rc<OwnedFd>>,
     pub(crate) late_binds: Rc<Vec<LateBind>>,
     pub(crate) report: ReportPipe,
-    pub(crate) armed: Armed,
+    pub(crate) armed: ArmedCrashPoint,
     pub(crate) program: Rc<RefCell<Option<Program>>>,
 }
 
-impl FirstProcess {
+impl InitExecutor {
     fn prepare(&self) -> Result<Program, Failure> {
         if self.own_network {
-            sys::raise_loopback().doing("setting up the loopback device")?;
+            sys::bring_up_loopback().context("setting up the loopback device")?;
         }
         if let Some(tree) = &self.cgroups {
             rootfs::attach_cgroups(tree)?;
@@ -50,8 +50,8 @@ impl FirstProcess {
     }
 }
 
-impl Executor for FirstProcess {
-    /// Runs while the container is created: what is wrong with the command is an error of the creation.
+impl Executor for InitExecutor {
+    /// Runs during creation, so that an invalid command is reported as a creation error.
     fn validate(&self, _spec: &Spec) -> Result<(), ExecutorValidationError> {
         match self.prepare() {
             Ok(program) => {
@@ -59,14 +59,14 @@ impl Executor for FirstProcess {
                 Ok(())
             }
             Err(failure) => {
-                // The shim believes the first report: this one, in its own words.
-                self.report.failed(failure.clone());
+                // The shim uses the first failure report, so send this one before `libcontainer` wraps it.
+                self.report.send_failure(failure.clone());
                 Err(ExecutorValidationError::ArgValidationError(failure.message))
             }
         }
     }
 
-    /// The program gets its own environment with `execve`.
+    /// Does nothing: the environment is passed to `execve`.
     fn setup_envs(&self, _environment: HashMap<String, String>) -> Result<(), ExecutorSetEnvsError> {
         Ok(())
     }
@@ -78,10 +78,10 @@ impl Executor for FirstProcess {
             None => Failure::runtime("the program was not prepared"),
             Some(program) => {
                 let seccomp = self.seccomp.as_ref().map(|filter| filter.as_slice());
-                confine::become_program(&self.process, program, seccomp, &self.report, &self.armed)
+                confine::exec_program(&self.process, program, seccomp, &self.report, &self.armed)
             }
         };
-        self.report.failed(failure.clone());
+        self.report.send_failure(failure.clone());
         Err(ExecutorError::Other(failure.message))
     }
 }

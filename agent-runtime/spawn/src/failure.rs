@@ -1,12 +1,12 @@
-//! Why something could not be started, in the words that its user reads.
+//! User-facing errors for a container or exec that could not be started.
 //!
-//! Used by both requests; never names a path of the host that the user did not give.
+//! Messages should not include host paths that the user did not supply.
 
 use std::fmt::Display;
 
 use shoal_run_dir::message::FailureKind;
 
-/// Why something could not be started.
+/// The reason why a container or exec could not be started.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Failure {
     pub(crate) kind: FailureKind,
@@ -15,7 +15,7 @@ pub(crate) struct Failure {
 }
 
 impl Failure {
-    /// The runtime could not do its part.
+    /// Creates a runtime failure (exit code 125).
     pub(crate) fn runtime(message: impl Display) -> Self {
         Self {
             kind: FailureKind::Runtime,
@@ -24,7 +24,7 @@ impl Failure {
         }
     }
 
-    /// The command is not there, as a shell says it with 127.
+    /// Creates a "command not found" failure (exit code 127, as in a shell).
     pub(crate) fn not_found(message: impl Display) -> Self {
         Self {
             kind: FailureKind::Command,
@@ -33,7 +33,7 @@ impl Failure {
         }
     }
 
-    /// The command is there and cannot be run, as a shell says it with 126.
+    /// Creates a "command not executable" failure (exit code 126, as in a shell).
     pub(crate) fn not_executable(message: impl Display) -> Self {
         Self {
             kind: FailureKind::Command,
@@ -43,14 +43,14 @@ impl Failure {
     }
 }
 
-/// Says what was being done when an error came.
-pub(crate) trait Doing<T> {
-    /// Turns the error into a failure of the runtime that names what was being done.
-    fn doing(self, what: impl Display) -> Result<T, Failure>;
+/// Adds context to an error.
+pub(crate) trait Context<T> {
+    /// Converts the error to a runtime [`Failure`] prefixed with `action`.
+    fn context(self, action: impl Display) -> Result<T, Failure>;
 }
 
-impl<T, E: Display> Doing<T> for Result<T, E> {
-    fn doing(self, what: impl Display) -> Result<T, Failure> {
-        self.map_err(|error| Failure::runtime(format_args!("{what}: {error}")))
+impl<T, E: Display> Context<T> for Result<T, E> {
+    fn context(self, action: impl Display) -> Result<T, Failure> {
+        self.map_err(|error| Failure::runtime(format_args!("{action}: {error}")))
     }
 }

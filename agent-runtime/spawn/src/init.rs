@@ -1,8 +1,9 @@
-//! Process 1 of a container that wants an init: it passes signals on to the program, and reaps what others leave.
+//! The built-in init: PID 1 of a container that requests one. Forwards signals to the program and reaps
+//! orphans.
 //!
-//! Called at the last moment before the program would run: the process splits, its child goes on to become the program,
-//! and what stays here is confined as the program is, with no descriptor of the host's left. Nothing is mounted into the
-//! container for it: it goes on from memory.
+//! Just before `execve`, the process forks. The child executes the program, and the parent stays as the init,
+//! with the same confinement and no host descriptors. The init keeps running from memory, so no binary is
+//! mounted into the container.
 
 use std::convert::Infallible;
 use std::os::fd::{AsFd as _, OwnedFd};
@@ -10,54 +11,56 @@ use std::os::fd::{AsFd as _, OwnedFd};
 use rustix::pipe::{PipeFlags, pipe_with};
 use rustix::process::{DumpableBehavior, Pid, Signal, WaitOptions, WaitStatus, set_dumpable_behavior};
 
-use crate::failure::{Doing, Failure};
+use crate::failure::{Context, Failure};
 use crate::sys;
 
-/// What is seen of it in a list of processes.
+/// The init's name in process listings.
 const NAME: &str = "shoal-init";
 
-/// Splits: returns in the program's process only, or with a failure.
-pub(crate) fn split() -> Result<(), Failure> {
-    // From here on no signal is lost: what comes before the program is there waits for it.
+/// Forks the program from the init. Returns only in the child, or on failure.
+pub(crate) fn fork_program() -> Result<(), Failure> {
+    // Block signals so that those arriving before the program exists stay pending.
     sys::block_signals();
-    let (ready, not_yet) = pipe_with(PipeFlags::CLOEXEC).doing("opening a pipe to the init")?;
-    let Some(program) = sys::fork().doing("starting the program beside its init")? else {
-        drop(not_yet);
-        // Until then process 1 is still seen as what started the container. If it ends instead, so do we.
-        let _end = rustix::io::read(&ready, &mut [0; 1]);
-        drop(ready);
-        lead_group();
+    let (ready_rx, ready_tx) = pipe_with(PipeFlags::CLOEXEC).context("opening a pipe to the init")?;
+    let Some(program) = sys::fork().context("forking the program from its init")? else {
+        drop(ready_tx);
+        // Wait until PID 1 has finished setting itself up as the init. If it exits instead, this process dies
+        // too.
+        let _end = rustix::io::read(&ready_rx, &mut [0; 1]);
+        drop(ready_rx);
+        become_foreground_group();
         sys::reset_signals();
         return Ok(());
     };
-    drop(ready);
-    match attend(program, not_yet) {
+    drop(ready_rx);
+    match supervise(program, ready_tx) {
         Ok(never) => match never {},
         Err(failure) => {
-            // Without its init there is no container: the kernel ends the program with us.
-            let _with_us = rustix::process::kill_process(program, Signal::KILL);
+            // The program must not run without its init.
+            let _best_effort = rustix::process::kill_process(program, Signal::KILL);
             Err(failure)
         }
     }
 }
 
-/// The signals of a terminal are the program's, not ours. Without one there is nothing to take.
-fn lead_group() {
+/// Makes the program a process group leader and, if there is a terminal, its foreground group, so that
+/// terminal signals bypass the init.
+fn become_foreground_group() {
     let _leader_already = rustix::process::setpgid(None, None);
     let _no_terminal = rustix::termios::tcsetpgrp(rustix::stdio::stdin(), rustix::process::getpid());
 }
 
-/// The program goes on when the pipe's end is closed.
-fn attend(program: Pid, not_yet: OwnedFd) -> Result<Infallible, Failure> {
-    // The report pipe among them: the shim hears from the program alone.
-    sys::close_from_but(3, not_yet.as_fd()).doing("closing what only the program's start needs")?;
+/// Runs the init's main loop. Closing `ready_tx` releases the program.
+fn supervise(program: Pid, ready_tx: OwnedFd) -> Result<Infallible, Failure> {
+    // This includes the report pipe: only the program reports to the shim.
+    sys::close_from_except(3, ready_tx.as_fd()).context("closing the init's inherited descriptors")?;
     sys::set_command_line(NAME);
-    // Among the processes of the host somebody else is process 1.
+    // Needed in the host's PID namespace, where this process is not PID 1.
     rustix::process::set_child_subreaper(Some(rustix::process::getpid()))
-        .doing("asking for what others leave")?;
-    // As if it had been executed: programs write to the streams of process 1 to be heard in the log.
-    set_dumpable_behavior(DumpableBehavior::Dumpable).doing("opening up to the program")?;
-    drop(not_yet);
+        .context("becoming a child subreaper")?;
+    // Become dumpable, as after `execve`: programs write to `/proc/1/fd/1` to reach the log.
+    set_dumpable_behavior(DumpableBehavior::Dumpable).context("making the init dumpable")?;
+    drop(ready_tx);
     loop {
         match sys::next_signal() {
             Some(libc::SIGCHLD) => {
@@ -65,25 +68,25 @@ fn attend(program: Pid, not_yet: OwnedFd) -> Result<Infallible, Failure> {
                     sys::exit(code);
                 }
             }
-            // For whoever has the terminal, which we have not.
+            // Job control signals are not forwarded: the init does not use the terminal.
             Some(libc::SIGTTIN | libc::SIGTTOU) | None => {}
             Some(signal) => sys::kill(program, signal),
         }
     }
 }
 
-/// Everything that has ended; the program's code once it has.
+/// Reaps exited children. Returns the program's exit code once it has exited.
 fn reap(program: Pid) -> Option<i32> {
     while let Ok(Some((pid, status))) = rustix::process::wait(WaitOptions::NOHANG) {
         if pid == program {
-            return Some(code(status));
+            return Some(exit_code(status));
         }
     }
     None
 }
 
-/// As a shell says it.
-fn code(status: WaitStatus) -> i32 {
+/// Converts a wait status to an exit code as a shell does.
+fn exit_code(status: WaitStatus) -> i32 {
     let signal = status.terminating_signal().map(|signal| 128 + signal);
     signal.or(status.exit_status()).unwrap_or(255)
 }

@@ -1,6 +1,6 @@
-//! What the security modules are to change to on `execve`: an AppArmor profile, an SELinux context.
+//! Sets the AppArmor profile and SELinux context of the container's process.
 //!
-//! Called while a process is being confined. What cannot be set is a failure: nothing runs without what was to hold it.
+//! A label that cannot be set is an error, so that a process never runs without its confinement.
 
 use std::os::fd::OwnedFd;
 
@@ -8,33 +8,34 @@ use rustix::fs::{CWD, Mode, OFlags, PROC_SUPER_MAGIC, ResolveFlags, fstatfs, ope
 use rustix::io::Errno;
 use shoal_run_dir::process::FinalProcess;
 
-use crate::failure::{Doing, Failure};
+use crate::failure::{Context, Failure};
 
-/// Sets them for the next `execve` of this thread; AppArmor's at once where there is an init, which executes nothing.
+/// Sets the labels for this thread's next `execve`. With the built-in init, which never calls `execve`, the
+/// AppArmor profile changes immediately.
 pub(crate) fn set(process: &FinalProcess) -> Result<(), Failure> {
     if let Some(profile) = &process.apparmor {
         let (name, verb) = match process.init {
             true => ("current", "changeprofile"),
             false => ("exec", "exec"),
         };
-        let file = match attribute(&format!("self/attr/apparmor/{name}")) {
-            // Linux 5.1 gave each module a directory of its own.
-            Err(Errno::NOENT) => attribute(&format!("self/attr/{name}")),
+        let file = match open_attribute(&format!("self/attr/apparmor/{name}")) {
+            // Per-module attribute directories exist only since Linux 5.1.
+            Err(Errno::NOENT) => open_attribute(&format!("self/attr/{name}")),
             other => other,
         };
         write(file, &format!("{verb} {profile}"))
-            .doing(format_args!("changing to AppArmor profile {profile}"))?;
+            .context(format_args!("changing to AppArmor profile {profile}"))?;
     }
     if let Some(context) = &process.selinux {
-        write(attribute("self/attr/exec"), context)
-            .doing(format_args!("changing to SELinux context {context}"))?;
+        write(open_attribute("self/attr/exec"), context)
+            .context(format_args!("changing to SELinux context {context}"))?;
     }
     Ok(())
 }
 
-/// One of the kernel's own files: what a container has mounted over `/proc`, or over a part of it, would swallow what is
-/// written and confine nothing (CVE-2019-16884).
-fn attribute(path: &str) -> Result<OwnedFd, Errno> {
+/// Opens a procfs attribute file for writing, verifying that it really is procfs. A mount over `/proc` or a
+/// part of it would otherwise swallow the label and leave the process unconfined (CVE-2019-16884).
+fn open_attribute(path: &str) -> Result<OwnedFd, Errno> {
     let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     let proc = openat(CWD, "/proc", flags, Mode::empty())?;
     if fstatfs(&proc)?.f_type != PROC_SUPER_MAGIC {
@@ -50,7 +51,7 @@ fn attribute(path: &str) -> Result<OwnedFd, Errno> {
     )
 }
 
-/// At once: the kernel takes a label whole or not at all.
+/// Writes the label in a single call: the kernel accepts all of it or none.
 fn write(file: Result<OwnedFd, Errno>, label: &str) -> Result<(), Errno> {
     rustix::io::write(file?, label.as_bytes()).map(|_whole| ())
 }
@@ -60,11 +61,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_kernels_own_files_are_written_to() {
-        assert!(attribute("self/attr/exec").is_ok());
-        assert_eq!(attribute("self/attr/none").unwrap_err(), Errno::NOENT);
-        assert_eq!(attribute("../etc/hostname").unwrap_err(), Errno::XDEV);
-        // A magic link leads out of /proc.
-        assert_eq!(attribute("self/root/etc/hostname").unwrap_err(), Errno::LOOP);
+    fn opens_only_procfs_files() {
+        assert!(open_attribute("self/attr/exec").is_ok());
+        assert_eq!(open_attribute("self/attr/none").unwrap_err(), Errno::NOENT);
+        assert_eq!(open_attribute("../etc/hostname").unwrap_err(), Errno::XDEV);
+        // A magic link would lead out of `/proc`.
+        assert_eq!(open_attribute("self/root/etc/hostname").unwrap_err(), Errno::LOOP);
     }
 }

@@ -1,6 +1,6 @@
-//! Finding a command inside the container, with the words that Docker's users know when it is not there.
+//! Resolves a command inside the container, with Docker's error messages.
 //!
-//! Called last before `execve`, inside the container; never looks outside its root.
+//! Called after the root has changed, shortly before `execve`.
 
 use std::path::Path;
 
@@ -9,13 +9,13 @@ use rustix::io::Errno;
 
 use crate::failure::Failure;
 
-/// Docker's, for an environment without one.
+/// Docker's default for an environment without `PATH`.
 const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
-/// The path to give to `execve`. Checked with the effective capabilities of the caller.
+/// Returns the path to pass to `execve`. Permissions are checked with the caller's effective capabilities.
 pub(crate) fn find(command: &str, environment: &[String]) -> Result<String, Failure> {
     if command.contains('/') {
-        return match executable(Path::new(command)) {
+        return match check_executable(Path::new(command)) {
             Ok(()) => Ok(command.to_owned()),
             Err(Errno::ACCESS) => Err(Failure::not_executable(format_args!(
                 "exec: {command:?}: permission denied"
@@ -36,7 +36,7 @@ pub(crate) fn find(command: &str, environment: &[String]) -> Result<String, Fail
             }
         };
     }
-    // The last of a name wins, as in a shell.
+    // The last definition wins, as in a shell.
     let path = environment
         .iter()
         .rev()
@@ -48,7 +48,7 @@ pub(crate) fn find(command: &str, environment: &[String]) -> Result<String, Fail
     let found = if command.is_empty() {
         None
     } else {
-        candidates.find(|c| executable(Path::new(c)).is_ok())
+        candidates.find(|c| check_executable(Path::new(c)).is_ok())
     };
     found.ok_or_else(|| {
         Failure::not_found(format_args!(
@@ -57,12 +57,12 @@ pub(crate) fn find(command: &str, environment: &[String]) -> Result<String, Fail
     })
 }
 
-fn executable(path: &Path) -> Result<(), Errno> {
+fn check_executable(path: &Path) -> Result<(), Errno> {
     let status = stat(path)?;
     if FileType::from_raw_mode(status.st_mode) == FileType::Directory {
         return Err(Errno::ISDIR);
     }
-    // faccessat with EACCESS needs Linux 5.8; before it the bits have to do.
+    // `faccessat` with `AT_EACCESS` needs Linux 5.8. On older kernels, check the mode bits.
     match accessat(CWD, path, Access::EXEC_OK, AtFlags::EACCESS) {
         Err(Errno::NOSYS) if status.st_mode & 0o111 != 0 => Ok(()),
         other => other,
@@ -74,7 +74,7 @@ mod tests {
     use super::find;
 
     #[test]
-    fn words_and_codes_are_dockers() {
+    fn messages_and_exit_codes_match_docker() {
         let directory = tempfile::tempdir().unwrap();
         let at = |name: &str| directory.path().join(name).display().to_string();
         std::fs::copy("/bin/true", at("yes")).unwrap();

@@ -1,8 +1,10 @@
-//! `shoal-spawn`: makes one container, or starts one process in one, as a child of the shim, and is gone.
+//! `shoal-spawn`: creates one container, or starts one process in a container, as a child of the shim, and
+//! then exits.
 //!
-//! Run by the shim, in the container's run directory, from a sealed memfd (so that no container can write to the
-//! binary that entered it, CVE-2019-5736), single-threaded (`libcontainer` clones with raw system calls). Standard
-//! streams are the container's: everything it has to say goes to the report pipe, descriptor 3.
+//! The shim runs it in the container's run directory from a sealed memfd, so that a container cannot
+//! overwrite the binary (CVE-2019-5736). It is single-threaded because `libcontainer` clones with raw system
+//! calls. The standard streams belong to the container, so all status goes to the report pipe on descriptor
+//! 3.
 
 mod binds;
 mod causes;
@@ -29,15 +31,15 @@ use std::process::ExitCode;
 
 use failure::Failure;
 use report::ReportPipe;
-use shoal_run_dir::crash::Armed;
+use shoal_run_dir::crash::ArmedCrashPoint;
 
-/// The daemon's run directory as seen from a container's, where the shim starts us.
-const RUN: &str = "../..";
+/// The daemon's run directory, relative to the container's.
+const DAEMON_RUN_DIR: &str = "../..";
 
 fn main() -> ExitCode {
     let report = ReportPipe::inherited();
     let mode = std::env::args().nth(1);
-    let armed = |prefixes: &[&str]| Armed::take(Path::new(RUN), prefixes);
+    let armed = |prefixes: &[&str]| ArmedCrashPoint::take(Path::new(DAEMON_RUN_DIR), prefixes);
     let outcome = match mode.as_deref() {
         Some("create") => create::run(&report, &armed(&["spawn.create.", "spawn.start."])),
         Some("exec") => exec::run(&report, &armed(&["spawn.exec."])),
@@ -46,7 +48,7 @@ fn main() -> ExitCode {
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {
-            report.failed(failure);
+            report.send_failure(failure);
             ExitCode::FAILURE
         }
     }

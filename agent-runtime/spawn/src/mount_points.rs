@@ -1,8 +1,8 @@
-//! Where a container's mounts go: symbolic links of the image on the way to a mount point, followed inside its root.
+//! Resolves symlinks in mount destinations within the container's root.
 //!
-//! `libcontainer` makes mount points that are missing, but refuses a link that leads to nothing, which is what
-//! `/etc/resolv.conf` is in many images. So it is given paths without links. Called after the root file system is
-//! mounted; reads links only, and none outside the container's root and the sources of its mounts.
+//! `libcontainer` creates missing mount points but rejects dangling symlinks, and `/etc/resolv.conf` is one
+//! in many images. It is therefore given resolved paths. Runs after the root file system is mounted, and
+//! reads nothing outside the container's root and its mount sources.
 
 use std::ffi::OsString;
 use std::os::fd::OwnedFd;
@@ -14,43 +14,45 @@ use rustix::fs::{Mode, OFlags, ResolveFlags, fstat, openat2, readlinkat};
 use rustix::io::Errno;
 use shoal_run_dir::layout;
 
-use crate::failure::{Doing, Failure};
+use crate::failure::{Context, Failure};
 use crate::rootfs::open_path;
 
-/// Links followed for one path: the kernel's own limit.
+/// Maximum number of symlinks followed for one path, as in the kernel.
 const MAX_LINKS: usize = 40;
 
-/// The container's files as its mounts make them.
+/// The container's file system as it will look after its mounts.
 #[derive(Debug)]
-pub(crate) struct Tree {
-    /// Each file system with its mount point, in the order of mounting; no directory for one that starts empty.
+pub(crate) struct MountTree {
+    /// Mount points with their source directories, in mount order. `None` for a file system that starts
+    /// empty.
     mounted: Vec<(PathBuf, Option<OwnedFd>)>,
 }
 
-/// Replaces every mount point in `libcontainer`'s configuration with the path that its links lead to; true if any had one.
-pub(crate) fn follow_links(config: &mut Spec) -> Result<bool, Failure> {
-    let mut tree = Tree::of_image()?;
+/// Resolves the symlinks in every mount destination of `config`. Returns whether `config` changed.
+pub(crate) fn resolve_destinations(config: &mut Spec) -> Result<bool, Failure> {
+    let mut tree = MountTree::from_rootfs()?;
     let mut changed = false;
     let mut read_only = Vec::new();
     for mount in config.mounts_mut().iter_mut().flatten() {
-        let named = mount.destination().clone();
-        let target = tree
-            .follow(&named)
-            .doing(format_args!("following the links to {}", named.display()))?;
+        let destination = mount.destination().clone();
+        let target = tree.resolve(&destination).context(format_args!(
+            "resolving symbolic links in {}",
+            destination.display()
+        ))?;
         tree.check_mount_point(&target, &read_only)?;
-        read_only.retain(|place| *place != target);
+        read_only.retain(|mount_point| *mount_point != target);
         if mount.options().iter().flatten().any(|option| option == "rro") {
             read_only.push(target.clone());
         }
-        changed |= keep_mode(mount, tree.mode(&target));
+        changed |= inherit_tmpfs_mode(mount, tree.mode(&target));
         let is_bind = mount.typ().as_deref() == Some("bind");
         let source = mount.source().as_ref().filter(|_| is_bind);
         tree.mounted.push((
             target.clone(),
-            // Nothing lies below a file.
+            // `None` for a bind-mounted file, which has no children.
             source.and_then(|source| open_path(source).ok()),
         ));
-        if target != named {
+        if target != destination {
             mount.set_destination(target);
             changed = true;
         }
@@ -58,11 +60,12 @@ pub(crate) fn follow_links(config: &mut Spec) -> Result<bool, Failure> {
     Ok(changed)
 }
 
-/// As runc has it, a tmpfs has the permissions of the folder that it covers, unless its own are said.
-fn keep_mode(mount: &mut Mount, covered: Option<u32>) -> bool {
+/// Gives a tmpfs the mode of the directory that it covers, unless a mode is specified, as runc does. Returns
+/// whether `mount` changed.
+fn inherit_tmpfs_mode(mount: &mut Mount, covered: Option<u32>) -> bool {
     let mut options = mount.options().clone().unwrap_or_default();
-    let is_said = options.iter().any(|option| option.starts_with("mode="));
-    let Some(mode) = covered.filter(|_| mount.typ().as_deref() == Some("tmpfs") && !is_said) else {
+    let has_mode = options.iter().any(|option| option.starts_with("mode="));
+    let Some(mode) = covered.filter(|_| mount.typ().as_deref() == Some("tmpfs") && !has_mode) else {
         return false;
     };
     options.push(format!("mode={mode:o}"));
@@ -70,28 +73,28 @@ fn keep_mode(mount: &mut Mount, covered: Option<u32>) -> bool {
     true
 }
 
-impl Tree {
-    /// The root file system before anything else is mounted.
-    pub(crate) fn of_image() -> Result<Self, Failure> {
-        let root = open_path(Path::new(layout::ROOTFS)).doing("opening the root file system")?;
+impl MountTree {
+    /// Returns the tree with only the root file system mounted.
+    pub(crate) fn from_rootfs() -> Result<Self, Failure> {
+        let root = open_path(Path::new(layout::ROOTFS)).context("opening the root file system")?;
         Ok(Self {
             mounted: vec![(PathBuf::from("/"), Some(root))],
         })
     }
 
-    /// The path without links that a path stands for; its last parts need not exist.
-    pub(crate) fn follow(&self, path: &Path) -> Result<PathBuf, Errno> {
-        let mut followed = PathBuf::from("/");
+    /// Resolves all symlinks in `path`. Trailing components need not exist.
+    pub(crate) fn resolve(&self, path: &Path) -> Result<PathBuf, Errno> {
+        let mut resolved = PathBuf::from("/");
         let mut rest = parts_reversed(path);
         let mut links = 0;
         while let Some(part) = rest.pop() {
             if part == ".." {
-                followed.pop();
+                resolved.pop();
                 continue;
             }
-            let next = followed.join(part);
-            let Some(link) = self.link(&next) else {
-                followed = next;
+            let next = resolved.join(part);
+            let Some(link) = self.read_link(&next) else {
+                resolved = next;
                 continue;
             };
             links += 1;
@@ -99,59 +102,61 @@ impl Tree {
                 return Err(Errno::LOOP);
             }
             if link.is_absolute() {
-                followed = PathBuf::from("/");
+                resolved = PathBuf::from("/");
             }
             rest.extend(parts_reversed(&link));
         }
-        Ok(followed)
+        Ok(resolved)
     }
 
     /// Fails if a mount point is missing and would have to be created in a read-only mount.
     fn check_mount_point(&self, target: &Path, read_only: &[PathBuf]) -> Result<(), Failure> {
         let mut newest_first = self.mounted.iter().rev();
-        match newest_first.find(|(place, _)| target.starts_with(place)) {
-            Some((place, Some(_)))
-                if place != target && read_only.contains(place) && self.open(target).is_none() =>
+        match newest_first.find(|(mount_point, _)| target.starts_with(mount_point)) {
+            Some((mount_point, Some(_)))
+                if mount_point != target
+                    && read_only.contains(mount_point)
+                    && self.open(target).is_none() =>
             {
                 Err(Failure::runtime(format_args!(
                     "the mount point {} does not exist, and {} is mounted read-only: create it in that mount's source",
                     target.display(),
-                    place.display()
+                    mount_point.display()
                 )))
             }
             _ => Ok(()),
         }
     }
 
-    /// The permissions of what is there. The path has no links.
+    /// Returns the permission bits of `path`, which must contain no symlinks.
     fn mode(&self, path: &Path) -> Option<u32> {
-        let found = fstat(self.open(path)?).ok()?;
-        Some(found.st_mode & 0o7777)
+        let stat = fstat(self.open(path)?).ok()?;
+        Some(stat.st_mode & 0o7777)
     }
 
-    /// What a path contains if it is a link. Its parents are none.
-    fn link(&self, path: &Path) -> Option<PathBuf> {
-        // What is no link says so when it is read as one.
+    /// Returns the target of `path` if it is a symlink. Its ancestors must not be symlinks.
+    fn read_link(&self, path: &Path) -> Option<PathBuf> {
+        // `readlinkat` fails for anything but a symlink.
         let text = readlinkat(self.open(path)?, "", Vec::new()).ok()?;
         Some(PathBuf::from(OsString::from_vec(text.into_bytes())))
     }
 
     fn open(&self, path: &Path) -> Option<OwnedFd> {
         let mut newest_first = self.mounted.iter().rev();
-        let (place, directory) = newest_first.find(|(place, _)| path.starts_with(place))?;
-        let inside = path.strip_prefix(place).ok()?;
-        let found = openat2(
+        let (mount_point, directory) = newest_first.find(|(mount_point, _)| path.starts_with(mount_point))?;
+        let inside = path.strip_prefix(mount_point).ok()?;
+        let fd = openat2(
             directory.as_ref()?,
             inside,
             OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC,
             Mode::empty(),
             ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS | ResolveFlags::NO_MAGICLINKS,
         );
-        found.ok()
+        fd.ok()
     }
 }
 
-/// Names and `..`, the last first.
+/// Returns the normal and `..` components of `path` in reverse order.
 fn parts_reversed(path: &Path) -> Vec<OsString> {
     let parts = path.components().rev().filter_map(|part| match part {
         Component::Normal(name) => Some(name.to_owned()),
@@ -169,7 +174,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn links_are_followed_inside_the_root_whether_they_lead_anywhere_or_not() {
+    fn resolves_symlinks_within_root_even_if_dangling() {
         let (image, volume) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         fs::create_dir(image.path().join("etc")).unwrap();
         fs::create_dir(image.path().join("run")).unwrap();
@@ -183,12 +188,12 @@ mod tests {
             symlink(target, image.path().join(link)).unwrap();
         }
         symlink("/run/inside", volume.path().join("link")).unwrap();
-        let mut tree = Tree {
+        let mut tree = MountTree {
             mounted: vec![("/".into(), open_path(image.path()).ok())],
         };
-        let check = |tree: &Tree, path: &str, expect: Result<&str, Errno>| {
-            let followed = tree.follow(Path::new(path));
-            assert_eq!(followed, expect.map(PathBuf::from), "{path}");
+        let check = |tree: &MountTree, path: &str, expect: Result<&str, Errno>| {
+            let resolved = tree.resolve(Path::new(path));
+            assert_eq!(resolved, expect.map(PathBuf::from), "{path}");
         };
         let resolv_conf = Ok("/run/systemd/resolve/stub-resolv.conf");
         check(&tree, "/etc/resolv.conf", resolv_conf);
@@ -197,7 +202,7 @@ mod tests {
         check(&tree, "/new/folder", Ok("/new/folder"));
         check(&tree, "/run/hidden/x", Ok("/etc/x"));
         check(&tree, "/etc/loop", Err(Errno::LOOP));
-        // Mounts cover the image's links and bring their own.
+        // Mounts hide the image's symlinks and add their own.
         tree.mounted.push(("/run".into(), None));
         tree.mounted.push(("/data".into(), open_path(volume.path()).ok()));
         check(&tree, "/run/hidden/x", Ok("/run/hidden/x"));

@@ -1,6 +1,7 @@
-//! The container's secrets and configs: a file system in memory that the daemon made, mounted where `libcontainer` finds it.
+//! Mounts the container's secrets and configs, an in-memory file system created by the daemon, for
+//! `libcontainer` to bind.
 //!
-//! Called in our own mount namespace, in which the container's is made; it is never mounted on the host.
+//! It is mounted only in our private mount namespace, never on the host.
 
 use std::fs;
 
@@ -9,19 +10,19 @@ use rustix::mount::{MoveMountFlags, move_mount};
 use shoal_run_dir::layout;
 use shoal_run_dir::request::CreateRequest;
 
-use crate::failure::{Doing, Failure};
+use crate::failure::{Context, Failure};
 use crate::sys;
 
-/// The descriptor by which the shim hands it to us.
-const FILES: i32 = 7;
+/// Descriptor on which the shim passes the file system.
+const PAYLOADS_FD: i32 = 7;
 
-/// Mounts it, if the container has any.
+/// Mounts the file system if the container has secrets or configs.
 pub(crate) fn attach(request: &CreateRequest) -> Result<(), Failure> {
     if !request.payloads {
         return Ok(());
     }
-    let files = sys::inherited(FILES);
-    fs::create_dir(layout::PAYLOADS).doing("making the folder of the secrets and configs")?;
+    let files = sys::inherited(PAYLOADS_FD);
+    fs::create_dir(layout::PAYLOADS).context("creating the directory for secrets and configs")?;
     let flags = MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH;
-    move_mount(&files, "", CWD, layout::PAYLOADS, flags).doing("mounting the secrets and configs")
+    move_mount(&files, "", CWD, layout::PAYLOADS, flags).context("mounting the secrets and configs")
 }

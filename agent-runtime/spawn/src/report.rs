@@ -1,6 +1,6 @@
-//! The pipe to the shim. Close-on-exec: that it closes tells the shim that the program runs.
+//! The report pipe to the shim. It is close-on-exec, so EOF signals that the program is running.
 //!
-//! Used by everything that can fail; nothing is ever written to the standard streams.
+//! All errors go here, never to the standard streams.
 
 use std::cell::RefCell;
 use std::fs::File;
@@ -11,40 +11,41 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::process::Signal;
 use shoal_run_dir::report::Report;
 
-use crate::failure::{Doing, Failure};
+use crate::failure::{Context, Failure};
 use crate::sys;
 
-/// The pipe to the shim; clones share it, also across `clone(2)`.
+/// The report pipe. Clones share it, including across `clone(2)`.
 #[derive(Debug, Clone)]
 pub(crate) struct ReportPipe(Rc<RefCell<File>>);
 
 impl ReportPipe {
-    /// Takes the descriptor that the shim left open.
+    /// Takes the descriptor inherited from the shim.
     pub(crate) fn inherited() -> Self {
-        Self(Rc::new(RefCell::new(File::from(sys::inherited(sys::REPORT)))))
+        Self(Rc::new(RefCell::new(File::from(sys::inherited(sys::REPORT_FD)))))
     }
 
-    /// From now on we die with the shim. It may have died before: then nobody reads the pipe any more, and what we
-    /// went on to make would be nobody's.
+    /// Sets the parent-death signal so that this process dies with the shim. Fails if the shim has already
+    /// died, which would leave the container orphaned.
     pub(crate) fn tie_to_shim(&self) -> Result<(), Failure> {
         rustix::process::set_parent_process_death_signal(Some(Signal::KILL))
-            .doing("tying ourselves to the shim")?;
+            .context("setting the parent-death signal")?;
         let pipe = self.0.borrow();
         let mut polled = [PollFd::new(&*pipe, PollFlags::empty())];
-        poll(&mut polled, Some(&Timespec::default())).doing("looking for the shim")?;
+        poll(&mut polled, Some(&Timespec::default())).context("checking that the shim is alive")?;
         if polled[0].revents().contains(PollFlags::ERR) {
             return Err(Failure::runtime("the shim is gone"));
         }
         Ok(())
     }
 
-    /// Writes one line. A shim that is gone cannot be told, and kills us by our parent-death signal.
+    /// Sends one report. Errors are ignored: if the shim has died, the parent-death signal kills this
+    /// process.
     pub(crate) fn send(&self, report: &Report) {
-        let _nobody_listens = self.0.borrow_mut().write_all(report.encode().as_bytes());
+        let _best_effort = self.0.borrow_mut().write_all(report.encode().as_bytes());
     }
 
-    /// Says why it failed; the shim believes the first that says so.
-    pub(crate) fn failed(&self, failure: Failure) {
+    /// Reports a failure. The shim uses only the first one.
+    pub(crate) fn send_failure(&self, failure: Failure) {
         self.send(&Report::Failed {
             kind: failure.kind,
             code: failure.code,
@@ -58,19 +59,19 @@ pub(crate) mod tests {
     use super::*;
     use std::sync::Mutex;
 
-    /// Held by tests that start processes, and by those whose pipes these would keep open.
-    pub(crate) static STARTING: Mutex<()> = Mutex::new(());
+    /// Held by tests that spawn processes, and by tests whose pipes those processes would keep open.
+    pub(crate) static SPAWN_LOCK: Mutex<()> = Mutex::new(());
 
     #[test]
-    fn a_shim_that_is_gone_is_noticed() {
-        let _alone = STARTING.lock();
+    fn detects_dead_shim() {
+        let _guard = SPAWN_LOCK.lock();
         let (shim, ours) = rustix::pipe::pipe().unwrap();
         let report = ReportPipe(Rc::new(RefCell::new(File::from(ours))));
         report.tie_to_shim().unwrap();
         drop(shim);
         let failure = report.tie_to_shim().unwrap_err();
         assert_eq!(failure.message, "the shim is gone");
-        // The test's own thread shall outlive whoever started it.
+        // Clear the signal so that the test survives its parent thread.
         rustix::process::set_parent_process_death_signal(None).unwrap();
     }
 }

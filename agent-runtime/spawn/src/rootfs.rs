@@ -1,5 +1,5 @@
-//! The container's root file system, mounted in a mount namespace of our own, of which `libcontainer` makes the
-//! container's. Nothing is ever mounted in the host's.
+//! Mounts the container's root file system in a private mount namespace, from which `libcontainer` derives
+//! the container's. Nothing is mounted in the host's namespace.
 
 use std::fs;
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
@@ -16,40 +16,40 @@ use shoal_run_dir::layout;
 use shoal_run_dir::request::{Cgroup, CreateRequest};
 
 use crate::covered;
-use crate::failure::{Doing, Failure};
-use crate::mount_points::Tree;
+use crate::failure::{Context, Failure};
+use crate::mount_points::MountTree;
 use crate::sys;
 
 const CGROUP_ROOT: &str = "/sys/fs/cgroup";
 
-/// The kernel takes 500 layers at most, with the old interface as many as fit on a page.
+/// The kernel's limit on overlay layers. The legacy mount API is further limited to one page of options.
 const MAX_LOWERS: usize = 500;
 
-/// Leaves the host's mounts, and mounts the root file system at `rootfs` in the run directory.
+/// Creates a private mount namespace and mounts the root file system at `rootfs` in the run directory.
 pub(crate) fn mount_root(request: &CreateRequest, cwd: &str) -> Result<(), Failure> {
-    sys::unshare_mounts().doing("making a mount namespace")?;
+    sys::unshare_mounts().context("making a mount namespace")?;
     mount_change("/", MountPropagationFlags::REC | MountPropagationFlags::PRIVATE)
-        .doing("detaching from host mounts")?;
+        .context("detaching from host mounts")?;
     crate::payloads::attach(request)?;
     let layers = Layers {
         lowers: &request.lowers,
-        above: Some((&request.upper, &request.work)),
+        writable: Some((&request.upper, &request.work)),
         volatile: !request.durable,
     };
     layers.mount_at("the root file system", Path::new(layout::ROOTFS))?;
-    refuse_links()?;
-    // A link that leads in circles shows when the directory is entered.
-    let cwd = Tree::of_image()?.follow(Path::new(cwd));
+    reject_symlinked_system_dirs()?;
+    // A symlink loop is reported later, by `chdir`.
+    let cwd = MountTree::from_rootfs()?.resolve(Path::new(cwd));
     cwd.map_or(Ok(()), |cwd| make_directory_in_root(&cwd))
 }
 
-/// What is mounted there confines the container: `libcontainer` gives up on a link without saying why, and a link
-/// that it followed would leave the masked paths behind.
-fn refuse_links() -> Result<(), Failure> {
-    let root = open_path(Path::new(layout::ROOTFS)).doing("opening the root file system")?;
+/// Rejects an image whose `/proc`, `/sys` or `/dev` is a symlink. `libcontainer` would either fail without an
+/// explanation or follow the link and bypass the masked paths.
+fn reject_symlinked_system_dirs() -> Result<(), Failure> {
+    let root = open_path(Path::new(layout::ROOTFS)).context("opening the root file system")?;
     for name in ["proc", "sys", "dev"] {
-        let found = statat(&root, name, AtFlags::SYMLINK_NOFOLLOW);
-        if found.is_ok_and(|stat| FileType::from_raw_mode(stat.st_mode) == FileType::Symlink) {
+        let status = statat(&root, name, AtFlags::SYMLINK_NOFOLLOW);
+        if status.is_ok_and(|stat| FileType::from_raw_mode(stat.st_mode) == FileType::Symlink) {
             return Err(Failure::runtime(format_args!(
                 "/{name} of the image is a symbolic link: a container needs a directory there"
             )));
@@ -58,58 +58,61 @@ fn refuse_links() -> Result<(), Failure> {
     Ok(())
 }
 
-/// Layers of an image, topmost first, that are seen as one tree.
+/// The layers of an overlay mount, topmost first.
 pub(crate) struct Layers<'a> {
     pub(crate) lowers: &'a [PathBuf],
-    /// The upper and the work directory; without them nothing can be written.
-    pub(crate) above: Option<(&'a Path, &'a Path)>,
-    /// Whether syncs are skipped. This saves a sync of the whole disk at the unmount of files that are deleted anyway.
+    /// The upper and work directories. Without them the mount is read-only.
+    pub(crate) writable: Option<(&'a Path, &'a Path)>,
+    /// Whether to skip syncs. This avoids syncing the whole disk on unmount for files that are deleted
+    /// anyway.
     pub(crate) volatile: bool,
 }
 
 impl Layers<'_> {
-    /// `what` is mounted, in an error's words.
-    pub(crate) fn mount_at(&self, what: &str, target: &Path) -> Result<(), Failure> {
+    /// Mounts the layers at `target`. `description` names the mount in error messages.
+    pub(crate) fn mount_at(&self, description: &str, target: &Path) -> Result<(), Failure> {
         if self.lowers.is_empty() || self.lowers.len() > MAX_LOWERS {
             return Err(Failure::runtime(format_args!(
-                "{what} has {} layers: overlayfs takes 1 to {MAX_LOWERS}",
+                "{description} has {} layers: overlayfs takes 1 to {MAX_LOWERS}",
                 self.lowers.len()
             )));
         }
-        if let ([only], None) = (self.lowers, self.above) {
-            // Overlayfs wants two directories at least.
-            return mount_bind(only, target).doing(format_args!("mounting {what}"));
+        if let ([only], None) = (self.lowers, self.writable) {
+            // Overlayfs needs at least two directories.
+            return mount_bind(only, target).context(format_args!("mounting {description}"));
         }
-        match self.by_descriptor().or_else(|_older| self.by_path()) {
+        match self.mount_by_fd().or_else(|_older| self.mount_by_path()) {
             Ok(tree) => {
                 let flags = MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH;
-                move_mount(&tree, "", CWD, target, flags).doing(format_args!("attaching {what}"))
+                move_mount(&tree, "", CWD, target, flags).context(format_args!("attaching {description}"))
             }
-            Err(Errno::INVAL | Errno::NOSYS | Errno::NOPKG | Errno::OPNOTSUPP) => self.by_page(what, target),
-            Err(errno) => Err(Failure::runtime(format_args!("mounting {what}: {errno}"))),
+            Err(Errno::INVAL | Errno::NOSYS | Errno::NOPKG | Errno::OPNOTSUPP) => {
+                self.mount_legacy(description, target)
+            }
+            Err(errno) => Err(Failure::runtime(format_args!("mounting {description}: {errno}"))),
         }
     }
 
-    /// Linux 6.13: layers by descriptor, without a limit on the length of their paths.
-    fn by_descriptor(&self) -> Result<OwnedFd, Errno> {
+    /// Passes layers as descriptors, which avoids path length limits. Needs Linux 6.13.
+    fn mount_by_fd(&self) -> Result<OwnedFd, Errno> {
         let overlay = fsopen("overlay", FsOpenFlags::FSOPEN_CLOEXEC)?;
         for lower in self.lowers {
             fsconfig_set_fd(&overlay, "lowerdir+", open_path(lower)?)?;
         }
-        if let Some((upper, work)) = self.above {
+        if let Some((upper, work)) = self.writable {
             fsconfig_set_fd(&overlay, "upperdir", open_path(upper)?)?;
             fsconfig_set_fd(&overlay, "workdir", open_path(work)?)?;
         }
         self.finish(&overlay)
     }
 
-    /// Linux 6.7: a string a layer.
-    fn by_path(&self) -> Result<OwnedFd, Errno> {
+    /// Passes each layer as a separate path. Needs Linux 6.7.
+    fn mount_by_path(&self) -> Result<OwnedFd, Errno> {
         let overlay = fsopen("overlay", FsOpenFlags::FSOPEN_CLOEXEC)?;
         for lower in self.lowers {
             fsconfig_set_string(&overlay, "lowerdir+", lower.as_path())?;
         }
-        if let Some((upper, work)) = self.above {
+        if let Some((upper, work)) = self.writable {
             fsconfig_set_string(&overlay, "upperdir", upper)?;
             fsconfig_set_string(&overlay, "workdir", work)?;
         }
@@ -124,31 +127,31 @@ impl Layers<'_> {
         fsmount(overlay, FsMountFlags::FSMOUNT_CLOEXEC, MountAttrFlags::empty())
     }
 
-    /// Older kernels: one string that has to fit on a page. Layers are named by descriptor, so that as many fit as an
-    /// image may have: their own paths would end it at about 30.
-    fn by_page(&self, what: &str, target: &Path) -> Result<(), Failure> {
-        let mut held = Vec::new();
+    /// Mounts with the legacy API, whose options must fit in one page. Layers are named by `/proc/self/fd/N`
+    /// so that any image fits; real paths would allow only about 30.
+    fn mount_legacy(&self, description: &str, target: &Path) -> Result<(), Failure> {
+        let mut open_layers = Vec::new();
         let mut name = |path: &Path| {
             let layer = open_path(path)?;
             let name = format!("/proc/self/fd/{}", layer.as_raw_fd());
-            held.push(layer);
+            open_layers.push(layer);
             Ok::<_, Errno>(name)
         };
         let lowers: Result<Vec<String>, Errno> = self.lowers.iter().map(|lower| name(lower)).collect();
-        let lowers = lowers.doing("opening the layers")?;
+        let lowers = lowers.context("opening the layers")?;
         let mut options = format!("lowerdir={}", lowers.join(":"));
-        if let Some((upper, work)) = self.above {
+        if let Some((upper, work)) = self.writable {
             let (upper, work) = (name(upper), name(work));
             options += &format!(
                 ",upperdir={},workdir={}",
-                upper.doing("opening the upper layer")?,
-                work.doing("opening the upper layer")?
+                upper.context("opening the upper layer")?,
+                work.context("opening the upper layer")?
             );
         }
         if self.volatile {
             options += ",volatile";
         }
-        let options = std::ffi::CString::new(options).doing("naming the layers")?;
+        let options = std::ffi::CString::new(options).context("building the overlay options")?;
         mount(
             "overlay",
             target,
@@ -156,14 +159,14 @@ impl Layers<'_> {
             MountFlags::empty(),
             options.as_c_str(),
         )
-        .doing(format_args!(
-            "mounting {what} of {} layers (a kernel before 6.7 takes what fits into 4096 bytes)",
+        .context(format_args!(
+            "mounting {description} of {} layers (kernels before 6.7 limit mount options to 4096 bytes)",
             lowers.len()
         ))
     }
 }
 
-/// A directory, to look for something in it.
+/// Opens a directory with `O_PATH`.
 pub(crate) fn open_path(path: &Path) -> Result<OwnedFd, Errno> {
     openat(
         CWD,
@@ -173,44 +176,44 @@ pub(crate) fn open_path(path: &Path) -> Result<OwnedFd, Errno> {
     )
 }
 
-/// The working directory, as Docker makes it: before the root may become read-only, owned by root. What an image has
-/// in its way shows when the directory is entered.
+/// Creates the working directory as Docker does: owned by root, before the root file system may become
+/// read-only. Errors surface later, at `chdir`.
 fn make_directory_in_root(path: &Path) -> Result<(), Failure> {
-    let root = open_path(Path::new(layout::ROOTFS)).doing("opening the root file system")?;
-    let mut made = PathBuf::from(".");
+    let root = open_path(Path::new(layout::ROOTFS)).context("opening the root file system")?;
+    let mut prefix = PathBuf::from(".");
     for part in path.strip_prefix("/").unwrap_or(path) {
         let parent = openat2(
             &root,
-            &made,
+            &prefix,
             OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC,
             Mode::empty(),
             ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS,
         );
         let Ok(parent) = parent else { return Ok(()) };
-        let _exists_or_shows_later = mkdirat(parent.as_fd(), part, Mode::from_raw_mode(0o755));
-        made.push(part);
+        let _best_effort = mkdirat(parent.as_fd(), part, Mode::from_raw_mode(0o755));
+        prefix.push(part);
     }
     Ok(())
 }
 
-/// Hides the host's hierarchies from `libcontainer`, which would join them in its slow way. Returns what a container
-/// sees of cgroup v1: its own directories, to be attached by [`attach_cgroups`]. Only for a privileged container are they
-/// writable: the root of any other could raise its own limits.
+/// Hides the host's cgroup hierarchies from `libcontainer`, which would join them slowly. On v1, returns a
+/// tree of the container's own directories for [`attach_cgroups`]. Only a privileged container may get it
+/// writable, since root in the container could raise its own limits.
 pub(crate) fn stage_cgroups(cgroup: &Cgroup, writable: bool) -> Result<Option<OwnedFd>, Failure> {
     let tree = if cgroup.v2 {
         None
     } else {
         Some(stage_v1(cgroup, writable)?)
     };
-    unmount(CGROUP_ROOT, UnmountFlags::DETACH).doing("hiding the control groups")?;
-    // The same hierarchies may be mounted in further places.
+    unmount(CGROUP_ROOT, UnmountFlags::DETACH).context("hiding the cgroup mounts")?;
+    // The same hierarchies may also be mounted elsewhere.
     covered::unmount_all("cgroup")?;
     let options = c"size=0,mode=755";
-    mount("tmpfs", CGROUP_ROOT, "tmpfs", MountFlags::empty(), options).doing("hiding the control groups")?;
+    mount("tmpfs", CGROUP_ROOT, "tmpfs", MountFlags::empty(), options).context("hiding the cgroup mounts")?;
     Ok(tree)
 }
 
-/// In the container, after its root has changed.
+/// Attaches the staged cgroup tree. Called in the container after `pivot_root`.
 pub(crate) fn attach_cgroups(tree: &OwnedFd) -> Result<(), Failure> {
     move_mount(
         tree,
@@ -219,7 +222,7 @@ pub(crate) fn attach_cgroups(tree: &OwnedFd) -> Result<(), Failure> {
         CGROUP_ROOT,
         MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH,
     )
-    .doing("mounting the container's control groups")
+    .context("mounting the container's cgroups")
 }
 
 fn stage_v1(cgroup: &Cgroup, writable: bool) -> Result<OwnedFd, Failure> {
@@ -229,29 +232,29 @@ fn stage_v1(cgroup: &Cgroup, writable: bool) -> Result<OwnedFd, Failure> {
         true => MountFlags::BIND | safe,
         false => MountFlags::BIND | MountFlags::RDONLY | safe,
     };
-    mount("tmpfs", stage, "tmpfs", safe, c"size=64k,mode=755").doing("staging the control groups")?;
-    for (hierarchy, place) in cgroup.hierarchies.iter().zip(cgroup.directories()) {
+    mount("tmpfs", stage, "tmpfs", safe, c"size=64k,mode=755").context("staging the cgroup mounts")?;
+    for (hierarchy, dir) in cgroup.hierarchies.iter().zip(cgroup.directories()) {
         let Some(name) = hierarchy.mount_point.file_name() else {
             continue;
         };
         let target = stage.join(name);
-        fs::create_dir(&target).doing("staging the control groups")?;
-        mount_bind(&place, &target).doing(format_args!("staging cgroup {}", place.display()))?;
-        mount_remount(&target, flags, c"").doing(format_args!("staging cgroup {}", place.display()))?;
-        // `cpu,cpuacct` is also called by each of its names.
+        fs::create_dir(&target).context("staging the cgroup mounts")?;
+        mount_bind(&dir, &target).context(format_args!("staging cgroup {}", dir.display()))?;
+        mount_remount(&target, flags, c"").context(format_args!("staging cgroup {}", dir.display()))?;
+        // Add a symlink for each controller of a combined hierarchy such as `cpu,cpuacct`.
         let aliases = hierarchy
             .controllers
             .iter()
             .filter(|c| !c.contains('=') && name != c.as_str());
         for alias in aliases {
-            let _there_already = std::os::unix::fs::symlink(name, stage.join(alias));
+            let _may_exist = std::os::unix::fs::symlink(name, stage.join(alias));
         }
     }
-    mount_remount(stage, flags, c"").doing("staging the control groups")?;
-    // Taken out of the namespace, where `libcontainer` would find it.
+    mount_remount(stage, flags, c"").context("staging the cgroup mounts")?;
+    // Detach the tree so that `libcontainer` does not find it in the mount table.
     let flags =
         OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::AT_RECURSIVE | OpenTreeFlags::OPEN_TREE_CLOEXEC;
-    let tree = open_tree(CWD, stage, flags).doing("staging the control groups")?;
-    unmount(stage, UnmountFlags::DETACH).doing("staging the control groups")?;
+    let tree = open_tree(CWD, stage, flags).context("staging the cgroup mounts")?;
+    unmount(stage, UnmountFlags::DETACH).context("staging the cgroup mounts")?;
     Ok(tree)
 }

@@ -1,6 +1,7 @@
-//! Standard streams of an exec: its terminal, opened inside the container, or `/dev/null` for an unused stdin.
+//! Sets up an exec's standard streams: a terminal opened inside the container, or `/dev/null` for an unused
+//! stdin.
 //!
-//! Called by exec after the namespaces are joined; a first process gets its terminal from `libcontainer`.
+//! Called after entering the namespaces. The init process gets its terminal from `libcontainer` instead.
 
 use std::io::IoSlice;
 use std::os::fd::{AsFd, OwnedFd};
@@ -11,20 +12,20 @@ use rustix::pty::{OpenptFlags, ioctl_tiocgptpeer, unlockpt};
 use rustix::termios::{Winsize, tcsetwinsize};
 use shoal_run_dir::request::ExecRequest;
 
-use crate::failure::{Doing, Failure};
+use crate::failure::{Context, Failure};
 
 /// `DEVPTS_SUPER_MAGIC` of `linux/magic.h`.
 const DEVPTS: u64 = 0x1cd1;
 
-/// Gives the process its standard streams.
+/// Sets up the standard streams of the current process.
 pub(crate) fn connect(request: &ExecRequest, console: Option<OwnedFd>) -> Result<(), Failure> {
     if let Some(console) = console {
         return open_terminal(request, &console);
     }
     if !request.stdin {
         let null = openat(CWD, "/dev/null", OFlags::RDONLY | OFlags::CLOEXEC, Mode::empty())
-            .doing("opening /dev/null")?;
-        rustix::stdio::dup2_stdin(&null).doing("setting standard input")?;
+            .context("opening /dev/null")?;
+        rustix::stdio::dup2_stdin(&null).context("setting standard input")?;
     }
     Ok(())
 }
@@ -32,15 +33,15 @@ pub(crate) fn connect(request: &ExecRequest, console: Option<OwnedFd>) -> Result
 fn open_terminal(request: &ExecRequest, console: &OwnedFd) -> Result<(), Failure> {
     let flags = OFlags::RDWR | OFlags::NOCTTY | OFlags::CLOEXEC | OFlags::NOFOLLOW;
     let master =
-        openat(CWD, "/dev/pts/ptmx", flags, Mode::empty()).doing("opening a terminal in the container")?;
-    // What a container has mounted over its /dev/pts is not a terminal.
-    let file_system = fstatfs(&master).doing("checking the terminal")?;
+        openat(CWD, "/dev/pts/ptmx", flags, Mode::empty()).context("opening a terminal in the container")?;
+    // The container may have mounted something else over `/dev/pts`.
+    let file_system = fstatfs(&master).context("checking the terminal")?;
     if u64::try_from(file_system.f_type).ok() != Some(DEVPTS) {
         return Err(Failure::runtime(
-            "/dev/pts/ptmx of the container is not a terminal of the kernel",
+            "/dev/pts/ptmx in the container is not on a devpts file system",
         ));
     }
-    unlockpt(&master).doing("unlocking the terminal")?;
+    unlockpt(&master).context("unlocking the terminal")?;
     if let Some((columns, rows)) = request.terminal_size {
         let size = Winsize {
             ws_col: columns,
@@ -48,28 +49,30 @@ fn open_terminal(request: &ExecRequest, console: &OwnedFd) -> Result<(), Failure
             ws_xpixel: 0,
             ws_ypixel: 0,
         };
-        tcsetwinsize(&master, size).doing("setting the size of the terminal")?;
+        tcsetwinsize(&master, size).context("setting the size of the terminal")?;
     }
     let peer = ioctl_tiocgptpeer(
         &master,
         OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC,
     )
-    .doing("opening the terminal")?;
-    rustix::stdio::dup2_stdin(&peer).doing("setting standard input")?;
-    rustix::stdio::dup2_stdout(&peer).doing("setting standard output")?;
-    rustix::stdio::dup2_stderr(&peer).doing("setting standard error")?;
-    rustix::process::ioctl_tiocsctty(rustix::stdio::stdin()).doing("taking the terminal")?;
-    hand_over(&master, console)
+    .context("opening the terminal")?;
+    rustix::stdio::dup2_stdin(&peer).context("setting standard input")?;
+    rustix::stdio::dup2_stdout(&peer).context("setting standard output")?;
+    rustix::stdio::dup2_stderr(&peer).context("setting standard error")?;
+    rustix::process::ioctl_tiocsctty(rustix::stdio::stdin()).context("setting the controlling terminal")?;
+    send_master(&master, console)
 }
 
-fn hand_over(master: &OwnedFd, console: &OwnedFd) -> Result<(), Failure> {
+fn send_master(master: &OwnedFd, console: &OwnedFd) -> Result<(), Failure> {
     let mut space = [std::mem::MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
     let mut control = SendAncillaryBuffer::new(&mut space);
     let descriptors = [master.as_fd()];
     if !control.push(SendAncillaryMessage::ScmRights(&descriptors)) {
-        return Err(Failure::runtime("no room for a descriptor"));
+        return Err(Failure::runtime(
+            "the control buffer is too small for a descriptor",
+        ));
     }
     sendmsg(console, &[IoSlice::new(b"t")], &mut control, SendFlags::NOSIGNAL)
         .map(|_one_byte| ())
-        .doing("handing the terminal over")
+        .context("sending the terminal master")
 }

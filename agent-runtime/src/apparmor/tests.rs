@@ -1,62 +1,63 @@
-//! A host made of files: a list of what is loaded, and a parser that is a script.
+//! AppArmor tests against a fake host: a file lists the loaded profiles and a script acts as the parser.
 
 use super::*;
 use std::fs;
 
-/// A host whose parser is this script, beside a list that it may write.
+/// Creates a fake host whose parser is `script`. The script runs in the directory of the profile list.
 fn host(directory: &tempfile::TempDir, script: Option<&str>) -> AppArmor {
-    let place = directory.path();
-    fs::write(place.join("profiles"), "docker-default (enforce)\n").unwrap();
+    let dir = directory.path();
+    fs::write(dir.join("profiles"), "docker-default (enforce)\n").unwrap();
     if let Some(script) = script {
-        let script = format!("#!/bin/sh\ncd {} || exit 9\n{script}\n", place.display());
-        fs::write(place.join("script"), script).unwrap();
-        // By another process: a program that a thread of this one still has open for writing cannot be run.
+        let script = format!("#!/bin/sh\ncd {} || exit 9\n{script}\n", dir.display());
+        fs::write(dir.join("script"), script).unwrap();
+        // Copy in a child process: a file that any thread of this process has open for writing cannot be
+        // executed.
         let mut install = std::process::Command::new("install");
-        install.current_dir(place).args(["-m", "755", "script", "parser"]);
+        install.current_dir(dir).args(["-m", "755", "script", "parser"]);
         assert!(install.status().unwrap().success());
     }
-    AppArmor::of(Some(Host {
-        loaded: place.join("profiles"),
-        parsers: vec![place.join("missing"), place.join("parser")],
+    AppArmor::with_host(Some(Host {
+        profiles_file: dir.join("profiles"),
+        parsers: vec![dir.join("missing"), dir.join("parser")],
     }))
 }
 
-const LOADS: &str = "cat >> said; echo \"$*\" >> said; echo 'shoal-default (enforce)' >> profiles";
+const LOADING_PARSER: &str = "cat >> said; echo \"$*\" >> said; echo 'shoal-default (enforce)' >> profiles";
 
 #[tokio::test]
-async fn a_host_without_it_has_neither_profile_nor_problem() {
+async fn host_without_apparmor_has_no_profile_or_problem() {
     let none = AppArmor::new(false);
     none.load().await;
     assert_eq!((none.profile().await, none.problem().await), (None, None));
 }
 
 #[tokio::test]
-async fn it_is_loaded_at_first_and_again_when_it_is_gone() {
+async fn reloads_profile_after_unload() {
     let directory = tempfile::tempdir().unwrap();
-    let apparmor = host(&directory, Some(LOADS));
+    let apparmor = host(&directory, Some(LOADING_PARSER));
     apparmor.load().await;
     assert_eq!(apparmor.profile().await.as_deref(), Some(PROFILE));
-    let said = || fs::read_to_string(directory.path().join("said")).unwrap();
-    assert_eq!(said(), format!("{POLICY}--replace --skip-cache\n"));
+    let parser_log = || fs::read_to_string(directory.path().join("said")).unwrap();
+    assert_eq!(parser_log(), format!("{POLICY}--replace --skip-cache\n"));
     assert_eq!(apparmor.profile().await.as_deref(), Some(PROFILE));
-    assert_eq!(said().matches("--replace").count(), 1);
+    assert_eq!(parser_log().matches("--replace").count(), 1);
 
     fs::write(directory.path().join("profiles"), "shoal-default-2 (enforce)\n").unwrap();
     assert_eq!(apparmor.profile().await.as_deref(), Some(PROFILE));
-    assert_eq!(said().matches("--replace").count(), 2);
+    assert_eq!(parser_log().matches("--replace").count(), 2);
     assert_eq!(apparmor.problem().await, None);
 }
 
 #[tokio::test]
-async fn what_is_missing_is_said_with_a_remedy() {
+async fn load_failure_is_reported_with_remedy() {
     let directory = tempfile::tempdir().unwrap();
-    let check = async |script: Option<&str>, what: &str, remedy: &str| {
+    let check = async |script: Option<&str>, description: &str, remedy: &str| {
         let apparmor = host(&directory, script);
         apparmor.load().await;
         assert_eq!(apparmor.profile().await, None);
         let problem = apparmor.problem().await.unwrap();
         assert!(
-            problem.what.contains(what) && problem.remedy.contains(remedy),
+            problem.description.contains(description) && problem.remedy.contains(remedy),
             "{problem:?}"
         );
     };
@@ -71,25 +72,25 @@ async fn what_is_missing_is_said_with_a_remedy() {
 }
 
 #[tokio::test]
-async fn a_failure_is_not_repeated_for_every_container() {
+async fn failed_load_is_not_retried_per_container() {
     let directory = tempfile::tempdir().unwrap();
     let apparmor = host(&directory, Some("echo tried >> said; exit 1"));
     for _ in 0..3 {
         assert_eq!(apparmor.profile().await, None);
     }
-    let said = fs::read_to_string(directory.path().join("said")).unwrap();
-    assert_eq!(said, "tried\n");
+    let parser_log = fs::read_to_string(directory.path().join("said")).unwrap();
+    assert_eq!(parser_log, "tried\n");
 }
 
 #[test]
-fn the_policy_is_of_the_name_that_is_applied() {
+fn policy_defines_default_profile_name() {
     assert!(POLICY.contains(&format!("\nprofile {PROFILE} ")));
 }
 
 #[tokio::test]
-async fn a_container_gets_the_profile_that_it_names() {
+async fn container_gets_profile_from_spec() {
     let directory = tempfile::tempdir().unwrap();
-    let apparmor = host(&directory, Some(LOADS));
+    let apparmor = host(&directory, Some(LOADING_PARSER));
     apparmor.load().await;
     fs::write(
         directory.path().join("profiles"),
@@ -112,14 +113,14 @@ async fn a_container_gets_the_profile_that_it_names() {
     ] {
         spec.apparmor = named.map(str::to_owned);
         spec.privileged = privileged;
-        match (apparmor.of_container(&spec).await, expect) {
+        match (apparmor.profile_for(&spec).await, expect) {
             (Ok(found), Ok(expected)) => assert_eq!(found.as_deref(), expected, "{named:?}"),
             (Err(error), Err(expected)) => assert!(error.message.contains(expected), "{error}"),
             (found, _) => panic!("{named:?}: {found:?}"),
         }
     }
-    let without = AppArmor::new(false).of_container(&spec).await.unwrap_err();
+    let without = AppArmor::new(false).profile_for(&spec).await.unwrap_err();
     assert!(without.message.contains("has no AppArmor"), "{without}");
     spec.apparmor = Some("unconfined".to_owned());
-    assert_eq!(AppArmor::new(false).of_container(&spec).await, Ok(None));
+    assert_eq!(AppArmor::new(false).profile_for(&spec).await, Ok(None));
 }

@@ -1,7 +1,7 @@
-//! Making an image of one layer from the archive of a root file system.
+//! Creates a single-layer image from a root file system archive.
 //!
-//! The same archive with the same changes gives the same image on every node: its time of creation is the newest
-//! time in the archive, not the clock's.
+//! The result is reproducible: the creation time is the newest modification time in the archive, so the same
+//! archive and changes yield the same image on every node.
 
 use std::io::Read;
 use std::sync::Arc;
@@ -11,21 +11,21 @@ use crate::image::changes::{self, ChangeError};
 use crate::image::config::{ConfigBlob, HistoryBlob, ImageConfig, RootfsBlob};
 use crate::image::manifest::{Compression, build_manifest};
 use crate::image::records::ImageRecord;
-use crate::image::staging::{CommitError, NewImage, ReceiveError, Received, Staging};
+use crate::image::staging::{CommitError, NewImage, ReceiveError, ReceivedLayer, Staging};
 use crate::image::store::ImageStore;
 use crate::image::{Digest, ImageEvent, ImportSpec, Progress, platform};
 use crate::unpack::{TarError, UnpackError};
 
-/// Why a root file system was not imported.
+/// An error from importing a root file system.
 #[derive(Debug, thiserror::Error)]
 pub enum ImportError {
-    /// A change is not usable.
+    /// A configuration change is invalid.
     #[error(transparent)]
     Change(#[from] ChangeError),
-    /// A name with a digest cannot be given to something new.
+    /// The target reference contains a digest.
     #[error("image name {name} has a digest; an imported image can only be given a name and a tag")]
     Digest { name: String },
-    /// The archive is broken, hostile or too large.
+    /// The archive is corrupt, malicious or too large.
     #[error("cannot import the root file system")]
     Unpack(#[source] UnpackError),
     /// The archive has no entries.
@@ -70,12 +70,12 @@ pub(crate) fn import(
     if unpacked.entries == 0 {
         return Err(ImportError::Empty);
     }
-    if !unpacked.marked_end {
-        // Nothing else would tell a stream that broke off between two entries from a whole one.
+    if !unpacked.has_end_marker {
+        // Only the end-of-archive marker distinguishes a complete stream from one truncated between entries.
         let offset = received.blob.size;
         return Err(ImportError::Unpack(TarError::Truncated { offset }.into()));
     }
-    let image = describe(&staging, received, config, spec)?;
+    let image = stage_documents(&staging, received, config, spec)?;
     progress.send(ImageEvent::Committing);
     let mut records = staging.commit(std::slice::from_ref(&image))?;
     progress.send(ImageEvent::Done {
@@ -87,16 +87,16 @@ pub(crate) fn import(
     }))
 }
 
-/// Stages configuration and manifest.
-fn describe(
+/// Stages the image's configuration and manifest.
+fn stage_documents(
     staging: &Staging,
-    received: Received,
+    received: ReceivedLayer,
     config: ImageConfig,
     spec: &ImportSpec,
 ) -> Result<NewImage, ImportError> {
     let host = platform::host();
     let diff_id = received.layer.diff_id.clone();
-    let newest = jiff::Timestamp::from_second(received.layer.unpacked.newest).ok();
+    let newest = jiff::Timestamp::from_second(received.layer.unpacked.newest_mtime).ok();
     let created = newest.map(|time| time.to_string());
     let blob = ConfigBlob {
         created: created.clone(),
@@ -119,14 +119,14 @@ fn describe(
     };
     let stage = |bytes: &[u8]| -> Result<(Digest, u64), DiskError> {
         let staged = staging.dir().put(bytes)?;
-        let described = (staged.digest.clone(), staged.size);
+        let descriptor = (staged.digest.clone(), staged.size);
         staging.add_blob(staged);
-        Ok(described)
+        Ok(descriptor)
     };
     let layer = (
         received.blob.digest.clone(),
         received.blob.size,
-        Compression::of_file(&received.blob.path)?,
+        Compression::detect_file(&received.blob.path)?,
     );
     let config = stage(&serde_json::to_vec(&blob)?)?;
     let manifest = build_manifest(config.clone(), std::slice::from_ref(&layer))?;

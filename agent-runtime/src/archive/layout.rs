@@ -1,7 +1,7 @@
-//! Which images an archive holds: OCI's `index.json`, or the `manifest.json` of `docker save`.
+//! Finds the images in an archive, from OCI's `index.json` or from the `manifest.json` of `docker save`.
 //!
-//! Newer versions of Docker write both. The OCI one is then followed, because it has the real manifests; the tags
-//! come from either, and images that only `manifest.json` names are taken from there.
+//! Recent Docker versions write both. `index.json` then takes precedence because it has the original
+//! manifests. Tags come from both files, and images listed only in `manifest.json` are added.
 
 use std::collections::BTreeMap;
 
@@ -9,20 +9,20 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
 use super::spool::Spool;
-use super::{Found, LoadError};
+use super::{ArchivedImage, LoadError};
 use crate::content::StagedBlob;
 use crate::image::manifest::{
     Compression, Descriptor, Document, DocumentError, Index, MAX_LAYERS, build_manifest, parse_document,
 };
 use crate::image::{Digest, Reference, go_json, platform};
 
-/// Images of one archive.
+/// Maximum number of images in one archive.
 const MAX_IMAGES: usize = 1000;
 
-/// Indexes inside indexes.
+/// Maximum nesting depth of indexes.
 const MAX_DEPTH: usize = 3;
 
-/// One image of `manifest.json`.
+/// An entry of `manifest.json`.
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 struct SavedImage {
@@ -31,8 +31,8 @@ struct SavedImage {
     layers: Option<Vec<String>>,
 }
 
-/// The images of the archive, at least one.
-pub(super) fn find_images(spool: &Spool) -> Result<Vec<Found>, LoadError> {
+/// Returns the images in the archive. Fails if there are none.
+pub(super) fn find_images(spool: &Spool) -> Result<Vec<ArchivedImage>, LoadError> {
     let saved = match spool.file("manifest.json") {
         Some(blob) => parse::<Vec<SavedImage>>(&spool.bytes(blob)?, "manifest.json")?,
         None => Vec::new(),
@@ -41,16 +41,16 @@ pub(super) fn find_images(spool: &Spool) -> Result<Vec<Found>, LoadError> {
         Some(blob) => Some(parse::<Index>(&spool.bytes(blob)?, "index.json")?),
         None => None,
     };
-    let found = match index {
+    let images = match index {
         Some(index) if !index.manifests.is_empty() => {
             let listed = from_layout(spool, &index, &saved)?;
             with_unlisted(spool, listed, &saved)?
         }
         _ => with_unlisted(spool, Vec::new(), &saved)?,
     };
-    match found.len() {
+    match images.len() {
         0 => Err(LoadError::NoImage),
-        1..=MAX_IMAGES => Ok(found),
+        1..=MAX_IMAGES => Ok(images),
         count => Err(unusable(
             "the archive",
             format!("it holds {count} images, more than {MAX_IMAGES}"),
@@ -58,14 +58,15 @@ pub(super) fn find_images(spool: &Spool) -> Result<Vec<Found>, LoadError> {
     }
 }
 
-fn from_layout(spool: &Spool, index: &Index, saved: &[SavedImage]) -> Result<Vec<Found>, LoadError> {
-    let mut found: Vec<Found> = Vec::new();
-    // Several unnamed variants of one image are one image; each named entry is an image of its own.
+fn from_layout(spool: &Spool, index: &Index, saved: &[SavedImage]) -> Result<Vec<ArchivedImage>, LoadError> {
+    let mut images: Vec<ArchivedImage> = Vec::new();
+    // Unnamed entries that all have a platform are variants of one image. Otherwise each entry is a separate
+    // image.
     let variants = index.manifests.len() > 1
         && index
             .manifests
             .iter()
-            .all(|entry| entry.platform.is_some() && name_of(entry).is_none());
+            .all(|entry| entry.platform.is_some() && annotated_name(entry).is_none());
     let chosen: Vec<&Descriptor> = if variants {
         vec![choose_present(spool, index)?]
     } else {
@@ -85,128 +86,136 @@ fn from_layout(spool: &Spool, index: &Index, saved: &[SavedImage]) -> Result<Vec
     for entry in chosen {
         let mut image = match resolve(spool, entry, "index.json", 0) {
             Ok(image) => image,
-            // Signatures, SBOMs and the like stand beside the images that they are about.
+            // Skip artifacts such as signatures and SBOMs.
             Err(LoadError::Document(error @ DocumentError::MediaType { .. })) => {
                 not_an_image.get_or_insert(error);
                 continue;
             }
             Err(error) => return Err(error),
         };
-        let name = name_of(entry).map(str::parse::<Reference>).transpose()?;
+        let name = annotated_name(entry).map(str::parse::<Reference>).transpose()?;
         image.names.extend(name);
-        for tag in tags_of(spool, &image, saved)? {
+        for tag in saved_tags(spool, &image, saved)? {
             if !image.names.contains(&tag) {
                 image.names.push(tag);
             }
         }
-        // One image under several names is listed once a name.
-        match found.iter_mut().find(|known| known.manifest == image.manifest) {
-            Some(known) => known.names.extend(image.names),
-            None => found.push(image),
+        // An image with several names has one entry per name.
+        match images
+            .iter_mut()
+            .find(|existing| existing.manifest == image.manifest)
+        {
+            Some(existing) => existing.names.extend(image.names),
+            None => images.push(image),
         }
     }
-    for image in &mut found {
+    for image in &mut images {
         image.names.sort();
         image.names.dedup();
     }
     match not_an_image {
-        Some(error) if found.is_empty() && saved.is_empty() => Err(error.into()),
-        _ => Ok(found),
+        Some(error) if images.is_empty() && saved.is_empty() => Err(error.into()),
+        _ => Ok(images),
     }
 }
 
-/// Adds the images of `manifest.json` that `index.json` does not list: Docker leaves out those saved by digest.
+/// Adds the images of `manifest.json` that `index.json` does not list. Docker omits images saved by digest
+/// there.
 fn with_unlisted(
     spool: &Spool,
-    mut found: Vec<Found>,
+    mut images: Vec<ArchivedImage>,
     saved: &[SavedImage],
-) -> Result<Vec<Found>, LoadError> {
-    let mut known = Vec::new();
-    for image in &found {
-        known.extend(config_of(&image.manifest));
+) -> Result<Vec<ArchivedImage>, LoadError> {
+    let mut known_configs = Vec::new();
+    for image in &images {
+        known_configs.extend(config_digest(&image.manifest));
     }
     let mut manifests = None;
     for entry in saved {
         let config = spool.file(&entry.config).map(|blob| &blob.digest);
-        if config.is_some_and(|config| known.contains(config)) {
+        if config.is_some_and(|config| known_configs.contains(config)) {
             continue;
         }
         let mut image = from_saved(spool, entry)?;
-        // Its own manifest keeps the digest under which the image was saved.
+        // Prefer the original manifest, so that the image keeps its digest.
         let manifests = match &mut manifests {
             Some(manifests) => manifests,
-            none => none.insert(manifests_in(spool)?),
+            none => none.insert(manifests_by_config(spool)?),
         };
         if let Some(manifest) = config.and_then(|config| manifests.remove(config)) {
             image.manifest = manifest;
         }
-        known.extend(config.cloned());
-        found.push(image);
+        known_configs.extend(config.cloned());
+        images.push(image);
     }
-    Ok(found)
+    Ok(images)
 }
 
-/// The digest of the configuration that a manifest names.
-fn config_of(manifest: &[u8]) -> Option<Digest> {
+/// Returns the config digest of a manifest.
+fn config_digest(manifest: &[u8]) -> Option<Digest> {
     match parse_document(manifest, "a manifest") {
         Ok(Document::Manifest(manifest)) => Some(manifest.config.digest),
         Ok(Document::Index(_)) | Err(_) => None,
     }
 }
 
-/// Every image manifest among the archive's blobs, by the digest of its configuration.
-fn manifests_in(spool: &Spool) -> Result<BTreeMap<Digest, Vec<u8>>, LoadError> {
+/// Returns all image manifests among the archive's blobs, keyed by config digest.
+fn manifests_by_config(spool: &Spool) -> Result<BTreeMap<Digest, Vec<u8>>, LoadError> {
     let mut manifests = BTreeMap::new();
     for blob in spool.documents()? {
         let bytes = spool.bytes(blob)?;
-        if let Some(config) = config_of(&bytes) {
+        if let Some(config) = config_digest(&bytes) {
             manifests.insert(config, bytes);
         }
     }
     Ok(manifests)
 }
 
-/// Follows a descriptor to the manifest for this node.
-fn resolve(spool: &Spool, entry: &Descriptor, wanted_by: &str, depth: usize) -> Result<Found, LoadError> {
-    let blob = spool.blob(entry, wanted_by)?;
+/// Resolves a descriptor to the manifest for this node's platform.
+fn resolve(
+    spool: &Spool,
+    entry: &Descriptor,
+    referrer: &str,
+    depth: usize,
+) -> Result<ArchivedImage, LoadError> {
+    let blob = spool.blob(entry, referrer)?;
     let bytes = spool.bytes(blob)?;
-    let what = format!("{}", entry.digest);
-    match parse_document(&bytes, &what)? {
-        Document::Manifest(_) => Ok(Found {
+    let label = format!("{}", entry.digest);
+    match parse_document(&bytes, &label)? {
+        Document::Manifest(_) => Ok(ArchivedImage {
             manifest: bytes,
             index: None,
             names: Vec::new(),
         }),
-        Document::Index(_) if depth >= MAX_DEPTH => Err(unusable(
-            &what,
-            "it is an index inside too many others".to_owned(),
-        )),
+        Document::Index(_) if depth >= MAX_DEPTH => {
+            Err(unusable(&label, "indexes are nested too deeply".to_owned()))
+        }
         Document::Index(index) => {
             let chosen = choose_present(spool, &index)?;
-            let mut found = resolve(spool, chosen, &what, depth + 1)?;
-            found.index = Some(bytes);
-            Ok(found)
+            let mut image = resolve(spool, chosen, &label, depth + 1)?;
+            image.index = Some(bytes);
+            Ok(image)
         }
     }
 }
 
-/// This node's variant; where the archive has only variants for other platforms, the first of them, as Docker does:
-/// the scheduler gives it to nodes that can run it.
+/// Selects the variant for this node's platform. If the archive lacks it, selects the first one present, as
+/// Docker does. The scheduler then places the image on nodes that can run it.
 fn choose_present<'a>(spool: &Spool, index: &'a Index) -> Result<&'a Descriptor, DocumentError> {
     let chosen = platform::choose(&index.manifests, &platform::host());
-    let is_here = |entry: &&Descriptor| spool.named(&entry.digest, "the index").is_ok();
-    if chosen.as_ref().is_ok_and(is_here) {
+    let is_present = |entry: &&Descriptor| spool.blob_by_digest(&entry.digest, "the index").is_ok();
+    if chosen.as_ref().is_ok_and(is_present) {
         return chosen;
     }
     let mut others = index.manifests.iter().filter(|entry| !is_attestation(entry));
-    others.find(is_here).map_or(chosen, Ok)
+    others.find(is_present).map_or(chosen, Ok)
 }
 
-/// The image's full name, by the annotations of containerd, BuildKit and skopeo.
-fn name_of(entry: &Descriptor) -> Option<&str> {
+/// Returns the image's full name from the annotations that containerd, BuildKit and skopeo write.
+fn annotated_name(entry: &Descriptor) -> Option<&str> {
     let full = entry.annotations.get("io.containerd.image.name");
     let short = entry.annotations.get("org.opencontainers.image.ref.name");
-    // OCI says that this is a tag; skopeo and podman put whole references there.
+    // OCI defines this as a tag, but skopeo and podman store full references in it.
     full.or(short.filter(|name| name.contains([':', '/'])))
         .map(String::as_str)
 }
@@ -218,8 +227,12 @@ fn is_attestation(entry: &Descriptor) -> bool {
         .is_some_and(|platform| platform.os == "unknown")
 }
 
-/// The tags that `manifest.json` gives to the image with the same configuration.
-fn tags_of(spool: &Spool, image: &Found, saved: &[SavedImage]) -> Result<Vec<Reference>, LoadError> {
+/// Returns the tags that `manifest.json` lists for the image with the same config.
+fn saved_tags(
+    spool: &Spool,
+    image: &ArchivedImage,
+    saved: &[SavedImage],
+) -> Result<Vec<Reference>, LoadError> {
     let Document::Manifest(manifest) = parse_document(&image.manifest, "the image's manifest")? else {
         return Ok(Vec::new());
     };
@@ -235,11 +248,11 @@ fn tags_of(spool: &Spool, image: &Found, saved: &[SavedImage]) -> Result<Vec<Ref
     Ok(tags.map(|tag| tag.parse()).collect::<Result<_, _>>()?)
 }
 
-/// An image of `docker save` before Docker wrote OCI layouts: its manifest is made here.
-fn from_saved(spool: &Spool, image: &SavedImage) -> Result<Found, LoadError> {
+/// Builds a manifest for an image in the legacy `docker save` format, which has none.
+fn from_saved(spool: &Spool, image: &SavedImage) -> Result<ArchivedImage, LoadError> {
     let missing = |name: &str| LoadError::Missing {
         name: name.to_owned(),
-        wanted_by: "manifest.json".to_owned(),
+        referrer: "manifest.json".to_owned(),
     };
     let config = spool.file(&image.config).ok_or_else(|| missing(&image.config))?;
     check_name(&image.config, config)?;
@@ -253,11 +266,15 @@ fn from_saved(spool: &Spool, image: &SavedImage) -> Result<Found, LoadError> {
     let mut layers = Vec::new();
     for name in names {
         let blob = spool.file(name).ok_or_else(|| missing(name))?;
-        layers.push((blob.digest.clone(), blob.size, Compression::of_file(&blob.path)?));
+        layers.push((
+            blob.digest.clone(),
+            blob.size,
+            Compression::detect_file(&blob.path)?,
+        ));
     }
     let manifest = build_manifest((config.digest.clone(), config.size), &layers).map_err(|source| {
         DocumentError::Json {
-            what: "the manifest made for the image".to_owned(),
+            document: "the generated image manifest".to_owned(),
             source,
         }
     })?;
@@ -267,19 +284,19 @@ fn from_saved(spool: &Spool, image: &SavedImage) -> Result<Found, LoadError> {
         .flatten()
         .map(|tag| tag.parse())
         .collect::<Result<_, _>>()?;
-    Ok(Found {
+    Ok(ArchivedImage {
         manifest,
         index: None,
         names: tags,
     })
 }
 
-/// `docker save` names a configuration by its digest; one that is something else was changed.
+/// Checks that a config file named after a digest, as `docker save` does, has that digest.
 fn check_name(name: &str, blob: &StagedBlob) -> Result<(), LoadError> {
     let stem = name.rsplit('/').next().unwrap_or(name).trim_end_matches(".json");
     let is_digest = stem.len() == 64 && stem.bytes().all(|byte| byte.is_ascii_hexdigit());
     if is_digest && stem != blob.digest.hex() {
-        return Err(LoadError::Lie {
+        return Err(LoadError::Mismatch {
             name: name.to_owned(),
             expected: format!("sha256:{stem}"),
             found: blob.digest.to_string(),
@@ -288,16 +305,16 @@ fn check_name(name: &str, blob: &StagedBlob) -> Result<(), LoadError> {
     Ok(())
 }
 
-fn parse<T: DeserializeOwned>(bytes: &[u8], what: &str) -> Result<T, DocumentError> {
+fn parse<T: DeserializeOwned>(bytes: &[u8], label: &str) -> Result<T, DocumentError> {
     go_json::from_slice(bytes).map_err(|source| DocumentError::Json {
-        what: what.to_owned(),
+        document: label.to_owned(),
         source,
     })
 }
 
-fn unusable(what: &str, problem: String) -> LoadError {
-    DocumentError::Unusable {
-        what: what.to_owned(),
+fn unusable(label: &str, problem: String) -> LoadError {
+    DocumentError::Invalid {
+        document: label.to_owned(),
         problem,
     }
     .into()

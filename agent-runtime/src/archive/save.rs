@@ -1,8 +1,8 @@
-//! Saving images as an archive that `docker load`, `image load`, skopeo and podman read: an OCI layout with Docker's
-//! `manifest.json` beside it.
+//! Saves images as an OCI layout with Docker's `manifest.json`, readable by `docker load`, `image load`,
+//! skopeo and podman.
 //!
-//! The lists come first, then every blob once, as it lies in the store. Nothing is kept in memory but the lists and a
-//! piece of one blob, and what is being saved is kept from being collected.
+//! The index files come first, followed by each blob once, as stored. Blobs are streamed in chunks and pinned
+//! against garbage collection until the stream ends.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -25,25 +25,25 @@ use crate::image::records::{ImageRecord, RecordError};
 use crate::image::store::{ImageStore, Pins};
 use crate::image::{Digest, Images, LookupError, Reference, blocking, find};
 
-/// Read at once from a blob.
-const PIECE_BYTES: usize = 64 << 10;
+/// Size of one read from a blob.
+const CHUNK_BYTES: usize = 64 << 10;
 
-/// The unit of tar archives; two empty ones end them.
-const BLOCK: u64 = 512;
+/// The tar block size. Two zero blocks end an archive.
+const BLOCK_SIZE: u64 = 512;
 
-/// Why images were not saved.
+/// An error from saving images.
 #[derive(Debug, thiserror::Error)]
 pub enum SaveError {
-    /// One of them is not here.
+    /// An image was not found.
     #[error(transparent)]
     Lookup(#[from] LookupError),
-    /// Nothing was asked for.
-    #[error("no image was named")]
-    Nothing,
-    /// A part of an image cannot be read.
+    /// No image was specified.
+    #[error("no image was specified")]
+    NoImages,
+    /// A blob cannot be read.
     #[error("the image cannot be read")]
     Blob(#[from] BlobError),
-    /// A document of an image is broken.
+    /// A manifest is invalid.
     #[error("the image cannot be read")]
     Document(#[from] DocumentError),
     /// The metadata cannot be read.
@@ -58,11 +58,11 @@ pub enum SaveError {
 }
 
 impl Images {
-    /// The archive of these images, each named by a name, a repository (all of its tags) or an id, as `docker save` takes
-    /// them. Only names with tags are saved.
+    /// Streams an archive of the given images. As with `docker save`, each is a reference, a repository
+    /// (meaning all its tags) or an ID. Only tagged names are saved.
     ///
     /// # Errors
-    /// When one is not here or cannot be read; nothing is sent then.
+    /// Fails before sending anything if an image is missing or cannot be read.
     pub async fn save(
         &self,
         names: Vec<String>,
@@ -77,7 +77,7 @@ impl Images {
 
 /// One file of the archive.
 #[derive(Debug)]
-enum Part {
+enum ArchiveFile {
     Document(&'static str, Bytes),
     Blob {
         digest: Digest,
@@ -86,26 +86,26 @@ enum Part {
     },
 }
 
-/// The files of an archive, in order, and what keeps them on the disk.
+/// The files of an archive in order, and the pins that protect its blobs.
 struct Archive {
-    parts: Vec<Part>,
+    parts: Vec<ArchiveFile>,
     pins: Pins,
 }
 
 impl Archive {
     fn plan(store: &Arc<ImageStore>, names: &[String]) -> Result<Self, SaveError> {
-        // Nothing is removed between the choice and the pins.
+        // Hold the lock so that nothing is removed between selecting and pinning.
         let _guard = store.commit_lock();
         let mut chosen: BTreeMap<Digest, BTreeSet<Reference>> = BTreeMap::new();
         for name in names {
-            for (image, tag) in choose(store, name)? {
+            for (image, tag) in select_images(store, name)? {
                 chosen.entry(image).or_default().extend(tag);
             }
         }
         if chosen.is_empty() {
-            return Err(SaveError::Nothing);
+            return Err(SaveError::NoImages);
         }
-        let mut lists = Lists::default();
+        let mut lists = IndexFiles::default();
         for (image, tags) in chosen {
             let record = store
                 .records
@@ -124,24 +124,24 @@ impl Archive {
 
     fn stream(self) -> impl Stream<Item = io::Result<Bytes>> + Send + use<> {
         let Self { parts, pins } = self;
-        let end = Bytes::from(vec![0; 2 * usize::try_from(BLOCK).unwrap_or_default()]);
+        let end = Bytes::from(vec![0; 2 * usize::try_from(BLOCK_SIZE).unwrap_or_default()]);
         let end = stream::once(async move {
             drop(pins);
             Ok(end)
         });
-        stream::iter(parts).flat_map(Part::stream).chain(end)
+        stream::iter(parts).flat_map(ArchiveFile::stream).chain(end)
     }
 }
 
-/// The images that a text stands for, and the tags to save with each.
-fn choose(store: &ImageStore, text: &str) -> Result<Vec<(Digest, Option<Reference>)>, SaveError> {
+/// Returns the images that `text` refers to, each with the tag to save.
+fn select_images(store: &ImageStore, text: &str) -> Result<Vec<(Digest, Option<Reference>)>, SaveError> {
     let last = text.rsplit('/').next().unwrap_or(text);
     let is_repository = !last.contains([':', '@']);
-    if let (true, Ok(wanted)) = (is_repository, text.parse::<Reference>()) {
+    if let (true, Ok(reference)) = (is_repository, text.parse::<Reference>()) {
         let names = store.records.names()?.into_iter();
         let tags = names.filter(|(name, _)| {
             name.digest().is_none()
-                && (name.registry(), name.repository()) == (wanted.registry(), wanted.repository())
+                && (name.registry(), name.repository()) == (reference.registry(), reference.repository())
         });
         let tags: Vec<_> = tags.map(|(name, image)| (image, Some(name))).collect();
         if !tags.is_empty() {
@@ -149,23 +149,25 @@ fn choose(store: &ImageStore, text: &str) -> Result<Vec<(Digest, Option<Referenc
         }
     }
     Ok(match find::find(store, text)? {
-        find::Found::Name(name, image) => vec![(image, Some(name).filter(|name| name.digest().is_none()))],
-        find::Found::Id(image) => vec![(image, None)],
+        find::ImageMatch::Name(name, image) => {
+            vec![(image, Some(name).filter(|name| name.digest().is_none()))]
+        }
+        find::ImageMatch::Id(image) => vec![(image, None)],
     })
 }
 
-/// What the archive says of its images.
+/// The contents of the archive's index files.
 #[derive(Default)]
-struct Lists {
-    /// Of `index.json`: one a name, as containerd and skopeo look for them.
+struct IndexFiles {
+    /// Entries of `index.json`: one per name, as containerd and skopeo expect.
     manifests: Vec<Descriptor>,
-    /// Of `manifest.json`: one an image, as Docker does.
+    /// Entries of `manifest.json`: one per image, as Docker expects.
     saved: Vec<serde_json::Value>,
     /// Every blob with its size.
     blobs: BTreeMap<Digest, u64>,
 }
 
-impl Lists {
+impl IndexFiles {
     fn add(
         &mut self,
         store: &ImageStore,
@@ -175,8 +177,12 @@ impl Lists {
         let bytes = store.content.read(&record.manifest, MAX_DOCUMENT_BYTES)?;
         let what = format!("manifest {}", record.manifest);
         let Document::Manifest(manifest) = parse_document(&bytes, &what)? else {
-            let problem = "it is an index where an image's own was expected".to_owned();
-            return Err(DocumentError::Unusable { what, problem }.into());
+            let problem = "expected an image manifest, found an index".to_owned();
+            return Err(DocumentError::Invalid {
+                document: what,
+                problem,
+            }
+            .into());
         };
         let mut entry = Descriptor {
             media_type: manifest.media_type().to_owned(),
@@ -199,9 +205,13 @@ impl Lists {
             self.manifests.push(entry.clone());
         }
         let names: Vec<String> = tags.iter().map(Reference::familiar).collect();
-        let layers: Vec<String> = manifest.layers.iter().map(|layer| file(&layer.digest)).collect();
+        let layers: Vec<String> = manifest
+            .layers
+            .iter()
+            .map(|layer| blob_entry_name(&layer.digest))
+            .collect();
         self.saved.push(json!({
-            "Config": file(&manifest.config.digest),
+            "Config": blob_entry_name(&manifest.config.digest),
             "RepoTags": (!names.is_empty()).then_some(names),
             "Layers": layers,
         }));
@@ -210,44 +220,44 @@ impl Lists {
         Ok(())
     }
 
-    fn parts(self, store: &ImageStore) -> Result<Vec<Part>, SaveError> {
+    fn parts(self, store: &ImageStore) -> Result<Vec<ArchiveFile>, SaveError> {
         let index = json!({"schemaVersion": 2, "mediaType": OCI_INDEX, "manifests": self.manifests});
         let mut parts = vec![
-            Part::Document(
+            ArchiveFile::Document(
                 "oci-layout",
                 br#"{"imageLayoutVersion":"1.0.0"}"#.as_slice().into(),
             ),
-            Part::Document("index.json", index.to_string().into()),
-            Part::Document("manifest.json", json!(self.saved).to_string().into()),
+            ArchiveFile::Document("index.json", index.to_string().into()),
+            ArchiveFile::Document("manifest.json", json!(self.saved).to_string().into()),
         ];
         for (digest, size) in self.blobs {
             let path = store.content.path(&digest);
-            // The archive's headers have the size before the bytes are read.
+            // The tar header is written from the recorded size, so the file must match it.
             if path.metadata().on("read", &path)?.len() != size {
                 return Err(BlobError::Changed { digest }.into());
             }
-            parts.push(Part::Blob { digest, path, size });
+            parts.push(ArchiveFile::Blob { digest, path, size });
         }
         Ok(parts)
     }
 }
 
-/// The name of a blob in the archive.
-fn file(digest: &Digest) -> String {
+/// Returns the path of a blob in the archive.
+fn blob_entry_name(digest: &Digest) -> String {
     format!("blobs/sha256/{}", digest.hex())
 }
 
-impl Part {
+impl ArchiveFile {
     fn stream(self) -> BoxStream<'static, io::Result<Bytes>> {
         let (name, size, contents) = match self {
             Self::Document(name, bytes) => {
                 let size = bytes.len() as u64;
                 (name.to_owned(), size, stream::iter([Ok(bytes)]).boxed())
             }
-            Self::Blob { digest, path, size } => (file(&digest), size, blob(path, size)),
+            Self::Blob { digest, path, size } => (blob_entry_name(&digest), size, stream_blob(path, size)),
         };
         let header = stream::iter([header(&name, size)]);
-        let padding = usize::try_from(size.next_multiple_of(BLOCK) - size).unwrap_or_default();
+        let padding = usize::try_from(size.next_multiple_of(BLOCK_SIZE) - size).unwrap_or_default();
         let padding = stream::iter([Ok(Bytes::from(vec![0; padding]))]);
         header.chain(contents).chain(padding).boxed()
     }
@@ -258,31 +268,32 @@ fn header(name: &str, size: u64) -> io::Result<Bytes> {
     header.set_path(name)?;
     header.set_size(size);
     header.set_mode(0o644);
-    // The same images are the same bytes.
+    // A fixed time makes the archive reproducible.
     header.set_mtime(0);
     header.set_cksum();
     Ok(Bytes::copy_from_slice(header.as_bytes()))
 }
 
-/// A file that got shorter meanwhile is an error: what follows would be read as a part of it.
-fn blob(path: PathBuf, size: u64) -> BoxStream<'static, io::Result<Bytes>> {
+/// Streams a blob. Fails if the file has shrunk, because the next entry would otherwise be read as part of
+/// it.
+fn stream_blob(path: PathBuf, size: u64) -> BoxStream<'static, io::Result<Bytes>> {
     let opened = async move {
         let file = tokio::fs::File::open(&path).await?;
-        Ok::<_, io::Error>(ReaderStream::with_capacity(file.take(size), PIECE_BYTES))
+        Ok::<_, io::Error>(ReaderStream::with_capacity(file.take(size), CHUNK_BYTES))
     };
-    let mut left = size;
-    let pieces = stream::once(opened).try_flatten().map_ok(Some);
-    let checked = pieces
+    let mut remaining = size;
+    let chunks = stream::once(opened).try_flatten().map_ok(Some);
+    let checked = chunks
         .chain(stream::iter([Ok(None)]))
-        .map(move |piece| match piece? {
-            Some(piece) => {
-                left = left.saturating_sub(piece.len() as u64);
-                Ok(piece)
+        .map(move |chunk| match chunk? {
+            Some(chunk) => {
+                remaining = remaining.saturating_sub(chunk.len() as u64);
+                Ok(chunk)
             }
-            None if left == 0 => Ok(Bytes::new()),
+            None if remaining == 0 => Ok(Bytes::new()),
             None => Err(io::Error::new(
                 io::ErrorKind::UnexpectedEof,
-                "a part of the image got shorter while it was read",
+                "a blob of the image was truncated while being read",
             )),
         });
     checked.boxed()
@@ -295,23 +306,23 @@ mod tests {
     use crate::image::tests::{load, open, stored};
 
     fn layer(name: &str) -> Vec<u8> {
-        // Larger than a piece, and no multiple of a block.
+        // Larger than a chunk, and not a multiple of the block size.
         TarBuilder::new()
-            .file(name, &vec![b'x'; 3 * PIECE_BYTES + 7])
+            .file(name, &vec![b'x'; 3 * CHUNK_BYTES + 7])
             .end()
     }
 
     async fn saved(images: &Images, names: &[&str]) -> Result<Vec<u8>, SaveError> {
         let names = names.iter().map(|name| (*name).to_owned()).collect();
-        let pieces: Vec<Bytes> = images.save(names).await?.try_collect().await.expect("read");
-        assert!(pieces.iter().all(|piece| piece.len() <= PIECE_BYTES));
-        Ok(pieces.concat())
+        let chunks: Vec<Bytes> = images.save(names).await?.try_collect().await.expect("read");
+        assert!(chunks.iter().all(|chunk| chunk.len() <= CHUNK_BYTES));
+        Ok(chunks.concat())
     }
 
     #[tokio::test]
-    async fn what_was_saved_loads_elsewhere_as_it_was() {
-        let (here, there) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-        let images = open(here.path()).await;
+    async fn save_and_load_round_trip() {
+        let (source_dir, target_dir) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let images = open(source_dir.path()).await;
         let shared = layer("shared");
         let one = docker_save(&[shared.clone(), layer("1")], &["app:1", "app:stable"]);
         let two = oci_archive(&oci_image(&[shared, layer("2")], gzip), "r.example/two:2");
@@ -319,12 +330,15 @@ mod tests {
         loaded.extend(load(&images, two).await.expect("load"));
         let archive = saved(&images, &["app", "r.example/two:2"]).await.expect("save");
         let again = saved(&images, &["r.example/two:2", "app:1", "app:stable"]).await;
-        assert!(archive == again.expect("save"), "the order of names matters");
-        let other = open(there.path()).await;
+        assert!(
+            archive == again.expect("save"),
+            "the archive should not depend on the order of names"
+        );
+        let other = open(target_dir.path()).await;
         let mut found = load(&other, archive).await.expect("load");
         found.sort_by(|a, b| a.names.cmp(&b.names));
         assert_eq!(found, loaded);
-        assert_eq!(stored(there.path()), stored(here.path()));
+        assert_eq!(stored(target_dir.path()), stored(source_dir.path()));
 
         let id = loaded[0].id.hex();
         let third = tempfile::tempdir().unwrap();
@@ -337,7 +351,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_image_can_be_removed_while_it_is_saved() {
+    async fn image_can_be_removed_while_being_saved() {
         let scratch = tempfile::tempdir().unwrap();
         let images = open(scratch.path()).await;
         load(&images, docker_save(&[layer("a")], &["app:1"]))
@@ -345,9 +359,9 @@ mod tests {
             .expect("load");
         let stream = images.save(vec!["app:1".to_owned()]).await.expect("save");
         images.remove("app:1", false).await.expect("remove");
-        let pieces: Vec<Bytes> = stream.try_collect().await.expect("read");
+        let chunks: Vec<Bytes> = stream.try_collect().await.expect("read");
         let other = tempfile::tempdir().unwrap();
-        load(&open(other.path()).await, pieces.concat())
+        load(&open(other.path()).await, chunks.concat())
             .await
             .expect("load");
     }

@@ -1,6 +1,6 @@
-//! The files of an image archive, spooled under names of ours and found by their names in the archive.
+//! Spools the files of an image archive to disk and looks them up by entry name.
 //!
-//! Called by the readers of both archive forms; never makes a path of a name in the archive.
+//! Files are stored under generated names; an entry name is never used as a path.
 
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
@@ -16,19 +16,19 @@ use crate::image::manifest::{Descriptor, MAX_DOCUMENT_BYTES};
 use crate::image::{Digest, ImageEvent, Progress};
 use crate::unpack::{TarStream, UnpackLimits, clean_name, decompressed};
 
-/// Entries of an image archive: a thousand images of a hundred layers.
+/// Maximum number of entries in an image archive: 1000 images of 100 layers.
 const MAX_ENTRIES: usize = 100_000;
 
-/// How often progress is told and the free space is looked at.
-const STEP_BYTES: u64 = 16 << 20;
+/// Bytes between progress events. Larger files also trigger a free space check.
+const PROGRESS_INTERVAL_BYTES: u64 = 16 << 20;
 
-/// Left free on the disk while spooling.
+/// Disk space to leave free while spooling.
 const RESERVE_BYTES: u64 = 16 << 20;
 
-/// Links that are followed from one name in the archive to another.
+/// Maximum number of links followed when looking up an entry.
 const MAX_LINKS: usize = 8;
 
-/// What the archive holds.
+/// The spooled files and the links of an archive.
 #[derive(Debug)]
 pub(super) struct Spool {
     files: BTreeMap<String, StagedBlob>,
@@ -54,44 +54,44 @@ impl Spool {
             limits,
             progress,
             bytes: 0,
-            told: 0,
+            reported: 0,
         };
         let mut entries = 0;
         while let Some(entry) = stream.next_entry()? {
-            let shown = String::from_utf8_lossy(&entry.path).into_owned();
-            let refuse = |problem: String| LoadError::Entry {
-                entry: shown.clone(),
+            let display_name = String::from_utf8_lossy(&entry.path).into_owned();
+            let reject = |problem: String| LoadError::Entry {
+                entry: display_name.clone(),
                 problem,
             };
             entries += 1;
             if entries > MAX_ENTRIES {
-                return Err(refuse(format!("the archive has more than {MAX_ENTRIES} entries")));
+                return Err(reject(format!("the archive has more than {MAX_ENTRIES} entries")));
             }
-            let name = clean_name(&entry.path).map_err(|problem| refuse(problem.to_string()))?;
+            let name = clean_name(&entry.path).map_err(|problem| reject(problem.to_string()))?;
             match entry.header.entry_type() {
                 EntryType::Directory => {}
                 EntryType::Regular | EntryType::Continuous => {
-                    let blob = copier.copy(&mut stream, &shown, entry.size)?;
-                    spool.insert(name, blob).map_err(refuse)?;
+                    let blob = copier.copy(&mut stream, &display_name, entry.size)?;
+                    spool.insert(name, blob).map_err(reject)?;
                 }
-                // Older versions of Docker link a layer that an image has twice.
+                // Older Docker versions write a symlink for a layer that occurs twice.
                 EntryType::Symlink => {
-                    let target = join(Path::new(&name), &entry.link)
-                        .ok_or_else(|| refuse("it is a link that leaves the archive".to_owned()))?;
+                    let target = resolve_symlink(Path::new(&name), &entry.link)
+                        .ok_or_else(|| reject("it is a link that leaves the archive".to_owned()))?;
                     spool.links.insert(name, target);
                 }
                 EntryType::Link => {
-                    let target = clean_name(&entry.link).map_err(|problem| refuse(problem.to_string()))?;
+                    let target = clean_name(&entry.link).map_err(|problem| reject(problem.to_string()))?;
                     spool.links.insert(name, target);
                 }
                 other => {
-                    return Err(refuse(format!(
+                    return Err(reject(format!(
                         "an image archive has no entries of type {other:?}"
                     )));
                 }
             }
         }
-        // What follows the end mark is read, so that whoever sends it is not cut off.
+        // Drain the data after the end-of-archive marker so that the sender does not get a broken pipe.
         std::io::copy(&mut stream.into_reader().take(limits.bytes), &mut std::io::sink()).map_err(
             |source| crate::unpack::TarError::Read {
                 offset: copier.bytes,
@@ -110,7 +110,7 @@ impl Spool {
         }
     }
 
-    /// A file by its name in the archive.
+    /// Returns the file with this entry name, following links.
     pub(super) fn file(&self, name: &str) -> Option<&StagedBlob> {
         let mut name = name.to_owned();
         for _ in 0..MAX_LINKS {
@@ -122,11 +122,11 @@ impl Spool {
         None
     }
 
-    /// The blob that a descriptor names, checked against it.
-    pub(super) fn blob(&self, descriptor: &Descriptor, wanted_by: &str) -> Result<&StagedBlob, LoadError> {
-        let blob = self.named(&descriptor.digest, wanted_by)?;
+    /// Returns the blob for `descriptor`, after verifying its digest and size.
+    pub(super) fn blob(&self, descriptor: &Descriptor, referrer: &str) -> Result<&StagedBlob, LoadError> {
+        let blob = self.blob_by_digest(&descriptor.digest, referrer)?;
         if blob.size != descriptor.size {
-            return Err(LoadError::Lie {
+            return Err(LoadError::Mismatch {
                 name: descriptor.digest.to_string(),
                 expected: format!("{} bytes", descriptor.size),
                 found: format!("{} bytes", blob.size),
@@ -135,8 +135,8 @@ impl Spool {
         Ok(blob)
     }
 
-    /// The blob of a digest: from its place in an OCI layout, or any file with that content.
-    pub(super) fn named(&self, digest: &Digest, wanted_by: &str) -> Result<&StagedBlob, LoadError> {
+    /// Returns the blob with `digest`, from its OCI layout path or else from any file with that content.
+    pub(super) fn blob_by_digest(&self, digest: &Digest, referrer: &str) -> Result<&StagedBlob, LoadError> {
         let name = format!("blobs/sha256/{}", digest.hex());
         let blob = match self.file(&name) {
             Some(blob) => Some(blob),
@@ -145,11 +145,11 @@ impl Spool {
         let Some(blob) = blob else {
             return Err(LoadError::Missing {
                 name,
-                wanted_by: wanted_by.to_owned(),
+                referrer: referrer.to_owned(),
             });
         };
         if blob.digest != *digest {
-            return Err(LoadError::Lie {
+            return Err(LoadError::Mismatch {
                 name,
                 expected: digest.to_string(),
                 found: blob.digest.to_string(),
@@ -158,7 +158,7 @@ impl Spool {
         Ok(blob)
     }
 
-    /// Every file that may be a document: small enough, and a JSON object by its first byte.
+    /// Returns the files that may be JSON documents: small enough and starting with `{`.
     pub(super) fn documents(&self) -> Result<Vec<&StagedBlob>, LoadError> {
         let mut documents = Vec::new();
         for blob in self.files.values().filter(|blob| blob.size <= MAX_DOCUMENT_BYTES) {
@@ -171,12 +171,13 @@ impl Spool {
         Ok(documents)
     }
 
-    /// The contents of a document.
+    /// Reads a document into memory.
     pub(super) fn bytes(&self, blob: &StagedBlob) -> Result<Vec<u8>, LoadError> {
         if blob.size > MAX_DOCUMENT_BYTES {
-            let expected = format!("at most {MAX_DOCUMENT_BYTES} bytes, as a list or configuration");
+            let expected =
+                format!("at most {MAX_DOCUMENT_BYTES} bytes for a manifest, index or configuration");
             let found = format!("{} bytes", blob.size);
-            return Err(LoadError::Lie {
+            return Err(LoadError::Mismatch {
                 name: blob.digest.to_string(),
                 expected,
                 found,
@@ -191,7 +192,7 @@ struct Copier<'a> {
     limits: UnpackLimits,
     progress: &'a Progress,
     bytes: u64,
-    told: u64,
+    reported: u64,
 }
 
 impl Copier<'_> {
@@ -201,29 +202,32 @@ impl Copier<'_> {
         name: &str,
         size: u64,
     ) -> Result<StagedBlob, LoadError> {
-        let over = self
+        let too_large = self
             .bytes
             .checked_add(size)
             .is_none_or(|sum| sum > self.limits.bytes);
-        if over {
+        if too_large {
             let limit = self.limits.bytes;
             return Err(LoadError::Unpack(crate::unpack::UnpackError::TooLarge { limit }));
         }
-        if size > STEP_BYTES && free_bytes(self.dir.path())? < size.saturating_add(RESERVE_BYTES) {
+        if size > PROGRESS_INTERVAL_BYTES && free_bytes(self.dir.path())? < size.saturating_add(RESERVE_BYTES)
+        {
             return Err(DiskError::new("write", self.dir.path(), rustix::io::Errno::NOSPC).into());
         }
         let mut writer = self.dir.blob_writer()?;
         let mut buffer = vec![0; 128 << 10];
         loop {
-            let read = stream.read(&mut buffer).map_err(|source| stream.failed(source))?;
+            let read = stream
+                .read(&mut buffer)
+                .map_err(|source| stream.read_error(source))?;
             if read == 0 {
                 break;
             }
             let path = writer.path().to_owned();
             writer.write_all(&buffer[..read]).on("write", &path)?;
             self.bytes += read as u64;
-            if self.bytes - self.told >= STEP_BYTES {
-                self.told = self.bytes;
+            if self.bytes - self.reported >= PROGRESS_INTERVAL_BYTES {
+                self.reported = self.bytes;
                 self.progress.send(ImageEvent::Reading { bytes: self.bytes });
             }
         }
@@ -232,8 +236,8 @@ impl Copier<'_> {
     }
 }
 
-/// The name that a symbolic link in an archive leads to; none when it leaves the archive.
-fn join(link: &Path, target: &[u8]) -> Option<String> {
+/// Resolves a symlink's target to an entry name. Returns `None` if it points outside the archive.
+fn resolve_symlink(link: &Path, target: &[u8]) -> Option<String> {
     if target.starts_with(b"/") {
         return None;
     }

@@ -1,4 +1,4 @@
-//! Hostile and broken image archives: each is refused with what is wrong, and leaves nothing.
+//! Tests that malicious and corrupt archives are rejected with a precise error and leave nothing behind.
 
 mod unusual;
 
@@ -21,7 +21,7 @@ fn image() -> OciImage {
     oci_image(&[layer()], gzip)
 }
 
-/// All messages of an error's chain.
+/// Joins the messages of an error and its sources.
 fn chain(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut next = error.source();
@@ -32,23 +32,26 @@ fn chain(error: &dyn std::error::Error) -> String {
     text
 }
 
-/// Loads `archive` into a store that holds an image already, and expects a refusal that says `words`.
-async fn check(case: &str, archive: Vec<u8>, words: &[&str]) {
+/// Loads `archive` into a non-empty store and asserts that it fails with an error containing all `fragments`.
+async fn check(case: &str, archive: Vec<u8>, fragments: &[&str]) {
     let scratch = tempfile::tempdir().expect("temporary directory");
     let images = open(scratch.path()).await;
-    let known = docker_save(&[TarBuilder::new().file("known", b"1").end()], &["known:1"]);
-    load(&images, known).await.expect("load");
+    let existing = docker_save(&[TarBuilder::new().file("known", b"1").end()], &["known:1"]);
+    load(&images, existing).await.expect("load");
     let before = stored(scratch.path());
     let error = load(&images, archive).await.expect_err(case);
     let text = chain(&error);
-    for word in words {
-        assert!(text.contains(word), "{case}: {text:?} should say {word:?}");
+    for fragment in fragments {
+        assert!(
+            text.contains(fragment),
+            "{case}: {text:?} should contain {fragment:?}"
+        );
     }
     assert_eq!(stored(scratch.path()), before, "{case} left something behind");
     assert_eq!(images.list().await.expect("list").len(), 1, "{case}");
 }
 
-/// A `docker save` archive of one image with this list.
+/// Returns a `docker save` archive of one image with `list` as its `manifest.json`.
 fn with_list(list: &serde_json::Value) -> Vec<u8> {
     let config = config(&[layer()]);
     TarBuilder::new()
@@ -58,7 +61,7 @@ fn with_list(list: &serde_json::Value) -> Vec<u8> {
         .end()
 }
 
-fn layout_of(manifest: &serde_json::Value, blobs: &[&[u8]]) -> Vec<u8> {
+fn layout_with(manifest: &serde_json::Value, blobs: &[&[u8]]) -> Vec<u8> {
     let manifest = manifest.to_string().into_bytes();
     let entry = descriptor("application/vnd.oci.image.manifest.v1+json", &manifest);
     let mut all: Vec<&[u8]> = vec![&manifest];
@@ -67,7 +70,7 @@ fn layout_of(manifest: &serde_json::Value, blobs: &[&[u8]]) -> Vec<u8> {
 }
 
 #[tokio::test]
-async fn what_is_no_image_archive_is_refused() {
+async fn rejects_non_image_archives() {
     check("empty", Vec::new(), &["holds no image"]).await;
     check("text", b"hello".to_vec(), &["cut off"]).await;
     check("a root file system", layer(), &["holds no image", "image import"]).await;
@@ -94,7 +97,7 @@ async fn what_is_no_image_archive_is_refused() {
 }
 
 #[tokio::test]
-async fn missing_parts_are_named() {
+async fn errors_name_missing_files() {
     let missing = json!([{"Config": "c.json", "RepoTags": null, "Layers": ["layer.tar", "other/layer.tar"]}]);
     check(
         "layer",
@@ -107,10 +110,15 @@ async fn missing_parts_are_named() {
     let image = image();
     let hex = Digest::of(&image.blobs[0]).hex();
     let manifest: serde_json::Value = serde_json::from_slice(&image.manifest).expect("json");
-    check("blob", layout_of(&manifest, &[&image.config]), &[&hex, "missing"]).await;
+    check(
+        "blob",
+        layout_with(&manifest, &[&image.config]),
+        &[&hex, "missing"],
+    )
+    .await;
     check(
         "config blob",
-        layout_of(&manifest, &[&image.blobs[0]]),
+        layout_with(&manifest, &[&image.blobs[0]]),
         &["missing"],
     )
     .await;
@@ -124,7 +132,7 @@ async fn missing_parts_are_named() {
 }
 
 #[tokio::test]
-async fn names_that_leave_the_archive_are_refused() {
+async fn rejects_paths_outside_archive() {
     let escape = json!([{"Config": "../../etc/passwd", "Layers": ["/etc/shadow"]}]);
     check("list", with_list(&escape), &["../../etc/passwd", "missing"]).await;
     check(
@@ -145,26 +153,31 @@ async fn names_that_leave_the_archive_are_refused() {
     .await;
     let device = TarBuilder::new().device("sda", tar::EntryType::Block, 8, 0).end();
     check("device", device, &["sda", "no entries of type"]).await;
-    let circle = TarBuilder::new()
+    let link_loop = TarBuilder::new()
         .symlink("a", "b")
         .symlink("b", "a")
         .file("manifest.json", br#"[{"Config":"a","Layers":[]}]"#)
         .end();
-    check("links in a circle", circle, &["missing"]).await;
+    check("symlink loop", link_loop, &["missing"]).await;
     let digest = json!({"schemaVersion": 2, "layers": [],
         "config": {"digest": "sha256:../../../../etc/passwd", "size": 1}});
-    check("digest", layout_of(&digest, &[]), &["not valid", "not a digest"]).await;
+    check(
+        "digest",
+        layout_with(&digest, &[]),
+        &["not valid", "not a digest"],
+    )
+    .await;
 }
 
 #[tokio::test]
-async fn lies_about_digests_and_sizes_are_found() {
+async fn detects_digest_and_size_mismatches() {
     let image = image();
     let manifest: serde_json::Value = serde_json::from_slice(&image.manifest).expect("json");
     let mut size = manifest.clone();
     size["layers"][0]["size"] = json!(1);
     check(
         "size",
-        layout_of(&size, &[&image.config, &image.blobs[0]]),
+        layout_with(&size, &[&image.config, &image.blobs[0]]),
         &["lies", "expected 1 bytes"],
     )
     .await;
@@ -187,8 +200,8 @@ async fn lies_about_digests_and_sizes_are_found() {
         .end();
     check("digest", swapped, &["lies", &hex]).await;
 
-    let honest = docker_save(&[layer()], &["a:1"]);
-    let text = String::from_utf8_lossy(&honest).into_owned();
+    let original = docker_save(&[layer()], &["a:1"]);
+    let text = String::from_utf8_lossy(&original).into_owned();
     assert!(text.contains("/bin/sh"));
     let forged: Vec<u8> = text.replace("/bin/sh", "/bin/no").into_bytes();
     check("changed configuration", forged, &["lies", "sha256:"]).await;
@@ -209,7 +222,7 @@ async fn lies_about_digests_and_sizes_are_found() {
 }
 
 #[tokio::test]
-async fn broken_documents_are_refused() {
+async fn rejects_invalid_documents() {
     let image = image();
     let garbage = b"{\"schemaVersion\": 2, ".to_vec();
     let entry = descriptor("application/vnd.oci.image.manifest.v1+json", &garbage);
@@ -222,16 +235,21 @@ async fn broken_documents_are_refused() {
         "config": descriptor("application/vnd.oci.image.config.v1+json", &windows)});
     check(
         "windows",
-        layout_of(&manifest, &[&windows]),
+        layout_with(&manifest, &[&windows]),
         &["windows", "not linux"],
     )
     .await;
     let mut many: serde_json::Value = serde_json::from_slice(&image.manifest).expect("json");
     many["layers"] = json!(vec![many["layers"][0].clone(); 501]);
-    check("layers", layout_of(&many, &[&image.config]), &["501 layers"]).await;
+    check("layers", layout_with(&many, &[&image.config]), &["501 layers"]).await;
     let loops =
         json!({"schemaVersion": 2, "mediaType": "application/vnd.oci.image.index.v1+json", "manifests": []});
-    check("no platform", layout_of(&loops, &[]), &["no variant for linux/"]).await;
+    check(
+        "no platform",
+        layout_with(&loops, &[]),
+        &["no variant for linux/"],
+    )
+    .await;
     let name = json!([{"Config": "c.json", "RepoTags": ["UPPER CASE"], "Layers": ["layer.tar"]}]);
     check(
         "name",
@@ -249,7 +267,7 @@ async fn broken_documents_are_refused() {
 }
 
 #[tokio::test]
-async fn hostile_and_truncated_layers_are_named() {
+async fn reports_malicious_and_truncated_layers() {
     let evil = TarBuilder::new().file("../../../tmp/evil", b"x").end();
     check(
         "escape",
@@ -270,7 +288,7 @@ async fn hostile_and_truncated_layers_are_named() {
 }
 
 #[tokio::test]
-async fn old_archives_with_links_and_double_layers_load() {
+async fn loads_legacy_archive_with_linked_duplicate_layer() {
     let config = config(&[layer(), layer()]);
     let archive = TarBuilder::new()
         .file("one/layer.tar", &layer())
@@ -295,7 +313,7 @@ async fn old_archives_with_links_and_double_layers_load() {
 }
 
 #[tokio::test]
-async fn an_index_gives_this_nodes_platform_and_its_digest_stands_for_it() {
+async fn index_resolves_to_host_platform_manifest() {
     let image = image();
     let host = crate::image::platform::host();
     let mut ours = descriptor("application/vnd.oci.image.manifest.v1+json", &image.manifest);
@@ -344,7 +362,7 @@ async fn import(images: &crate::image::Images, rootfs: Vec<u8>, changes: &[&str]
 }
 
 #[tokio::test]
-async fn a_root_file_system_becomes_the_same_image_everywhere() {
+async fn import_is_reproducible() {
     let mut digests = Vec::new();
     for _ in 0..2 {
         let scratch = tempfile::tempdir().expect("temporary directory");
@@ -365,27 +383,27 @@ async fn a_root_file_system_becomes_the_same_image_everywhere() {
 }
 
 #[tokio::test]
-async fn broken_root_file_systems_leave_nothing() {
+async fn failed_import_leaves_nothing_behind() {
     let scratch = tempfile::tempdir().expect("temporary directory");
     let images = open(scratch.path()).await;
     let before = stored(scratch.path());
-    for (rootfs, changes, word) in [
+    for (rootfs, changes, fragment) in [
         (Vec::new(), &[][..], "empty"),
-        (TarBuilder::new().file("a", b"x").cut(), &[], "cut off"),
+        (TarBuilder::new().file("a", b"x").truncated(), &[], "cut off"),
         (TarBuilder::new().file("../a", b"x").end(), &[], "\"..\""),
         (layer(), &["RUN make"], "RUN"),
         (b"junk".to_vec(), &[], "cut off"),
         (gzip(&layer())[..60].to_vec(), &[], "cannot import"),
     ] {
-        let error = import(&images, rootfs, changes).await.expect_err(word);
-        assert!(error.contains(word), "{error} should say {word}");
+        let error = import(&images, rootfs, changes).await.expect_err(fragment);
+        assert!(error.contains(fragment), "{error} should contain {fragment}");
         assert_eq!(stored(scratch.path()), before);
     }
 }
 
 #[tokio::test]
-async fn an_archive_for_containers_still_open_is_whole() {
-    // Read through the same path as a stream from the network: many small reads.
+async fn loads_archive_streamed_in_small_chunks() {
+    // Simulate a network stream with many small reads.
     let archive = oci_archive(&image(), "stream:1");
     let scratch = tempfile::tempdir().expect("temporary directory");
     let images = open(scratch.path()).await;

@@ -1,7 +1,9 @@
-//! Turns the upper directory of a finished build step into a layer by moving its files, without copying them.
+//! Turns the upper directory of a finished build step into a layer by moving its files instead of copying
+//! them.
 //!
-//! Afterwards the files are what unpacking the layer's archive on another node gives: no mount points, sockets or
-//! attributes that the archive leaves out, and times in whole seconds. No process may use the directory any more.
+//! The files are normalised to match the result of unpacking the layer's archive on another node: no mount
+//! points, no sockets, no attributes that the archive omits, and times in whole seconds. No process may still
+//! be using the directory.
 
 use std::ffi::OsStr;
 use std::fs::Metadata;
@@ -15,49 +17,49 @@ use rustix::fs::{AtFlags, CWD, Timespec, Timestamps};
 use rustix::io::Errno;
 
 use crate::content::disk::{DiskError, DiskResult};
-use crate::content::tree::{names, open_directory, remove_at};
-use crate::unpack::Unpacked;
+use crate::content::tree::{list_names, open_directory, remove_at};
+use crate::unpack::UnpackSummary;
 
-/// The longest list of attribute names that the kernel returns.
+/// Maximum size of an xattr name list that the kernel returns.
 const MAX_LIST_BYTES: usize = 65536;
 
-/// `PATH_MAX`: no node could unpack a longer name. It bounds the walk's depth too.
+/// `PATH_MAX`. A longer path could not be unpacked. Also bounds the recursion depth.
 const MAX_PATH_BYTES: usize = 4096;
 
-/// Attributes of overlayfs that the archive's writer needs: it records the first and refuses the others.
-const MEANINGFUL: [&[u8]; 3] = [
+/// Overlayfs xattrs that the archive writer needs: it records the first and rejects the others.
+const PRESERVED_XATTRS: [&[u8]; 3] = [
     b"trusted.overlay.opaque",
     b"trusted.overlay.redirect",
     b"trusted.overlay.metacopy",
 ];
 
-/// The changes of one step.
+/// The file system changes of one build step.
 pub(super) struct StepFiles<'a> {
     pub(super) upper: &'a Path,
-    /// The layers below, topmost first.
+    /// The lower layers, topmost first.
     pub(super) lowers: &'a [PathBuf],
     /// Mount points, without a leading slash.
     pub(super) mounted: &'a [PathBuf],
-    /// No file keeps a later time, in Unix seconds.
-    pub(super) latest: Option<i64>,
+    /// Upper limit for modification times, in Unix seconds.
+    pub(super) max_mtime: Option<i64>,
 }
 
 impl StepFiles<'_> {
     /// Moves the changes into the new directory `layer`.
-    pub(super) fn move_to(&self, layer: &Path) -> Result<Unpacked, DiskError> {
-        let mut totals = Unpacked {
+    pub(super) fn move_to(&self, layer: &Path) -> Result<UnpackSummary, DiskError> {
+        let mut totals = UnpackSummary {
             bytes: 0,
             entries: 0,
             implied: vec![PathBuf::new()],
-            marked_end: true,
-            newest: 0,
+            has_end_marker: true,
+            newest_mtime: 0,
         };
         let upper = open_directory(CWD, self.upper).on("open", self.upper)?;
         self.normalise(&upper, Path::new(""), &mut totals)?;
-        // The upper directory itself stays: the kernel marks it as in use until it has torn down the mount.
+        // Leave the upper directory in place: the kernel marks it as in use until the mount is torn down.
         std::fs::create_dir(layer).on("create", layer)?;
         let target = open_directory(CWD, layer).on("open", layer)?;
-        for name in names(&upper).on("list", self.upper)? {
+        for name in list_names(&upper).on("list", self.upper)? {
             let path = Path::new(OsStr::from_bytes(name.to_bytes()));
             if !self
                 .only_held_mount_points(path)
@@ -69,63 +71,69 @@ impl StepFiles<'_> {
         Ok(totals)
     }
 
-    fn normalise(&self, directory: &OwnedFd, path: &Path, totals: &mut Unpacked) -> Result<(), DiskError> {
-        let held = PathBuf::from(format!("/proc/self/fd/{}", directory.as_raw_fd()));
-        for name in names(directory).on("list", &self.upper.join(path))? {
+    fn normalise(
+        &self,
+        directory: &OwnedFd,
+        path: &Path,
+        totals: &mut UnpackSummary,
+    ) -> Result<(), DiskError> {
+        let dir_path = PathBuf::from(format!("/proc/self/fd/{}", directory.as_raw_fd()));
+        for name in list_names(directory).on("list", &self.upper.join(path))? {
             let name = OsStr::from_bytes(name.to_bytes());
-            let (path, place) = (path.join(name), held.join(name));
-            let shown = self.upper.join(&path);
+            let (path, file_path) = (path.join(name), dir_path.join(name));
+            let display_path = self.upper.join(&path);
             if path.as_os_str().len() > MAX_PATH_BYTES {
-                return Err(DiskError::new("read", &shown, Errno::NAMETOOLONG));
+                return Err(DiskError::new("read", &display_path, Errno::NAMETOOLONG));
             }
-            let metadata = place.symlink_metadata().on("read", &shown)?;
+            let metadata = file_path.symlink_metadata().on("read", &display_path)?;
             if self.mounted.contains(&path) || metadata.file_type().is_socket() {
-                remove_at(directory, name).on("remove", &shown)?;
+                remove_at(directory, name).on("remove", &display_path)?;
                 continue;
             }
             if metadata.is_dir() {
                 self.normalise(
-                    &open_directory(directory, name).on("open", &shown)?,
+                    &open_directory(directory, name).on("open", &display_path)?,
                     &path,
                     totals,
                 )?;
             } else if metadata.is_file() {
-                // Each name of a file counts its share.
+                // Count a hard-linked file once by splitting its size among its links.
                 totals.bytes += metadata.len() / metadata.nlink().max(1);
             }
-            let seconds = metadata.mtime().min(self.latest.unwrap_or(i64::MAX)).max(0);
-            reset_attributes(&place, seconds).on("set the attributes of", &shown)?;
+            let seconds = metadata.mtime().min(self.max_mtime.unwrap_or(i64::MAX)).max(0);
+            reset_attributes(&file_path, seconds).on("set the attributes of", &display_path)?;
             totals.entries += 1;
-            totals.newest = totals.newest.max(seconds);
+            totals.newest_mtime = totals.newest_mtime.max(seconds);
         }
         Ok(())
     }
 
-    /// Whether a top-level directory was copied up only for mount points in it, as `/etc` is for `/etc/hosts`.
+    /// Returns whether a top-level directory was copied up only to hold mount points, such as `/etc` for
+    /// `/etc/hosts`.
     fn only_held_mount_points(&self, name: &Path) -> io::Result<bool> {
         if !self.mounted.iter().any(|target| target.starts_with(name)) {
             return Ok(false);
         }
-        let place = self.upper.join(name);
+        let file_path = self.upper.join(name);
         let access = |metadata: &Metadata| (metadata.mode(), metadata.uid(), metadata.gid());
-        let own = place.symlink_metadata()?;
+        let own = file_path.symlink_metadata()?;
         let below = self
             .lowers
             .iter()
             .find_map(|lower| lower.join(name).symlink_metadata().ok());
         Ok(own.is_dir()
             && below.is_some_and(|below| access(&below) == access(&own))
-            && place.read_dir()?.next().is_none()
-            && attribute_names(&place)?.is_empty())
+            && file_path.read_dir()?.next().is_none()
+            && attribute_names(&file_path)?.is_empty())
     }
 }
 
-/// Removes the extended attributes that no archive carries, and sets the time.
-fn reset_attributes(place: &Path, seconds: i64) -> Result<(), Errno> {
-    for name in attribute_names(place)?.split(|byte| *byte == 0) {
+/// Removes the xattrs that archives omit and sets the access and modification times.
+fn reset_attributes(file_path: &Path, seconds: i64) -> Result<(), Errno> {
+    for name in attribute_names(file_path)?.split(|byte| *byte == 0) {
         let is_local = name.starts_with(b"trusted.") || name.starts_with(b"system.posix_acl_");
-        if is_local && !MEANINGFUL.contains(&name) {
-            rustix::fs::lremovexattr(place, name)?;
+        if is_local && !PRESERVED_XATTRS.contains(&name) {
+            rustix::fs::lremovexattr(file_path, name)?;
         }
     }
     let time = Timespec {
@@ -136,13 +144,13 @@ fn reset_attributes(place: &Path, seconds: i64) -> Result<(), Errno> {
         last_access: time,
         last_modification: time,
     };
-    rustix::fs::utimensat(CWD, place, &times, AtFlags::SYMLINK_NOFOLLOW)
+    rustix::fs::utimensat(CWD, file_path, &times, AtFlags::SYMLINK_NOFOLLOW)
 }
 
-/// The names of a file's extended attributes, each ended by a zero byte.
-pub(super) fn attribute_names(place: &Path) -> Result<Vec<u8>, Errno> {
+/// Returns a file's xattr names, each NUL-terminated.
+pub(super) fn attribute_names(file_path: &Path) -> Result<Vec<u8>, Errno> {
     let mut list = Vec::with_capacity(MAX_LIST_BYTES);
-    match rustix::fs::llistxattr(place, rustix::buffer::spare_capacity(&mut list)) {
+    match rustix::fs::llistxattr(file_path, rustix::buffer::spare_capacity(&mut list)) {
         Ok(_) | Err(Errno::OPNOTSUPP) => Ok(list),
         Err(errno) => Err(errno),
     }

@@ -1,8 +1,8 @@
-//! What a container changed, as the tar archive of a layer.
+//! Writes a container's changes as a layer tar archive.
 //!
-//! The kernel keeps changes in a directory of their own (overlayfs's upper one): new files as they are, removed ones as
-//! devices without a number, and directories that hide what is below with an attribute. The same changes are the same
-//! archive: names are sorted, and times have seconds only.
+//! The changes are in the overlay's upper directory: deleted files are 0/0 character devices, and opaque
+//! directories have an xattr. Both become whiteout entries. The archive is reproducible: names are sorted and
+//! times are truncated to seconds.
 
 use std::collections::HashMap;
 use std::ffi::OsStr;
@@ -19,136 +19,138 @@ use tar::{Builder, EntryType, Header};
 
 use super::{BuildingError, adopt::attribute_names};
 use crate::content::disk::{DiskError, DiskResult};
-use crate::content::tree::{names, open_directory};
-use crate::files::pack::open_again;
+use crate::content::tree::{list_names, open_directory};
+use crate::files::pack::open_subdir;
 
-/// Says in a layer that the file whose name follows is gone.
-const GONE: &str = ".wh.";
+/// Name prefix of a whiteout, which marks a file as deleted.
+const WHITEOUT_PREFIX: &str = ".wh.";
 
-/// Says that nothing of the directory below is seen.
-const OPAQUE: &str = ".wh..wh..opq";
+/// Name of the whiteout that hides a directory's contents in lower layers.
+const OPAQUE_WHITEOUT: &str = ".wh..wh..opq";
 
-/// The longest value of an attribute that the kernel gives out.
+/// Maximum size of an xattr value.
 const MAX_VALUE_BYTES: usize = 65536;
 
-/// Writes the archive of `upper`, and says whether anything is in it.
+/// Writes the archive of `upper`. Returns whether it has any entries.
 ///
-/// `mounted` are the places, without a slash in front, at which something was mounted: what lies there is only what it
-/// was mounted on. No file gets a later time than `latest`, in seconds.
+/// The mount points in `mounted`, given without a leading slash, are skipped. Modification times are clamped
+/// to `max_mtime`, in Unix seconds.
 pub(super) fn write(
     upper: &Path,
     mounted: &[PathBuf],
-    latest: Option<i64>,
-    to: impl Write,
+    max_mtime: Option<i64>,
+    out: impl Write,
 ) -> Result<bool, BuildingError> {
-    let top = open_directory(rustix::fs::CWD, upper).on("open", upper)?;
+    let root = open_directory(rustix::fs::CWD, upper).on("open", upper)?;
     let mut writer = Writer {
         upper,
-        top,
+        root,
         mounted,
-        latest,
+        max_mtime,
         links: HashMap::new(),
-        builder: Builder::new(to),
+        builder: Builder::new(out),
         entries: 0,
     };
-    writer.directory(Path::new(""))?;
+    writer.write_directory(Path::new(""))?;
     let entries = writer.entries;
-    let mut to = writer.builder.into_inner().on("write the layer of", upper)?;
-    to.flush().on("write the layer of", upper)?;
+    let mut out = writer.builder.into_inner().on("write the layer of", upper)?;
+    out.flush().on("write the layer of", upper)?;
     Ok(entries > 0)
 }
 
 struct Writer<'a, W: Write> {
     upper: &'a Path,
-    /// The same, held open: a container that runs may replace a directory in it by a link, which is not followed.
-    top: OwnedFd,
+    /// An open handle of `upper`. A running container may replace a directory with a symlink, which must not
+    /// be followed.
+    root: OwnedFd,
     mounted: &'a [PathBuf],
-    latest: Option<i64>,
-    /// Where a file with several names was written first, by its inode.
+    max_mtime: Option<i64>,
+    /// The first path written for each hard-linked inode.
     links: HashMap<u64, PathBuf>,
     builder: Builder<W>,
     entries: u64,
 }
 
 impl<W: Write> Writer<'_, W> {
-    fn directory(&mut self, path: &Path) -> Result<(), BuildingError> {
-        let Some(directory) = open_again(&self.top, path)? else {
+    fn write_directory(&mut self, path: &Path) -> Result<(), BuildingError> {
+        let Some(directory) = open_subdir(&self.root, path)? else {
             return Ok(());
         };
-        let mut names = names(&directory).on("list", &self.upper.join(path))?;
+        let mut names = list_names(&directory).on("list", &self.upper.join(path))?;
         names.sort();
-        let held = PathBuf::from(format!("/proc/self/fd/{}", directory.as_raw_fd()));
+        let dir_path = PathBuf::from(format!("/proc/self/fd/{}", directory.as_raw_fd()));
         for name in names {
             let name = OsStr::from_bytes(name.to_bytes());
             let path = path.join(name);
             if !self.mounted.contains(&path) {
-                self.entry(&path, (name, held.join(name)))?;
+                self.write_entry(&path, (name, dir_path.join(name)))?;
             }
         }
         Ok(())
     }
 
-    /// `place` is where the file is found as long as its directory is held open.
-    fn entry(&mut self, path: &Path, (name, place): (&OsStr, PathBuf)) -> Result<(), BuildingError> {
-        let metadata = match place.symlink_metadata() {
-            // Removed by a container that runs.
+    /// Writes one entry. `fd_path` refers to the file through its parent's descriptor and is valid while that
+    /// is open.
+    fn write_entry(&mut self, path: &Path, (name, fd_path): (&OsStr, PathBuf)) -> Result<(), BuildingError> {
+        let metadata = match fd_path.symlink_metadata() {
+            // The running container has removed it.
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
             metadata => metadata.on("read", &self.upper.join(path))?,
         };
         let kind = metadata.file_type();
         if kind.is_char_device() && metadata.rdev() == 0 {
-            let mut gone = std::ffi::OsString::from(GONE);
-            gone.push(name);
-            return self.mark(&path.with_file_name(gone));
+            let mut whiteout = std::ffi::OsString::from(WHITEOUT_PREFIX);
+            whiteout.push(name);
+            return self.write_whiteout(&path.with_file_name(whiteout));
         }
-        if name.as_bytes().starts_with(GONE.as_bytes()) {
+        if name.as_bytes().starts_with(WHITEOUT_PREFIX.as_bytes()) {
             let path = format!("/{}", path.display());
             return Err(BuildingError::Reserved { path });
         }
-        for refused in ["trusted.overlay.redirect", "trusted.overlay.metacopy"] {
-            if !kind.is_symlink() && attribute(&place, refused)?.is_some() {
+        for unsupported in ["trusted.overlay.redirect", "trusted.overlay.metacopy"] {
+            if !kind.is_symlink() && read_xattr(&fd_path, unsupported)?.is_some() {
                 let path = format!("/{}", path.display());
                 return Err(BuildingError::Redirected { path });
             }
         }
-        self.attributes(&place)?;
+        self.write_xattrs(&fd_path)?;
         self.entries += 1;
         let mut header = self.header(&metadata);
         if kind.is_dir() {
             header.set_entry_type(EntryType::Directory);
             self.append(&mut header, path, io::empty())?;
-            if attribute(&place, "trusted.overlay.opaque")?.as_deref() == Some(b"y") {
-                self.mark(&path.join(OPAQUE))?;
+            if read_xattr(&fd_path, "trusted.overlay.opaque")?.as_deref() == Some(b"y") {
+                self.write_whiteout(&path.join(OPAQUE_WHITEOUT))?;
             }
-            return self.directory(path);
+            return self.write_directory(path);
         }
         if metadata.nlink() > 1 {
             if let Some(first) = self.links.get(&metadata.ino()).cloned() {
                 header.set_entry_type(EntryType::Link);
                 let linked = self.builder.append_link(&mut header, path, &first);
-                return Ok(linked.on("write the layer of", &place)?);
+                return Ok(linked.on("write the layer of", &fd_path)?);
             }
             self.links.insert(metadata.ino(), path.to_owned());
         }
         if kind.is_symlink() {
             header.set_entry_type(EntryType::Symlink);
-            let target = std::fs::read_link(&place).on("read", &place)?;
+            let target = std::fs::read_link(&fd_path).on("read", &fd_path)?;
             let linked = self.builder.append_link(&mut header, path, &target);
-            return Ok(linked.on("write the layer of", &place)?);
+            return Ok(linked.on("write the layer of", &fd_path)?);
         }
         if kind.is_file() {
             header.set_entry_type(EntryType::Regular);
             let flags = OFlags::NOFOLLOW | OFlags::NONBLOCK;
             let flags = i32::try_from(flags.bits()).unwrap_or(0);
-            let file = File::options().read(true).custom_flags(flags).open(&place);
+            let file = File::options().read(true).custom_flags(flags).open(&fd_path);
             let file = file.on("open", &self.upper.join(path))?;
-            // As long as it is now, whatever is written to it meanwhile.
+            // Write exactly the current size, even if the file grows or shrinks meanwhile.
             let size = file.metadata().on("read", &self.upper.join(path))?.len();
             header.set_size(size);
             return self.append(&mut header, path, file.chain(io::repeat(0)).take(size));
         }
         if kind.is_socket() {
-            // No image has sockets: nobody would listen.
+            // Layers cannot contain sockets.
             self.entries -= 1;
             return Ok(());
         }
@@ -161,7 +163,7 @@ impl<W: Write> Writer<'_, W> {
         let numbers = header
             .set_device_major(rustix::fs::major(device))
             .and_then(|()| header.set_device_minor(rustix::fs::minor(device)));
-        numbers.on("write the layer of", &place)?;
+        numbers.on("write the layer of", &fd_path)?;
         self.append(&mut header, path, io::empty())
     }
 
@@ -172,14 +174,14 @@ impl<W: Write> Writer<'_, W> {
         header.set_gid(metadata.gid().into());
         header.set_size(0);
         let time = self
-            .latest
-            .map_or(metadata.mtime(), |latest| metadata.mtime().min(latest));
+            .max_mtime
+            .map_or(metadata.mtime(), |max_mtime| metadata.mtime().min(max_mtime));
         header.set_mtime(u64::try_from(time).unwrap_or(0));
         header
     }
 
-    /// An empty file whose name says everything.
-    fn mark(&mut self, path: &Path) -> Result<(), BuildingError> {
+    /// Writes a whiteout entry.
+    fn write_whiteout(&mut self, path: &Path) -> Result<(), BuildingError> {
         self.entries += 1;
         let mut header = Header::new_gnu();
         header.set_entry_type(EntryType::Regular);
@@ -196,38 +198,38 @@ impl<W: Write> Writer<'_, W> {
         Ok(appended.on("write the layer of", &self.upper.join(path))?)
     }
 
-    /// Attributes that belong to the file: capabilities, and what users wrote.
-    fn attributes(&mut self, place: &Path) -> Result<(), BuildingError> {
-        let list = attribute_names(place).on("read the attributes of", place)?;
-        let mut found = Vec::new();
+    /// Writes the file's capabilities and `user.*` xattrs as PAX records.
+    fn write_xattrs(&mut self, fd_path: &Path) -> Result<(), BuildingError> {
+        let list = attribute_names(fd_path).on("read the attributes of", fd_path)?;
+        let mut xattrs = Vec::new();
         for name in list.split(|byte| *byte == 0) {
-            let kept = name == b"security.capability" || name.starts_with(b"user.");
-            if let (true, Ok(name)) = (kept, std::str::from_utf8(name))
-                && let Some(value) = attribute(place, name)?
+            let included = name == b"security.capability" || name.starts_with(b"user.");
+            if let (true, Ok(name)) = (included, std::str::from_utf8(name))
+                && let Some(value) = read_xattr(fd_path, name)?
             {
-                found.push((format!("SCHILY.xattr.{name}"), value));
+                xattrs.push((format!("SCHILY.xattr.{name}"), value));
             }
         }
-        found.sort();
-        if !found.is_empty() {
-            let found = found
+        xattrs.sort();
+        if !xattrs.is_empty() {
+            let xattrs = xattrs
                 .iter()
                 .map(|(name, value)| (name.as_str(), value.as_slice()));
-            let appended = self.builder.append_pax_extensions(found);
-            appended.on("write the layer of", place)?;
+            let appended = self.builder.append_pax_extensions(xattrs);
+            appended.on("write the layer of", fd_path)?;
         }
         Ok(())
     }
 }
 
-fn attribute(place: &Path, name: &str) -> Result<Option<Vec<u8>>, BuildingError> {
+fn read_xattr(fd_path: &Path, name: &str) -> Result<Option<Vec<u8>>, BuildingError> {
     let mut value = vec![0; MAX_VALUE_BYTES];
-    match rustix::fs::lgetxattr(place, name, &mut value[..]) {
+    match rustix::fs::lgetxattr(fd_path, name, &mut value[..]) {
         Ok(length) => {
             value.truncate(length);
             Ok(Some(value))
         }
         Err(Errno::NODATA | Errno::OPNOTSUPP) => Ok(None),
-        Err(errno) => Err(DiskError::new("read the attributes of", place, errno).into()),
+        Err(errno) => Err(DiskError::new("read the attributes of", fd_path, errno).into()),
     }
 }

@@ -1,7 +1,7 @@
-//! Files that a build takes from the web, for ADD.
+//! Downloads files for `ADD <url>`.
 //!
-//! They are fetched by this node, as images are. A file has the time that its server says, so that the same file is the same
-//! layer.
+//! The node performs the download, as for image pulls. The modification time comes from `Last-Modified`, so
+//! that an unchanged file yields the same layer.
 
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
@@ -13,14 +13,14 @@ use tokio::io::AsyncWriteExt;
 use crate::image::{Digest, Images};
 use crate::registry::next_chunk;
 
-/// Larger files are refused: layers of images have no more.
+/// Maximum download size, the same as the limit for a layer.
 const MAX_BYTES: u64 = 16 << 30;
 
-/// Why a file could not be fetched.
+/// An error from downloading a file.
 #[derive(Debug, thiserror::Error)]
 pub enum DownloadError {
-    #[error("{url} is no address of a file; its name is the last part of the path")]
-    Address { url: String },
+    #[error("{url} is not the URL of a file: expected a path that ends in a file name")]
+    InvalidUrl { url: String },
     #[error("cannot fetch {url}")]
     Request {
         url: String,
@@ -39,26 +39,26 @@ pub enum DownloadError {
     },
 }
 
-/// A file that was fetched.
+/// A downloaded file.
 #[derive(Debug, Clone)]
 pub struct Downloaded {
-    /// Its name in the directory, which is that of its address.
+    /// File name in the target directory: the last segment of the URL.
     pub name: String,
-    /// Of its content.
+    /// Digest of the content.
     pub digest: Digest,
 }
 
 impl Images {
-    /// Fetches a file into a directory.
+    /// Downloads a file into `directory`.
     ///
     /// # Errors
-    /// When its server does not give it, or it cannot be written.
+    /// Fails if the request fails or the file cannot be written.
     pub async fn download(&self, url: &str, directory: &Path) -> Result<Downloaded, DownloadError> {
-        let address = || DownloadError::Address { url: url.to_owned() };
-        let parsed = Url::parse(url).map_err(|_malformed| address())?;
+        let invalid_url = || DownloadError::InvalidUrl { url: url.to_owned() };
+        let parsed = Url::parse(url).map_err(|_malformed| invalid_url())?;
         let name = parsed.path_segments().and_then(|mut parts| parts.next_back());
         let name = name.filter(|name| !matches!(*name, "" | "." | ".."));
-        let name = name.ok_or_else(address)?.to_owned();
+        let name = name.ok_or_else(invalid_url)?.to_owned();
         let failed = |source| DownloadError::Request {
             url: url.to_owned(),
             source,
@@ -69,24 +69,24 @@ impl Images {
             return Err(DownloadError::Status { url, status });
         }
         let modified = response.headers().get(header::LAST_MODIFIED);
-        let modified = modified.and_then(|value| http_time(value.to_str().ok()?));
+        let modified = modified.and_then(|value| parse_http_date(value.to_str().ok()?));
         let disk = |source| DownloadError::Disk {
             url: url.to_owned(),
             source,
         };
         let path: PathBuf = directory.join(&name);
         let mut options = tokio::fs::OpenOptions::new();
-        // What Docker gives such files.
+        // Docker uses the same mode.
         let created = options.write(true).create_new(true).mode(0o600).open(&path);
         let mut file = created.await.map_err(disk)?;
         let (mut hasher, mut bytes) = (Sha256::new(), 0);
-        while let Some(piece) = next_chunk(&mut response).await.map_err(failed)? {
-            bytes += piece.len() as u64;
+        while let Some(chunk) = next_chunk(&mut response).await.map_err(failed)? {
+            bytes += chunk.len() as u64;
             if bytes > MAX_BYTES {
                 return Err(DownloadError::TooLarge { url: url.to_owned() });
             }
-            hasher.update(&piece);
-            file.write_all(&piece).await.map_err(disk)?;
+            hasher.update(&chunk);
+            file.write_all(&chunk).await.map_err(disk)?;
         }
         file.flush().await.map_err(disk)?;
         let file = file.into_std().await;
@@ -99,8 +99,8 @@ impl Images {
     }
 }
 
-/// A time of RFC 9110, section 5.6.7, of which the older forms are passed over.
-fn http_time(text: &str) -> Option<SystemTime> {
+/// Parses an HTTP date (RFC 9110, section 5.6.7). The obsolete formats are not supported.
+fn parse_http_date(text: &str) -> Option<SystemTime> {
     let time = jiff::fmt::rfc2822::parse(text.trim()).ok()?;
     Some(time.timestamp().into())
 }

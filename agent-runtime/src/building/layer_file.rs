@@ -1,7 +1,7 @@
-//! Stores the archive of a new layer: one thread produces it, a second hashes it and a third writes it.
+//! Stores the archive of a new layer with a pipeline of three threads: producer, hasher and writer.
 //!
-//! Whole blocks bypass the page cache. The archive is rarely read again soon, and a second copy of the layer in memory costs
-//! more time than hashing it. Nothing is synced here; the commit does that.
+//! Full blocks are written with `O_DIRECT`. The archive is rarely read again soon, and copying it into the
+//! page cache takes longer than hashing it. Syncing is left to the commit.
 
 use std::fs::File;
 use std::io::{self, Write};
@@ -19,25 +19,27 @@ use crate::content::{StageDir, StagedBlob};
 use crate::image::Digest;
 use crate::sys::start_writeback;
 
-/// Large enough for a disk to reach its speed with one write at a time. At most five blocks exist: one in each thread and queue.
+/// Block size, large enough to saturate a disk with one write in flight. At most five blocks exist: one per
+/// thread and one per queue.
 const BLOCK_BYTES: usize = 2 << 20;
 
-/// Direct writes need memory that is aligned to the disk's sectors.
+/// Buffer alignment required by `O_DIRECT`.
 const ALIGNMENT: usize = 4096;
 
-/// Stages what `produce` writes as a blob.
+/// Stages the output of `produce` as a blob.
 pub(super) fn stage<T>(
     directory: &StageDir,
     produce: impl FnOnce(&mut BlockWriter) -> Result<T, BuildingError>,
 ) -> Result<(StagedBlob, T), BuildingError> {
-    let path = directory.fresh();
+    let path = directory.unique_path();
     let file = File::create_new(&path).on("create", &path)?;
     let (to_hasher, unhashed) = sync_channel(1);
     let (to_disk, unwritten) = sync_channel(1);
     let (recycle, spare) = channel();
     thread::scope(|scope| {
         let hashing = thread::Builder::new().spawn_scoped(scope, move || hash(&unhashed, &to_disk));
-        let writing = thread::Builder::new().spawn_scoped(scope, move || store(&file, &unwritten, &recycle));
+        let writing =
+            thread::Builder::new().spawn_scoped(scope, move || write_blocks(&file, &unwritten, &recycle));
         let mut writer = BlockWriter {
             block: Block::new(),
             to_hasher,
@@ -48,13 +50,13 @@ pub(super) fn stage<T>(
         writer.finish();
         let digest = hashing.join().unwrap_or_else(|panic| resume_unwind(panic));
         let written = writing.join().unwrap_or_else(|panic| resume_unwind(panic));
-        // The disk's error comes first: the producer only saw a closed queue.
+        // Report the disk error first: the producer only saw a closed channel.
         let size = written.on("write", &path)?;
         Ok((StagedBlob { digest, size, path }, produced?))
     })
 }
 
-/// Collects bytes into blocks for the other threads.
+/// A writer that collects bytes into blocks for the hasher thread.
 pub(super) struct BlockWriter {
     block: Block,
     to_hasher: SyncSender<Block>,
@@ -63,7 +65,7 @@ pub(super) struct BlockWriter {
 
 impl BlockWriter {
     fn finish(self) {
-        // A thread that has ended early returns its error.
+        // If a thread has exited early, joining it returns the error.
         drop(self.to_hasher.send(self.block));
     }
 }
@@ -87,9 +89,9 @@ impl Write for BlockWriter {
 
 #[derive(Default)]
 struct Block {
-    /// Never grows beyond its first capacity, so it does not move.
+    /// Never grows beyond its initial capacity, so the alignment stays valid.
     memory: Vec<u8>,
-    /// The first aligned position.
+    /// Offset of the first aligned byte.
     start: usize,
 }
 
@@ -117,14 +119,15 @@ fn hash(blocks: &Receiver<Block>, to_disk: &SyncSender<Block>) -> Digest {
     Digest::from_hasher(hasher)
 }
 
-/// Returns the size of the file.
-fn store(mut file: &File, blocks: &Receiver<Block>, recycle: &Sender<Block>) -> io::Result<u64> {
+/// Writes the blocks to `file` and returns its size.
+fn write_blocks(mut file: &File, blocks: &Receiver<Block>, recycle: &Sender<Block>) -> io::Result<u64> {
     let mut is_direct = fcntl_setfl(file, OFlags::DIRECT).is_ok();
     let mut size = 0;
     for mut block in blocks {
         let mut rest = block.bytes();
         if is_direct && rest.len() == BLOCK_BYTES {
-            // After a failure the ordinary write either succeeds, where only direct ones are refused, or reports the error.
+            // On failure, fall back to a buffered write. It succeeds if only direct I/O is unsupported, and
+            // otherwise reports the error.
             rest = &rest[file.write(rest).unwrap_or(0)..];
         }
         if is_direct && !rest.is_empty() {
@@ -146,12 +149,12 @@ fn store(mut file: &File, blocks: &Receiver<Block>, recycle: &Sender<Block>) -> 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::content::Content;
+    use crate::content::BlobStore;
 
     #[test]
-    fn the_file_and_the_digest_are_those_of_the_bytes() {
+    fn file_and_digest_match_input() {
         let scratch = tempfile::tempdir().expect("temporary directory");
-        let content = Content::open(scratch.path()).expect("open");
+        let content = BlobStore::open(scratch.path()).expect("open");
         let directory = content.stage().expect("stage");
         let pattern: Vec<u8> = (0..251).collect();
         let all = pattern.repeat(7 * BLOCK_BYTES / 251);
@@ -170,14 +173,14 @@ mod tests {
     }
 
     #[test]
-    fn a_failed_write_is_reported() {
+    fn reports_write_error() {
         let full = File::options().write(true).open("/dev/full").expect("open");
         let (sender, blocks) = sync_channel(1);
         let mut block = Block::new();
         block.memory.resize(block.start + BLOCK_BYTES, 1);
         assert!(sender.send(block).is_ok());
         drop(sender);
-        let error = store(&full, &blocks, &channel().0).expect_err("no space");
+        let error = write_blocks(&full, &blocks, &channel().0).expect_err("no space");
         assert_eq!(error.kind(), io::ErrorKind::StorageFull);
     }
 }

@@ -1,7 +1,8 @@
-//! What CDI devices change of a container, in the terms of its spec.
+//! Applies CDI device edits to a container spec.
 //!
-//! Mounts, variables and groups become those of the spec; devices and hooks stand beside it. Hooks run before the program
-//! is there, by `libcontainer`; a device that needs another one is refused.
+//! Mounts, environment variables and groups are merged into the spec; device nodes and hooks are returned
+//! separately. `libcontainer` runs the hooks before the program starts. A device that needs a later hook is
+//! rejected.
 
 use std::fs;
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
@@ -16,26 +17,26 @@ use crate::container::mount::{Mount, MountKind};
 use crate::container::spec::ContainerSpec;
 use crate::oci_spec::{HostDevice, SpecError};
 
-/// The kinds of mount that only say what every bind mount is.
-const PLAIN_BIND: [&str; 4] = ["bind", "rbind", "private", "rprivate"];
+/// Mount options that are implied by every bind mount.
+const IMPLIED_BIND_OPTIONS: [&str; 4] = ["bind", "rbind", "private", "rprivate"];
 
-/// In seconds, for a hook that has no bound of its own: those of graphics cards take less than one.
+/// Default hook timeout in seconds. GPU hooks take less than one.
 const HOOK_TIMEOUT: i64 = 60;
 
-/// The permissions of a device's file where neither the CDI file nor the host has one.
+/// Mode of a device node if neither the CDI file nor the host provides one.
 const DEVICE_MODE: u32 = 0o666;
 
-/// A container's spec with its CDI devices.
+/// A container spec with its CDI edits applied.
 #[derive(Debug)]
-pub(crate) struct Applied {
+pub(crate) struct AppliedCdi {
     pub(crate) spec: ContainerSpec,
     pub(crate) devices: Vec<HostDevice>,
     pub(crate) hooks: Option<oci::Hooks>,
 }
 
-impl Applied {
-    /// Looks the devices up in the files of these directories.
-    pub(crate) fn to(spec: &ContainerSpec, directories: &[PathBuf]) -> Result<Self, SpecError> {
+impl AppliedCdi {
+    /// Applies the spec's CDI devices, looking them up in `directories`.
+    pub(crate) fn new(spec: &ContainerSpec, directories: &[PathBuf]) -> Result<Self, SpecError> {
         let mut applied = Self {
             spec: spec.clone(),
             devices: Vec::new(),
@@ -44,9 +45,9 @@ impl Applied {
         if spec.cdi_devices.is_empty() {
             return Ok(applied);
         }
-        let known = CdiDevices::read(directories);
+        let registry = CdiDevices::read(directories);
         let mut hooks = Vec::new();
-        for edits in known.edits(&spec.cdi_devices)? {
+        for edits in registry.edits(&spec.cdi_devices)? {
             applied.add(edits)?;
             for hook in &edits.hooks {
                 if !hooks.contains(&hook) {
@@ -54,17 +55,17 @@ impl Applied {
                 }
             }
         }
-        applied.hooks = self::hooks(&hooks)?;
+        applied.hooks = self::convert_hooks(&hooks)?;
         Ok(applied)
     }
 
     fn add(&mut self, edits: &ContainerEdits) -> Result<(), SpecError> {
         if let Some(name) = edits.others.keys().next() {
-            return Err(refuse(format!("containerEdits.{name} is not supported")));
+            return Err(spec_error(format!("containerEdits.{name} is not supported")));
         }
         for variable in &edits.env {
             let Some((name, value)) = variable.split_once('=') else {
-                return Err(refuse(format!(
+                return Err(spec_error(format!(
                     "expected a variable NAME=VALUE, found {variable:?}"
                 )));
             };
@@ -73,12 +74,12 @@ impl Applied {
         let groups = edits.additional_gids.iter().map(ToString::to_string);
         self.spec.groups.extend(groups);
         for node in &edits.device_nodes {
-            let device = device(node)?;
+            let device = convert_device(node)?;
             self.devices.retain(|other| other.path != device.path);
             self.devices.push(device);
         }
-        for wanted in &edits.mounts {
-            let mount = mount(wanted)?;
+        for cdi_mount in &edits.mounts {
+            let mount = convert_mount(cdi_mount)?;
             self.spec.mounts.retain(|other| other.target != mount.target);
             self.spec.mounts.push(mount);
         }
@@ -86,55 +87,55 @@ impl Applied {
     }
 }
 
-fn refuse(message: impl Into<String>) -> SpecError {
+fn spec_error(message: impl Into<String>) -> SpecError {
     SpecError::new("cdi_devices", message)
 }
 
-fn mount(wanted: &CdiMount) -> Result<Mount, SpecError> {
-    let options = wanted.options.iter();
-    let options = options.filter(|option| !PLAIN_BIND.contains(&option.as_str()));
-    let (kind, source) = match wanted.kind.as_deref() {
-        None | Some("" | "none" | "bind") => (MountKind::Bind, wanted.host_path.clone()),
+fn convert_mount(cdi_mount: &CdiMount) -> Result<Mount, SpecError> {
+    let options = cdi_mount.options.iter();
+    let options = options.filter(|option| !IMPLIED_BIND_OPTIONS.contains(&option.as_str()));
+    let (kind, source) = match cdi_mount.kind.as_deref() {
+        None | Some("" | "none" | "bind") => (MountKind::Bind, cdi_mount.host_path.clone()),
         Some("tmpfs") => (MountKind::Tmpfs, String::new()),
-        Some(other) => return Err(refuse(format!("a mount of type {other:?} is not supported"))),
+        Some(other) => return Err(spec_error(format!("a mount of type {other:?} is not supported"))),
     };
     Ok(Mount {
         kind,
         source,
-        target: wanted.container_path.clone().into(),
-        read_only: wanted.options.iter().any(|option| option == "ro"),
+        target: cdi_mount.container_path.clone().into(),
+        read_only: cdi_mount.options.iter().any(|option| option == "ro"),
         options: options.cloned().collect(),
     })
 }
 
-fn device(node: &DeviceNode) -> Result<HostDevice, SpecError> {
+fn convert_device(node: &DeviceNode) -> Result<HostDevice, SpecError> {
     let host_path = Path::new(node.host_path.as_deref().unwrap_or(&node.path));
-    let found = fs::metadata(host_path);
+    let host_metadata = fs::metadata(host_path);
     let is_device = |metadata: &fs::Metadata| {
         let kind = metadata.file_type();
         kind.is_block_device() || kind.is_char_device()
     };
-    let found = match found {
+    let host_metadata = match host_metadata {
         Ok(metadata) if is_device(&metadata) => Some(metadata),
-        // What the file says in full need not be there.
+        // A fully specified device does not have to exist on the host.
         _ if node.kind.is_some() && node.major.is_some() => None,
-        Ok(_) => return Err(refuse(format!("{} is not a device", host_path.display()))),
+        Ok(_) => return Err(spec_error(format!("{} is not a device", host_path.display()))),
         Err(error) => {
-            return Err(refuse(format!(
-                "{}: {error}; load its driver, or write the CDI file anew",
+            return Err(spec_error(format!(
+                "{}: {error}; load its driver, or regenerate the CDI file",
                 host_path.display()
             )));
         }
     };
     let is_block = match node.kind.as_deref() {
-        None | Some("") => found
+        None | Some("") => host_metadata
             .as_ref()
-            .is_some_and(|found| found.file_type().is_block_device()),
+            .is_some_and(|host_metadata| host_metadata.file_type().is_block_device()),
         Some("b") => true,
         Some("c" | "u") => false,
-        Some(other) => return Err(refuse(format!("a device of type {other:?} is not supported"))),
+        Some(other) => return Err(spec_error(format!("a device of type {other:?} is not supported"))),
     };
-    let on_host = |part: fn(&fs::Metadata) -> u32| found.as_ref().map(part);
+    let on_host = |part: fn(&fs::Metadata) -> u32| host_metadata.as_ref().map(part);
     let access = node.permissions.as_deref().filter(|access| !access.is_empty());
     Ok(HostDevice {
         host_path: host_path.to_owned(),
@@ -142,11 +143,11 @@ fn device(node: &DeviceNode) -> Result<HostDevice, SpecError> {
         is_block,
         major: node
             .major
-            .or_else(|| on_host(|found| major(found.rdev())))
+            .or_else(|| on_host(|host_metadata| major(host_metadata.rdev())))
             .unwrap_or(0),
         minor: node
             .minor
-            .or_else(|| on_host(|found| minor(found.rdev())))
+            .or_else(|| on_host(|host_metadata| minor(host_metadata.rdev())))
             .unwrap_or(0),
         mode: node
             .file_mode
@@ -158,26 +159,26 @@ fn device(node: &DeviceNode) -> Result<HostDevice, SpecError> {
     })
 }
 
-/// Those that run before the container's root is entered. Later ones have no place: its program starts at once, and nothing
-/// of `libcontainer` is left when it ends.
-fn hooks(wanted: &[&CdiHook]) -> Result<Option<oci::Hooks>, SpecError> {
-    if wanted.is_empty() {
+/// Converts the hooks that run before `pivot_root`. Later hooks are rejected: the program starts immediately,
+/// and `libcontainer` is no longer running when it exits.
+fn convert_hooks(cdi_hooks: &[&CdiHook]) -> Result<Option<oci::Hooks>, SpecError> {
+    if cdi_hooks.is_empty() {
         return Ok(None);
     }
     let (mut runtime, mut container) = (Vec::new(), Vec::new());
-    for hook in wanted {
-        let place = match hook.hook_name.as_str() {
+    for hook in cdi_hooks {
+        let stage = match hook.hook_name.as_str() {
             "prestart" | "createRuntime" => &mut runtime,
             "createContainer" => &mut container,
             other => {
-                return Err(refuse(format!(
+                return Err(spec_error(format!(
                     "the device needs a hook {other:?}, which is not supported; prestart, createRuntime and \
                      createContainer are"
                 )));
             }
         };
         if !hook.path.starts_with('/') {
-            return Err(refuse(format!(
+            return Err(spec_error(format!(
                 "expected the absolute path of a hook, found {:?}",
                 hook.path
             )));
@@ -192,7 +193,7 @@ fn hooks(wanted: &[&CdiHook]) -> Result<Option<oci::Hooks>, SpecError> {
                     .filter(|seconds| *seconds > 0)
                     .unwrap_or(HOOK_TIMEOUT),
             ));
-        place.push(built);
+        stage.push(built);
     }
     let mut hooks = oci::Hooks::default();
     hooks

@@ -1,6 +1,7 @@
-//! What a CDI file says, in the words of the specification (version 1.1.0).
+//! The CDI file format, following version 1.1.0 of the specification.
 //!
-//! A part that is not carried out is kept by its name, so that a device that needs it is refused and not half there.
+//! Unsupported edits are kept by name, so that a device that needs one is rejected instead of being partly
+//! set up.
 
 use std::collections::BTreeMap;
 
@@ -47,15 +48,15 @@ pub(super) struct ContainerEdits {
 #[serde(rename_all = "camelCase")]
 pub(super) struct DeviceNode {
     pub(super) path: String,
-    /// Default: `path`.
+    /// Defaults to `path`.
     pub(super) host_path: Option<String>,
-    /// `c`, `u` or `b`; default, with the numbers: what it is on the host.
+    /// `c`, `u` or `b`. The type and the device numbers default to those of the host's device.
     #[serde(rename = "type")]
     pub(super) kind: Option<String>,
     pub(super) major: Option<u32>,
     pub(super) minor: Option<u32>,
     pub(super) file_mode: Option<u32>,
-    /// Some of `r`, `w` and `m`.
+    /// Any combination of `r`, `w` and `m`.
     pub(super) permissions: Option<String>,
     pub(super) uid: Option<u32>,
     pub(super) gid: Option<u32>,
@@ -85,7 +86,7 @@ pub(super) struct CdiHook {
     pub(super) timeout: Option<i64>,
 }
 
-/// A card's index may stand without quotes.
+/// Deserializes any value as a string, because a card's index may be unquoted.
 fn text<'de, D: serde::Deserializer<'de>>(from: D) -> Result<String, D::Error> {
     Ok(match Value::deserialize(from)? {
         Value::String(text) => text,
@@ -94,13 +95,13 @@ fn text<'de, D: serde::Deserializer<'de>>(from: D) -> Result<String, D::Error> {
 }
 
 impl CdiFile {
-    /// JSON is YAML too.
+    /// Parses a YAML or JSON file (JSON is valid YAML).
     pub(super) fn parse(text: &str) -> Result<Self, String> {
         let file: Self = serde_json::from_value(yaml::read(text)?).map_err(|error| error.to_string())?;
-        let known = ["0.", "1."]
+        let is_supported = ["0.", "1."]
             .iter()
             .any(|major| file.cdi_version.starts_with(major));
-        if !known {
+        if !is_supported {
             return Err(format!(
                 "expected a cdiVersion from 0.3.0 to 1.1.0, found {:?}",
                 file.cdi_version

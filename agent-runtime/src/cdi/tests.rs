@@ -1,4 +1,4 @@
-//! CDI files as drivers' tools write them, and what is refused of them.
+//! Tests for CDI files as driver tools write them, and for invalid ones.
 
 use std::path::Path;
 
@@ -7,8 +7,8 @@ use crate::container::id::ContainerId;
 use crate::container::mount::MountKind;
 use crate::container::spec::{ContainerSpec, Network, PinnedImage};
 
-/// In the form that NVIDIA's tool writes.
-const CARDS: &str = r#"---
+/// A file in the format that NVIDIA's tool writes.
+const GPU_SPEC: &str = r#"---
 cdiVersion: 0.5.0
 kind: vendor.com/gpu
 containerEdits:
@@ -59,21 +59,21 @@ fn directory(files: &[(&str, &str)]) -> tempfile::TempDir {
     directory
 }
 
-fn refusal(files: &[(&str, &str)], device: &str) -> String {
+fn apply_error(files: &[(&str, &str)], device: &str) -> String {
     let directory = directory(files);
-    let applied = Applied::to(&spec(&[device]), &[directory.path().to_owned()]);
+    let applied = AppliedCdi::new(&spec(&[device]), &[directory.path().to_owned()]);
     applied.unwrap_err().to_string()
 }
 
 #[test]
-fn a_device_brings_what_its_file_says() {
-    let directory = directory(&[("vendor.yaml", CARDS), ("notes.txt", "no: cdi")]);
+fn applies_device_edits() {
+    let directory = directory(&[("vendor.yaml", GPU_SPEC), ("notes.txt", "no: cdi")]);
     let directories = [directory.path().to_owned(), "/nonexistent".into()];
-    let known = CdiDevices::read(&directories);
-    assert_eq!(known.names(), ["vendor.com/gpu=0", "vendor.com/gpu=all"]);
-    assert!(known.problems().is_empty(), "{:?}", known.problems());
-    let wanted = spec(&["vendor.com/gpu=0", "vendor.com/gpu=all"]);
-    let applied = Applied::to(&wanted, &directories).unwrap();
+    let registry = CdiDevices::read(&directories);
+    assert_eq!(registry.names(), ["vendor.com/gpu=0", "vendor.com/gpu=all"]);
+    assert!(registry.problems().is_empty(), "{:?}", registry.problems());
+    let container_spec = spec(&["vendor.com/gpu=0", "vendor.com/gpu=all"]);
+    let applied = AppliedCdi::new(&container_spec, &directories).unwrap();
     let variable = ("VENDOR_VISIBLE_DEVICES".to_owned(), "void".to_owned());
     assert_eq!(applied.spec.env, [variable]);
     let devices: Vec<_> = applied
@@ -103,12 +103,12 @@ fn a_device_brings_what_its_file_says() {
     assert_eq!(mount.options, ["ro", "nosuid", "nodev"]);
     let hooks = applied.hooks.unwrap();
     assert_eq!(hooks.create_container().as_ref().map(Vec::len), Some(1));
-    let none = Applied::to(&spec(&[]), &directories).unwrap();
+    let none = AppliedCdi::new(&spec(&[]), &directories).unwrap();
     assert!(none.devices.is_empty() && none.hooks.is_none());
 }
 
 #[test]
-fn later_directories_win_and_a_device_described_twice_is_not_used() {
+fn later_directories_win_and_duplicates_are_rejected() {
     let file = |kind: &str, variable: &str| {
         format!(
             r#"{{"cdiVersion": "1.0.0", "kind": "{kind}", "devices":
@@ -120,21 +120,21 @@ fn later_directories_win_and_a_device_described_twice_is_not_used() {
     let first = directory(&[("a.json", &etc), ("b.json", &one), ("c.json", &two)]);
     let second = directory(&[("a.json", &run)]);
     let directories = [first.path().to_owned(), second.path().to_owned()];
-    let applied = Applied::to(&spec(&["x.com/y=a"]), &directories).unwrap();
+    let applied = AppliedCdi::new(&spec(&["x.com/y=a"]), &directories).unwrap();
     assert_eq!(applied.spec.env, [("FROM".to_owned(), "run".to_owned())]);
-    let known = CdiDevices::read(&directories);
-    assert_eq!(known.names(), ["x.com/y=a"]);
-    let problems = known.problems();
+    let registry = CdiDevices::read(&directories);
+    assert_eq!(registry.names(), ["x.com/y=a"]);
+    let problems = registry.problems();
     assert!(
-        problems.len() == 1 && problems[0].what.contains("described twice"),
+        problems.len() == 1 && problems[0].description.contains("described twice"),
         "{problems:?}"
     );
-    let refused = Applied::to(&spec(&["x.com/twice=a"]), &directories).unwrap_err();
-    assert!(refused.message.contains("described twice"), "{refused}");
+    let error = AppliedCdi::new(&spec(&["x.com/twice=a"]), &directories).unwrap_err();
+    assert!(error.message.contains("described twice"), "{error}");
 }
 
 #[test]
-fn what_cannot_be_had_is_said() {
+fn reports_unsupported_and_invalid_files() {
     let with = |edits: &str| {
         format!("{{cdiVersion: 0.6.0, kind: x.com/y, devices: [{{name: a, containerEdits: {{{edits}}}}}]}}")
     };
@@ -161,10 +161,10 @@ fn what_cannot_be_had_is_said() {
         ),
         ("env: [NAME]", "expected a variable NAME=VALUE"),
     ] {
-        let refused = refusal(&[("a.yaml", &with(edits))], "x.com/y=a");
-        assert!(refused.contains(expect), "{edits}: {refused}");
+        let error = apply_error(&[("a.yaml", &with(edits))], "x.com/y=a");
+        assert!(error.contains(expect), "{edits}: {error}");
     }
-    let missing = refusal(&[], "nvidia.com/gpu=0");
+    let missing = apply_error(&[], "nvidia.com/gpu=0");
     assert!(missing.contains("nvidia-ctk cdi generate"), "{missing}");
     for (text, expect) in [
         ("a: *b", "line 1"),
@@ -176,7 +176,7 @@ fn what_cannot_be_had_is_said() {
         let directory = directory(&[("a.yaml", text)]);
         let problems = CdiDevices::read(&[directory.path().to_owned()]).problems();
         assert!(
-            problems.len() == 1 && problems[0].what.contains(expect),
+            problems.len() == 1 && problems[0].description.contains(expect),
             "{text}: {problems:?}"
         );
     }

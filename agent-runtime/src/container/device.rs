@@ -1,18 +1,16 @@
-//! A device of the host that a container may use.
-//!
-//! Values only: looked up on the host when the container is created.
+//! A host device that a container may use. It is looked up on the host when the container is created.
 
 use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
-/// A device, or a folder of devices.
+/// A device, or a directory of devices.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Device {
-    /// Where it is on the host; links are followed.
+    /// Path on the host. Symlinks are followed.
     pub host_path: PathBuf,
-    /// Where it is in the container.
+    /// Path in the container.
     pub path: PathBuf,
-    /// Some of `r`, `w` and `m` (make further files for it); all of them if empty.
+    /// Any combination of `r`, `w` and `m` (mknod). Empty means all three.
     pub permissions: String,
 }

@@ -1,7 +1,7 @@
-//! The id of a container: 64 lowercase hexadecimal characters, as Docker's.
+//! Container IDs: 64 lowercase hexadecimal characters, as in Docker.
 //!
-//! It is the name of the run directory, the cgroup and the snapshot, so it is checked where it enters and can
-//! never be a path.
+//! The ID names the run directory, the cgroup and the snapshot, so it is validated on input and can never
+//! contain a path.
 
 use std::fmt;
 use std::str::FromStr;
@@ -13,28 +13,28 @@ use serde::{Deserialize, Serialize};
 #[serde(try_from = "String", into = "String")]
 pub struct ContainerId(String);
 
-/// What was given is not a container id.
+/// Error from parsing a container ID.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{given:?} is not a container id: expected 64 lowercase hexadecimal characters")]
+#[error("{input:?} is not a container id: expected 64 lowercase hexadecimal characters")]
 pub struct ContainerIdError {
-    /// What was given.
-    pub given: String,
+    /// The invalid input.
+    pub input: String,
 }
 
 const LENGTH: usize = 64;
 
 impl ContainerId {
-    /// An id that nothing else has.
+    /// Generates a random ID.
     pub(crate) fn random() -> Self {
         Self(hex::encode(rand::random::<[u8; LENGTH / 2]>()))
     }
 
-    /// The whole id.
+    /// Returns the full ID.
     pub fn as_str(&self) -> &str {
         &self.0
     }
 
-    /// The first twelve characters: what Docker shows, and the default host name.
+    /// Returns the first 12 characters, which Docker displays and which are the default hostname.
     pub fn short(&self) -> &str {
         &self.0[..12]
     }
@@ -51,12 +51,12 @@ impl FromStr for ContainerId {
 impl TryFrom<String> for ContainerId {
     type Error = ContainerIdError;
 
-    fn try_from(given: String) -> Result<Self, ContainerIdError> {
+    fn try_from(input: String) -> Result<Self, ContainerIdError> {
         let hex = |b: &u8| matches!(b, b'0'..=b'9' | b'a'..=b'f');
-        if given.len() == LENGTH && given.as_bytes().iter().all(hex) {
-            Ok(Self(given))
+        if input.len() == LENGTH && input.as_bytes().iter().all(hex) {
+            Ok(Self(input))
         } else {
-            Err(ContainerIdError { given })
+            Err(ContainerIdError { input })
         }
     }
 }
@@ -84,7 +84,7 @@ mod tests {
     use super::ContainerId;
 
     #[test]
-    fn only_full_lowercase_hex_is_an_id() {
+    fn accepts_only_full_lowercase_hex() {
         let good = "0123456789abcdef".repeat(4);
         assert_eq!(good.parse::<ContainerId>().unwrap().short(), "0123456789ab");
         for bad in [

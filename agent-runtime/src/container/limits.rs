@@ -1,6 +1,6 @@
-//! What a container may use: memory, cpu, pids, rlimits, and the size of its log.
+//! Resource limits of a container: memory, CPU, PIDs, block I/O, rlimits and log size.
 //!
-//! Values only: checked where the specification is built, enforced by the kernel.
+//! Plain data, validated when the OCI spec is built and enforced by the kernel.
 
 use std::path::PathBuf;
 
@@ -9,84 +9,83 @@ use serde::{Deserialize, Serialize};
 /// Limits of a container. `None` means no limit.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Limits {
-    /// Memory in bytes. Docker refuses less than 6 MiB; so does this crate.
+    /// Memory in bytes. As in Docker, the minimum is 6 MiB.
     pub memory: Option<u64>,
-    /// Memory and swap together in bytes, as Docker's `--memory-swap`; -1 is unlimited swap. As with Docker it is no limit
-    /// where the kernel cannot limit swap.
+    /// Memory plus swap in bytes, like Docker's `--memory-swap`; -1 means unlimited swap. As in Docker, it is
+    /// ignored if the kernel cannot limit swap.
     pub memory_swap: Option<i64>,
-    /// How readily its memory is swapped out, from 0 to 100. Control groups v2 have no such setting.
+    /// Swappiness, from 0 to 100. Not available with cgroup v2.
     #[serde(default)]
     pub memory_swappiness: Option<u8>,
-    /// Its processes wait at the memory limit instead of being killed. Control groups v2 have no such setting.
+    /// Whether processes block at the memory limit instead of being OOM-killed. Not available with cgroup v2.
     #[serde(default)]
     pub oom_kill_disable: bool,
-    /// Cpu time in billionths of a cpu, as Docker's `NanoCPUs`.
+    /// CPU quota in billionths of a CPU, like Docker's `NanoCPUs`.
     pub cpu_nanos: Option<u64>,
-    /// Its weight beside other containers when cpus are busy, from 2 to 262144, as Docker's `--cpu-shares`; 1024 where
-    /// there is none.
+    /// Relative CPU weight from 2 to 262144, like Docker's `--cpu-shares`. Defaults to 1024.
     #[serde(default)]
     pub cpu_shares: Option<u64>,
-    /// The cpus that it may use: `0-2,4`.
+    /// CPUs that the container may use, such as `0-2,4`.
     #[serde(default)]
     pub cpuset: Option<String>,
-    /// Processes and threads.
+    /// Maximum number of processes and threads.
     pub pids: Option<u64>,
-    /// Reading and writing of block devices.
+    /// Block I/O weights and limits.
     #[serde(default)]
     pub block_io: BlockIo,
-    /// Resource limits of every process.
+    /// Per-process resource limits.
     pub ulimits: Vec<Ulimit>,
 }
 
-/// How block devices are read and written.
+/// Block I/O weights and limits.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BlockIo {
-    /// Its weight beside other containers when devices are busy, from 10 to 1000, as Docker's `--blkio-weight`. As with Docker it
-    /// is passed over where the kernel knows no weights.
+    /// Relative I/O weight from 10 to 1000, like Docker's `--blkio-weight`. As in Docker, it is ignored if
+    /// the kernel does not support weights.
     pub weight: Option<u16>,
-    /// Of single devices.
+    /// Per-device settings.
     pub devices: Vec<DeviceIo>,
 }
 
-/// The same for one device. Limits are a second's, and must be kept.
+/// I/O settings for one block device. Unlike weights, rate limits are never silently ignored.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeviceIo {
-    /// On the host.
+    /// Device path on the host.
     pub path: PathBuf,
-    /// In the place of the container's weight.
+    /// Overrides the container's weight for this device.
     pub weight: Option<u16>,
-    /// Bytes.
+    /// Bytes read per second.
     pub read_bps: Option<u64>,
-    /// Bytes.
+    /// Bytes written per second.
     pub write_bps: Option<u64>,
-    /// Operations.
+    /// Read operations per second.
     pub read_iops: Option<u64>,
-    /// Operations.
+    /// Write operations per second.
     pub write_iops: Option<u64>,
 }
 
 /// One resource limit (`nofile`, `nproc`, …).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ulimit {
-    /// Docker's name of it: lowercase, without `RLIMIT_`.
+    /// Docker's name for the limit: lowercase, without `RLIMIT_`.
     pub name: String,
-    /// The soft limit; `u64::MAX` is unlimited.
+    /// The soft limit; `u64::MAX_BYTES` is unlimited.
     pub soft: u64,
-    /// The hard limit; `u64::MAX` is unlimited.
+    /// The hard limit; `u64::MAX_BYTES` is unlimited.
     pub hard: u64,
 }
 
-/// How much log of a container is kept.
+/// Log rotation limits of a container.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LogLimits {
-    /// Bytes of one file before it is rotated.
+    /// Size in bytes at which a file is rotated.
     pub max_size: u64,
-    /// Files kept, the current one included; at least one.
+    /// Number of files to keep, including the current one. At least 1.
     pub max_files: u32,
 }
 
 impl Default for LogLimits {
-    /// Twenty megabytes in two files: enough to see what went wrong, and bounded, which Docker's default is not.
+    /// Returns two files of 10 MiB: enough to diagnose a failure and, unlike Docker's default, bounded.
     fn default() -> Self {
         Self {
             max_size: 10 * 1024 * 1024,

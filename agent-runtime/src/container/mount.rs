@@ -1,38 +1,38 @@
-//! One mount of a container, as its user asked for it.
+//! A container mount, as requested by the user.
 //!
-//! Values only: checked where the specification is built, carried out by `shoal-spawn`.
+//! Plain data, validated when the OCI spec is built and mounted by `shoal-spawn`.
 
 use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
-/// What is mounted.
+/// The type of a mount.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum MountKind {
-    /// A path of the host, which must exist.
+    /// A host path, which must exist.
     Bind,
-    /// Memory, gone with the container.
+    /// An in-memory file system that is discarded with the container.
     Tmpfs,
-    /// A volume of this node by its name, made on first use.
+    /// A named volume on this node, created on first use.
     Volume,
-    /// The files of an image of this node, read-only.
+    /// The files of an image on this node, read-only.
     Image,
 }
 
 /// One mount of a container.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Mount {
-    /// What is mounted.
+    /// The mount type.
     pub kind: MountKind,
     /// The host path, the volume's name, or the image's digest (`sha256:…`); empty for a tmpfs.
     pub source: String,
-    /// Where in the container; absolute.
+    /// Absolute path in the container.
     pub target: PathBuf,
-    /// Whether the container may not write.
+    /// Whether the mount is read-only.
     pub read_only: bool,
-    /// Further options, as mount(8) takes them: `size=64m`, `mode=1777`, `nosuid`; for a bind mount its propagation
-    /// (`rslave`, `rshared`) and `bind-recursive=disabled` or `=writable`,
-    /// for a volume `nocopy` and `volume-subpath=FOLDER`, for an image `image-subpath=PATH`.
+    /// Additional options in mount(8) syntax, such as `size=64m`, `mode=1777` or `nosuid`. Bind mounts also
+    /// accept a propagation (`rslave`, `rshared`) and `bind-recursive=disabled` or `=writable`. Volumes
+    /// accept `nocopy` and `volume-subpath=DIR`, and images `image-subpath=PATH`.
     pub options: Vec<String>,
 }

@@ -1,23 +1,21 @@
-//! A signal, by number, read from the names that Docker takes.
-//!
-//! Used by specs, stops and execs; never sends anything.
+//! Signal numbers, parsed from the names that Docker accepts. Used by specs, stops and execs.
 
 use std::fmt;
 use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-/// A signal number of this kernel, 1 to 64.
+/// A Linux signal number, from 1 to 64.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "i32", into = "i32")]
 pub struct Signal(i32);
 
-/// What was given is not a signal.
+/// Error from parsing a signal.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{given:?} is not a signal: expected a name such as SIGTERM or a number from 1 to 64")]
+#[error("{input:?} is not a signal: expected a name such as SIGTERM or a number from 1 to 64")]
 pub struct SignalError {
-    /// What was given.
-    pub given: String,
+    /// The invalid input.
+    pub input: String,
 }
 
 const NAMES: [(&str, i32); 31] = [
@@ -54,17 +52,17 @@ const NAMES: [(&str, i32); 31] = [
     ("SYS", libc::SIGSYS),
 ];
 
-/// glibc keeps 32 and 33 for itself; RTMIN counts from 34, as Docker does.
+/// glibc reserves 32 and 33, so real-time signals start at 34, as in Docker.
 const RTMIN: i32 = 34;
 const RTMAX: i32 = 64;
 
 impl Signal {
-    /// Asks a process to end.
+    /// SIGTERM.
     pub const TERM: Signal = Signal(libc::SIGTERM);
-    /// Ends a process.
+    /// SIGKILL.
     pub const KILL: Signal = Signal(libc::SIGKILL);
 
-    /// The number.
+    /// Returns the signal number.
     pub fn number(self) -> i32 {
         self.0
     }
@@ -78,7 +76,7 @@ impl TryFrom<i32> for Signal {
             Ok(Self(number))
         } else {
             Err(SignalError {
-                given: number.to_string(),
+                input: number.to_string(),
             })
         }
     }
@@ -95,7 +93,7 @@ impl FromStr for Signal {
 
     fn from_str(text: &str) -> Result<Self, SignalError> {
         let error = || SignalError {
-            given: text.to_owned(),
+            input: text.to_owned(),
         };
         if let Ok(number) = text.parse::<i32>() {
             return Self::try_from(number).map_err(|_ignored| error());
@@ -140,7 +138,7 @@ mod tests {
     use super::Signal;
 
     #[test]
-    fn names_as_docker_takes_them() {
+    fn parses_docker_signal_names() {
         for (text, number) in [
             ("SIGTERM", 15),
             ("term", 15),

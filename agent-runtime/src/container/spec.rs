@@ -1,6 +1,7 @@
-//! What the caller wants run: complete, resolved, and free of anything that belongs to a cluster.
+//! The container spec: fully resolved and independent of any cluster concept.
 //!
-//! Made by the worker, kept in the run directory; never changed once a container is created from it.
+//! The worker builds it and the runtime stores it in the run directory. It is immutable once the container is
+//! created.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -17,179 +18,184 @@ use crate::exec::TerminalSize;
 use crate::payloads::PayloadFile;
 use crate::volumes::VolumeSpec;
 
-/// One container, as its caller wants it. Fields that are `None` or empty take the image's word.
+/// The desired configuration of a container. Fields that are `None` or empty default to the image's values.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ContainerSpec {
-    /// Chosen by the caller; creating the same id with the same spec again changes nothing.
+    /// Chosen by the caller. Creating the same ID with the same spec again is a no-op.
     pub id: ContainerId,
-    /// What its file system is made of.
+    /// The image that provides the root file system.
     pub image: PinnedImage,
-    /// What it writes is kept under this id when it is removed, and found again by the next container that names it. Without
-    /// one its files go with it.
+    /// ID of a persistent writable layer. The layer survives the container's removal and is reused by the
+    /// next container that names it. If `None`, the container's files are removed with it.
     #[serde(default)]
     pub layer: Option<ContainerId>,
-    /// Whether its layer is removed when it ends, so that its files need no syncs.
+    /// Whether the layer is removed when the container exits, in which case its files need no syncs.
     #[serde(default)]
     pub auto_remove: bool,
-    /// The caller's own marks, given back by `list`.
+    /// Caller-defined labels, returned by `list`.
     #[serde(default)]
     pub labels: BTreeMap<String, String>,
-    /// Default, as Docker's: on the host's network the host's, else the first twelve characters of the id.
+    /// As in Docker, defaults to the host's name on the host network, and to the first 12 characters of the
+    /// ID otherwise.
     #[serde(default)]
     pub hostname: Option<String>,
-    /// The domain of its host name.
+    /// The domain name that goes with `hostname`.
     #[serde(default)]
     pub domainname: Option<String>,
-    /// Replaces the image's entrypoint, and then its command too, as Docker does.
+    /// Replaces the image's entrypoint. As in Docker, this also discards the image's command.
     #[serde(default)]
     pub entrypoint: Option<Vec<String>>,
     /// Replaces the image's command.
     #[serde(default)]
     pub command: Option<Vec<String>>,
-    /// Added to the image's environment; the last of a name wins.
+    /// Added to the image's environment. The last value for a name wins.
     #[serde(default)]
     pub env: Vec<(String, String)>,
-    /// Absolute; made if it does not exist.
+    /// Absolute working directory, created if missing.
     #[serde(default)]
     pub workdir: Option<String>,
     /// `user`, `uid`, `user:group` or `uid:gid`, resolved inside the image.
     #[serde(default)]
     pub user: Option<String>,
-    /// Further groups, by name or number, resolved inside the image.
+    /// Supplementary groups by name or GID, resolved inside the image.
     #[serde(default)]
     pub groups: Vec<String>,
-    /// Mounts beyond the ones that every container gets.
+    /// Mounts in addition to the default ones.
     #[serde(default)]
     pub mounts: Vec<Mount>,
-    /// What the volumes of `mounts` are made with, by name, if they are not there yet.
+    /// Specs, by name, for creating the volumes in `mounts` that do not exist yet.
     #[serde(default)]
     pub volumes: BTreeMap<String, VolumeSpec>,
-    /// Which network it sees.
+    /// The network mode.
     pub network: Network,
-    /// The running container whose network it shares, with its names and addresses; `network` does not count then.
+    /// A running container whose network namespace, names and addresses are shared. Overrides `network`.
     #[serde(default)]
     pub network_of: Option<ContainerId>,
-    /// The running container whose processes it sees.
+    /// A running container whose PID namespace is shared.
     #[serde(default)]
     pub pid_of: Option<ContainerId>,
-    /// The running container whose shared memory, semaphores and message queues it has.
+    /// A running container whose IPC namespace is shared.
     #[serde(default)]
     pub ipc_of: Option<ContainerId>,
-    /// The addresses that its host name stands for in its `/etc/hosts`; of a [`Network::Private`] only.
+    /// Addresses that the hostname maps to in `/etc/hosts`. Only used with [`Network::Private`].
     #[serde(default)]
     pub addresses: Vec<IpAddr>,
-    /// What it may use.
+    /// Resource limits.
     #[serde(default)]
     pub limits: Limits,
-    /// Capabilities beyond Docker's default ones (`NET_ADMIN`, `CAP_NET_ADMIN`, `ALL`).
+    /// Capabilities added to Docker's default set (`NET_ADMIN`, `CAP_NET_ADMIN`, `ALL`).
     #[serde(default)]
     pub cap_add: Vec<String>,
-    /// Capabilities taken away.
+    /// Capabilities to drop.
     #[serde(default)]
     pub cap_drop: Vec<String>,
-    /// Whether its root file system may not be written.
+    /// Whether the root file system is read-only.
     #[serde(default)]
     pub read_only_root: bool,
-    /// Whether a small init is process 1, which passes signals on to the program and reaps what it leaves.
+    /// Whether to run a minimal init as PID 1, which forwards signals and reaps orphans.
     #[serde(default)]
     pub init: bool,
-    /// Whether it gets a terminal; stdout and stderr are then one stream, and whoever attaches can write to it.
+    /// Whether to allocate a terminal. It merges stdout and stderr, and attached clients can write to it.
     #[serde(default)]
     pub tty: bool,
-    /// The size of its terminal when its program starts; without one it has none, as Docker's.
+    /// Initial terminal size. If `None`, the size is unset, as in Docker.
     #[serde(default)]
     pub terminal_size: Option<TerminalSize>,
-    /// Whether its standard input stays open for those who attach, until it is closed; else it reads from `/dev/null`.
+    /// Whether stdin stays open for attached clients until it is closed explicitly. Otherwise stdin is
+    /// `/dev/null`.
     #[serde(default)]
     pub stdin_open: bool,
-    /// Default: the image's, else SIGTERM.
+    /// Defaults to the image's stop signal, or SIGTERM.
     #[serde(default)]
     pub stop_signal: Option<Signal>,
-    /// How long it has to end by that signal before it is killed. Kept for its caller, who stops it.
+    /// Grace period between the stop signal and SIGKILL. Only stored here: the caller performs the stop.
     #[serde(default)]
     pub stop_grace: Option<Duration>,
-    /// Its secrets and configs. Their contents are given apart from this.
+    /// Secrets and configs. Their contents are passed separately.
     #[serde(default)]
     pub payloads: Vec<PayloadFile>,
-    /// Namespaced kernel settings.
+    /// Namespaced kernel parameters.
     #[serde(default)]
     pub sysctls: BTreeMap<String, String>,
-    /// Name servers and hosts beyond the host's own.
+    /// DNS settings and extra hosts.
     #[serde(default)]
     pub dns: Dns,
-    /// -1000 to 1000.
+    /// OOM score adjustment, from -1000 to 1000.
     #[serde(default)]
     pub oom_score_adj: Option<i32>,
-    /// Whether no program may gain privileges.
+    /// Whether to set `no_new_privs`.
     #[serde(default)]
     pub no_new_privileges: bool,
-    /// Every capability and every device, nothing masked and no filter: its root is the host's.
+    /// Grants all capabilities and devices, and disables path masking and seccomp. Equivalent to root on the
+    /// host.
     #[serde(default)]
     pub privileged: bool,
-    /// Devices of the host beyond the ones that every container has.
+    /// Host devices in addition to the default ones.
     #[serde(default)]
     pub devices: Vec<Device>,
-    /// Devices by their full names in the host's CDI files: `vendor.com/class=name`.
+    /// CDI devices by fully qualified name: `vendor.com/class=name`.
     #[serde(default)]
     pub cdi_devices: Vec<String>,
-    /// Further devices that it may use once it has a file for them, as the kernel writes such rules: `c 42:* rmw`.
+    /// Additional device cgroup rules in the kernel's syntax, such as `c 42:* rmw`.
     #[serde(default)]
     pub device_rules: Vec<String>,
-    /// Whether it sees the processes of the host.
+    /// Whether to share the host's PID namespace.
     #[serde(default)]
     pub host_pid: bool,
-    /// Whether it has the shared memory, semaphores and message queues of the host.
+    /// Whether to share the host's IPC namespace.
     #[serde(default)]
     pub host_ipc: bool,
-    /// Whether its system calls are not filtered.
+    /// Whether seccomp filtering is disabled.
     #[serde(default)]
     pub seccomp_unconfined: bool,
     /// A profile in Docker's JSON format that replaces the default one. It applies to a privileged container too.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub seccomp_profile: Option<String>,
-    /// Whether the files of /proc and /sys that are masked or read-only elsewhere are as the kernel has them.
+    /// Whether to leave the normally masked or read-only paths in /proc and /sys unrestricted.
     #[serde(default)]
     pub system_paths_unconfined: bool,
-    /// The AppArmor profile of its processes, or `unconfined`. Default: Shoal's own, and none if it is privileged.
+    /// An AppArmor profile name, or `unconfined`. Defaults to Shoal's profile, or to none for a privileged
+    /// container.
     #[serde(default)]
     pub apparmor: Option<String>,
-    /// How much log is kept.
+    /// Log rotation limits.
     #[serde(default)]
     pub log_limits: LogLimits,
 }
 
-/// An image by what it was called and what it is.
+/// An image reference together with the digest that it resolved to.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PinnedImage {
-    /// What the user called it.
+    /// The reference as the user wrote it.
     pub reference: String,
     /// The digest of its manifest (`sha256:…`).
     pub digest: String,
 }
 
-/// Which network a container sees.
+/// A container's network mode.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Network {
-    /// The host's own.
+    /// The host's network namespace.
     Host,
     /// A network namespace with a loopback device only.
     None,
-    /// A network namespace that the caller gives links between the creation and the start of the container, and whose
-    /// names are answered at 127.0.0.11; with a loopback device only until then.
+    /// A new network namespace that uses the DNS server at 127.0.0.11. It has only a loopback device until
+    /// the caller adds interfaces, between create and start.
     Private,
 }
 
-/// What goes into `/etc/resolv.conf` and `/etc/hosts`; where empty, the host's files are copied.
+/// Contents of `/etc/resolv.conf` and `/etc/hosts`. Empty fields fall back to the host's files.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Dns {
-    /// Name servers. A [`Network::Private`] asks 127.0.0.11 alone, which its caller lets forward to these.
+    /// Name servers. A [`Network::Private`] container queries only 127.0.0.11, which the caller configures to
+    /// forward to these.
     pub servers: Vec<String>,
     /// Search domains; `.` alone for none.
     pub search: Vec<String>,
-    /// Resolver options. A [`Network::Private`] has `ndots:0` where they say nothing of dots.
+    /// Resolver options. A [`Network::Private`] container gets `ndots:0` unless they set `ndots`.
     pub options: Vec<String>,
-    /// Further lines of `/etc/hosts`: (name, address).
+    /// Extra `/etc/hosts` entries, as (name, address).
     pub extra_hosts: Vec<(String, String)>,
 }
 
@@ -199,7 +205,7 @@ impl ContainerSpec {
         self.layer.is_some() && !self.auto_remove
     }
 
-    /// A container of this image with nothing else said: the starting point of most callers.
+    /// Creates a spec with default values for all other fields.
     pub fn new(id: ContainerId, image: PinnedImage, network: Network) -> Self {
         Self {
             id,
@@ -251,7 +257,7 @@ impl ContainerSpec {
         }
     }
 
-    /// The volumes this container uses, by name.
+    /// Returns the names of the volumes that the container mounts.
     pub fn volume_names(&self) -> impl Iterator<Item = &str> {
         self.mounts
             .iter()
@@ -259,7 +265,7 @@ impl ContainerSpec {
             .map(|m| m.source.as_str())
     }
 
-    /// The digests of the images that it mounts, and of those that seed its volumes.
+    /// Returns the digests of the images that the container mounts or that seed its volumes.
     pub fn mounted_images(&self) -> impl Iterator<Item = &str> {
         let mounts = self.mounts.iter();
         let seeds = self.volumes.values().filter_map(|volume| volume.seed.as_ref());

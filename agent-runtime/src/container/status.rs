@@ -1,6 +1,6 @@
-//! What the runtime saw of a container: its state, and how it ended.
+//! The observed status of a container.
 //!
-//! Made from the run directory and the kernel each time it is asked for; never stored.
+//! Never stored: it is derived from the run directory and the kernel on each request.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
@@ -8,63 +8,63 @@ use std::time::{Duration, SystemTime};
 use super::id::ContainerId;
 use super::signal::Signal;
 
-/// One container of this daemon's tag, as its run directory and the kernel show it.
+/// Status of a container that carries this daemon's tag.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ContainerStatus {
-    /// Whose status this is.
+    /// The container ID.
     pub id: ContainerId,
-    /// The labels of its spec; empty where the spec could not be read any more.
+    /// Labels from the spec. Empty if the spec is unreadable.
     pub labels: BTreeMap<String, String>,
-    /// What it is to be stopped with, by its spec or else by its image; where both say nothing, SIGTERM is meant.
+    /// Stop signal from the spec or else the image. `None` means SIGTERM.
     pub stop_signal: Option<Signal>,
-    /// What its spec said of how long it has to end by that.
+    /// Stop grace period from the spec.
     pub stop_grace: Option<Duration>,
-    /// Where in its life it is.
+    /// Lifecycle state.
     pub state: ContainerState,
-    /// Whether its processes are stopped until it is resumed.
+    /// Whether the container is paused.
     pub is_paused: bool,
-    /// The first process, in the host's pid namespace, while it lives.
+    /// Host PID of the main process, while it is alive.
     pub pid: Option<u32>,
-    /// When its program was started; unchanged by restarts of the daemon.
+    /// Time at which the program started. Survives daemon restarts.
     pub started_at: Option<SystemTime>,
 }
 
-/// Where in its life a container is.
+/// Lifecycle state of a container.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ContainerState {
-    /// Everything is made, the program is not started.
+    /// The container is set up, but its program has not started.
     Created,
-    /// The program runs.
+    /// The program is running.
     Running,
-    /// The program has ended, or never came to start.
+    /// The program has exited or failed to start.
     Exited(Exit),
 }
 
-/// How a container ended.
+/// A container's exit status.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Exit {
-    /// The exit code; 128 plus the signal's number where a signal ended it.
+    /// The exit code, or 128 plus the signal number if a signal killed the process.
     pub code: i32,
-    /// The signal that ended it.
+    /// The signal that killed the process.
     pub signal: Option<i32>,
-    /// Whether the kernel killed one of its processes for want of memory.
+    /// Whether the OOM killer killed any process in the container.
     pub oom_killed: bool,
-    /// Why there is an end at all.
+    /// The cause of the exit.
     pub reason: ExitReason,
-    /// When it was seen.
+    /// Time at which the exit was observed.
     pub at: SystemTime,
 }
 
-/// Why a container ended.
+/// The cause of a container's exit.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ExitReason {
-    /// Its first process ended.
+    /// The main process exited.
     Exited,
-    /// Its shim was killed, and the container with it.
+    /// The shim was killed, which also killed the container.
     ShimLost,
-    /// Its program could not be started.
+    /// The program could not be started.
     NeverStarted {
-        /// What the user needs to know.
+        /// Error message for the user.
         message: String,
     },
 }

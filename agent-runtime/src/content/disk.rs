@@ -1,6 +1,4 @@
-//! File errors that name the file, and a full disk that names the disk.
-//!
-//! Every write of the image store ends here, so that "no space left" never reaches a user without saying where.
+//! File errors of the image store. They name the file and, if the disk is full, the device.
 
 use std::io;
 use std::os::unix::fs::MetadataExt;
@@ -9,24 +7,24 @@ use std::path::{Path, PathBuf};
 /// A file operation failed.
 #[derive(Debug, thiserror::Error)]
 pub enum DiskError {
-    /// No space or no inodes are left, or a quota is used up.
+    /// The file system is out of space or inodes, or a quota is exceeded.
     #[error("cannot {action} {path}: {disk} is full; free space there and try again", path = path.display())]
     Full {
-        /// What was being done, as a verb.
+        /// The failed operation, as a verb.
         action: &'static str,
-        /// What it was done to.
+        /// The affected path.
         path: PathBuf,
-        /// The device, its mount point and what is free there.
+        /// A description of the device, its mount point and its free space.
         disk: String,
     },
-    /// Anything else.
+    /// Any other I/O error.
     #[error("cannot {action} {path}", path = path.display())]
     Io {
-        /// What was being done, as a verb.
+        /// The failed operation, as a verb.
         action: &'static str,
-        /// What it was done to.
+        /// The affected path.
         path: PathBuf,
-        /// The system's answer.
+        /// The underlying error.
         #[source]
         source: io::Error,
     },
@@ -48,7 +46,7 @@ impl DiskError {
     }
 }
 
-/// Attaches what was being done, and to which file, to a result.
+/// Adds the operation and the path to an I/O error.
 pub(crate) trait DiskResult<T> {
     fn on(self, action: &'static str, path: &Path) -> Result<T, DiskError>;
 }
@@ -59,7 +57,7 @@ impl<T, E: Into<io::Error>> DiskResult<T> for Result<T, E> {
     }
 }
 
-/// Whether this is the error of a full file system or quota.
+/// Returns whether `error` means a full file system or an exceeded quota.
 pub(crate) fn is_full(error: &io::Error) -> bool {
     matches!(
         error.kind(),
@@ -67,19 +65,19 @@ pub(crate) fn is_full(error: &io::Error) -> bool {
     )
 }
 
-/// Bytes that may still be written at `path`.
+/// Returns the bytes available on the file system of `path`.
 pub(crate) fn free_bytes(path: &Path) -> Result<u64, DiskError> {
     let stat = rustix::fs::statvfs(path).on("read the free space of", path)?;
     Ok(stat.f_bavail.saturating_mul(stat.f_frsize))
 }
 
-/// The device that holds `path`, in words: "/dev/vda1 (ext4, mounted at /var)".
+/// Describes the file system of `path`: its device, type, mount point and free space.
 pub(crate) fn describe_disk(path: &Path) -> String {
-    // The path itself may be what could not be made: ask its nearest ancestor.
-    let found = path
+    // `path` may not exist, so use its nearest existing ancestor.
+    let existing = path
         .ancestors()
         .find_map(|ancestor| Some((ancestor, std::fs::metadata(ancestor).ok()?)));
-    let Some((ancestor, metadata)) = found else {
+    let Some((ancestor, metadata)) = existing else {
         return format!("the file system of {}", path.display());
     };
     let device = metadata.dev();
@@ -91,15 +89,18 @@ pub(crate) fn describe_disk(path: &Path) -> String {
         })
         .unwrap_or_default();
     let mounts = std::fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
-    let described = mounts.lines().rev().find_map(|line| mount_of(line, &number));
+    let described = mounts
+        .lines()
+        .rev()
+        .find_map(|line| parse_mount_line(line, &number));
     match described {
         Some((source, kind, target)) => format!("the disk {source} ({kind}, mounted at {target}{free})"),
         None => format!("the file system of {}{free}", ancestor.display()),
     }
 }
 
-/// Source, type and target of a line of mountinfo if it is about the device `number`.
-fn mount_of<'a>(line: &'a str, number: &str) -> Option<(&'a str, &'a str, &'a str)> {
+/// Returns the source, type and mount point of a mountinfo line if it describes device `number`.
+fn parse_mount_line<'a>(line: &'a str, number: &str) -> Option<(&'a str, &'a str, &'a str)> {
     let (left, right) = line.split_once(" - ")?;
     let mut left = left.split(' ').skip(2);
     if left.next()? != number {
@@ -116,7 +117,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_full_disk_is_named() {
+    fn full_disk_error_names_device() {
         let error = DiskError::new(
             "write",
             Path::new("/proc/nowhere/file"),

@@ -1,7 +1,7 @@
-//! Removing a directory tree that may have been made by someone hostile.
+//! Removes untrusted directory trees.
 //!
-//! Works by descriptors and never follows a link; however deep the tree is, the stack and the open descriptors
-//! stay bounded, because directories below a fixed depth are first moved up.
+//! Works through descriptors and never follows symlinks. Directories below a fixed depth are first moved to
+//! the top, which bounds the stack and the open descriptors for any tree.
 
 use std::ffi::CString;
 use std::os::fd::{AsFd, OwnedFd};
@@ -12,10 +12,10 @@ use rustix::io::Errno;
 
 use super::disk::{DiskError, DiskResult};
 
-/// Levels that are walked by recursion; what is deeper is moved to the top of the tree first.
+/// Maximum recursion depth. Deeper directories are moved to the top of the tree.
 const MAX_DEPTH: usize = 32;
 
-/// Removes `path` and everything below it. A path that is not there is no error.
+/// Removes `path` recursively. Succeeds if it does not exist.
 pub(crate) fn remove_tree(path: &Path) -> Result<(), DiskError> {
     let metadata = match std::fs::symlink_metadata(path) {
         Ok(metadata) => metadata,
@@ -29,13 +29,13 @@ pub(crate) fn remove_tree(path: &Path) -> Result<(), DiskError> {
     std::fs::remove_dir(path).on("remove", path)
 }
 
-/// Removes everything below `path`, and leaves `path` itself.
+/// Removes the contents of the directory `path`.
 pub(crate) fn clear_directory(path: &Path) -> Result<(), DiskError> {
     let root = open_directory(rustix::fs::CWD, path).on("open", path)?;
     clear(&root).on("remove the contents of", path)
 }
 
-/// Removes `name` in `parent` and everything below it.
+/// Removes `name` in `parent` recursively.
 pub(crate) fn remove_at(parent: &OwnedFd, name: impl rustix::path::Arg + Copy) -> Result<(), Errno> {
     match rustix::fs::unlinkat(parent, name, AtFlags::empty()) {
         Err(Errno::ISDIR | Errno::PERM) => {}
@@ -51,7 +51,7 @@ fn clear(root: &OwnedFd) -> Result<(), Errno> {
         moved: 0,
         depth: 0,
     };
-    // Each round removes at least all that lies above the depth limit, and moves the rest to the top.
+    // Each round removes everything above the depth limit and moves the rest to the top.
     loop {
         let before = sweep.moved;
         sweep.clear(root)?;
@@ -61,8 +61,8 @@ fn clear(root: &OwnedFd) -> Result<(), Errno> {
     }
 }
 
-/// Names that are read before they are removed: a directory may have millions.
-const NAMES_AT_ONCE: usize = 4096;
+/// Number of names read per batch. A directory may have millions of entries.
+const BATCH_SIZE: usize = 4096;
 
 struct Sweep<'a> {
     root: &'a OwnedFd,
@@ -72,8 +72,8 @@ struct Sweep<'a> {
 
 impl Sweep<'_> {
     fn clear(&mut self, directory: &OwnedFd) -> Result<(), Errno> {
-        while let found @ [_, ..] = &names_up_to(directory, NAMES_AT_ONCE)?[..] {
-            self.remove_all(directory, found)?;
+        while let batch @ [_, ..] = &names_up_to(directory, BATCH_SIZE)?[..] {
+            self.remove_all(directory, batch)?;
         }
         Ok(())
     }
@@ -82,7 +82,7 @@ impl Sweep<'_> {
         for name in names {
             match rustix::fs::unlinkat(directory, name, AtFlags::empty()) {
                 Ok(()) | Err(Errno::NOENT) => {}
-                // Linux answers EISDIR; POSIX allows EPERM.
+                // Linux returns `EISDIR`; POSIX also allows `EPERM`.
                 Err(Errno::ISDIR | Errno::PERM) => self.remove_directory(directory, name)?,
                 Err(errno) => return Err(errno),
             }
@@ -109,8 +109,8 @@ impl Sweep<'_> {
     }
 }
 
-/// The names in a directory, without `.` and `..`.
-pub(crate) fn names(directory: &OwnedFd) -> Result<Vec<CString>, Errno> {
+/// Lists a directory, without `.` and `..`.
+pub(crate) fn list_names(directory: &OwnedFd) -> Result<Vec<CString>, Errno> {
     names_up_to(directory, usize::MAX)
 }
 
@@ -129,7 +129,7 @@ fn names_up_to(directory: &OwnedFd, limit: usize) -> Result<Vec<CString>, Errno>
     Ok(names)
 }
 
-/// Opens a directory for reading without following a link in its last component.
+/// Opens a directory for reading. Fails if the last component is a symlink.
 pub(crate) fn open_directory(parent: impl AsFd, name: impl rustix::path::Arg) -> Result<OwnedFd, Errno> {
     rustix::fs::openat(
         parent,
@@ -153,17 +153,17 @@ mod tests {
         std::fs::create_dir(&tree).expect("mkdir");
         std::os::unix::fs::symlink(&outside, tree.join("link")).expect("symlink");
         // 3,000 levels: beyond PATH_MAX and beyond the usual limit of open files.
-        let mut here = open_directory(rustix::fs::CWD, &tree).expect("open");
+        let mut current = open_directory(rustix::fs::CWD, &tree).expect("open");
         for level in 0..3000 {
-            rustix::fs::mkdirat(&here, "directory", Mode::from_raw_mode(0o700)).expect("mkdir");
+            rustix::fs::mkdirat(&current, "directory", Mode::from_raw_mode(0o700)).expect("mkdir");
             if level % 100 == 0 {
-                rustix::fs::symlinkat("/etc", &here, "link2").expect("symlink");
+                rustix::fs::symlinkat("/etc", &current, "link2").expect("symlink");
             }
-            here = open_directory(&here, "directory").expect("open");
+            current = open_directory(&current, "directory").expect("open");
         }
         remove_tree(&tree).expect("remove");
         assert!(!tree.exists());
         assert!(outside.join("keep").exists());
-        remove_tree(&tree).expect("removing what is gone is no error");
+        remove_tree(&tree).expect("removing a missing tree should succeed");
     }
 }

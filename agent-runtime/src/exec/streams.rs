@@ -1,6 +1,6 @@
-//! The streams of an exec, held by this process: pipes, or the master of a terminal.
+//! The daemon's side of an exec's standard streams: pipes or a terminal master.
 //!
-//! Made when an exec starts, handed to its session; dropping them closes the ends that the program sees.
+//! Created when the exec starts and owned by its session. Dropping them closes the streams.
 
 use std::io;
 use std::os::fd::OwnedFd;
@@ -16,10 +16,10 @@ use tokio::net::unix::pipe::{Receiver, Sender};
 
 use super::{ExecOutput, Terminal};
 
-/// Read at once: as much as a pipe holds by default would be more than most writers write.
-const CHUNK: usize = 16 * 1024;
+/// Read buffer size. Smaller than the default pipe capacity, because most writes are small.
+const CHUNK_BYTES: usize = 16 * 1024;
 
-/// The standard input of an exec'd process: an `AsyncWrite`.
+/// The stdin of an exec process, as an `AsyncWrite`.
 #[derive(Debug)]
 pub struct ExecStdin(Input);
 
@@ -29,7 +29,7 @@ enum Input {
     Terminal(Terminal),
 }
 
-/// What an exec'd process writes: a `Stream` of [`ExecOutput`].
+/// The output of an exec process, as a `Stream` of [`ExecOutput`].
 #[derive(Debug)]
 pub struct ExecStream(Output);
 
@@ -44,8 +44,8 @@ enum Output {
 }
 
 impl ExecStdin {
-    pub(crate) fn pipe(end: OwnedFd) -> io::Result<Self> {
-        Ok(Self(Input::Pipe(Sender::from_owned_fd(end)?)))
+    pub(crate) fn pipe(fd: OwnedFd) -> io::Result<Self> {
+        Ok(Self(Input::Pipe(Sender::from_owned_fd(fd)?)))
     }
 
     pub(crate) fn terminal(terminal: &Terminal) -> Self {
@@ -114,7 +114,7 @@ impl Stream for ExecStream {
                 stderr,
                 stderr_first,
             } => {
-                // In turns, so that a busy stream does not starve the other.
+                // Alternate the order so that a busy stream does not starve the other.
                 *stderr_first = !*stderr_first;
                 for is_stderr in [*stderr_first, !*stderr_first] {
                     let (pipe, wrap): (_, fn(Bytes) -> ExecOutput) = if is_stderr {
@@ -136,13 +136,13 @@ impl Stream for ExecStream {
     }
 }
 
-/// `Ready(None)` when the pipe has ended, which it is then taken for.
+/// Reads a chunk. At EOF or on error, sets `pipe` to `None`.
 fn poll_pipe(pipe: &mut Option<Receiver>, context: &mut Context<'_>) -> Poll<Option<io::Result<Bytes>>> {
     let Some(open) = pipe else {
         return Poll::Ready(None);
     };
-    let mut space = vec![0; CHUNK];
-    let mut buffer = ReadBuf::new(&mut space);
+    let mut bytes = vec![0; CHUNK_BYTES];
+    let mut buffer = ReadBuf::new(&mut bytes);
     match ready!(Pin::new(open).poll_read(context, &mut buffer)) {
         Ok(()) if buffer.filled().is_empty() => {
             *pipe = None;
@@ -150,8 +150,8 @@ fn poll_pipe(pipe: &mut Option<Receiver>, context: &mut Context<'_>) -> Poll<Opt
         }
         Ok(()) => {
             let count = buffer.filled().len();
-            space.truncate(count);
-            Poll::Ready(Some(Ok(Bytes::from(space))))
+            bytes.truncate(count);
+            Poll::Ready(Some(Ok(Bytes::from(bytes))))
         }
         Err(error) => {
             *pipe = None;
@@ -163,17 +163,17 @@ fn poll_pipe(pipe: &mut Option<Receiver>, context: &mut Context<'_>) -> Poll<Opt
 fn poll_terminal(terminal: &AsyncFd<OwnedFd>, context: &mut Context<'_>) -> Poll<Option<io::Result<Bytes>>> {
     loop {
         let mut guard = ready!(terminal.poll_read_ready(context))?;
-        let mut space = vec![0; CHUNK];
-        match guard.try_io(|inner| Ok(rustix::io::read(inner.get_ref(), &mut space)?)) {
+        let mut bytes = vec![0; CHUNK_BYTES];
+        match guard.try_io(|inner| Ok(rustix::io::read(inner.get_ref(), &mut bytes)?)) {
             Ok(Ok(0)) => return Poll::Ready(None),
             Ok(Ok(count)) => {
-                space.truncate(count);
-                return Poll::Ready(Some(Ok(Bytes::from(space))));
+                bytes.truncate(count);
+                return Poll::Ready(Some(Ok(Bytes::from(bytes))));
             }
-            // The last process of the terminal has closed it.
+            // EIO means that the last process has closed the terminal.
             Ok(Err(error)) if error.raw_os_error() == Some(libc::EIO) => return Poll::Ready(None),
             Ok(Err(error)) => return Poll::Ready(Some(Err(error))),
-            Err(_not_ready_after_all) => {}
+            Err(_would_block) => {}
         }
     }
 }

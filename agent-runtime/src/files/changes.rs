@@ -1,7 +1,8 @@
-//! What a container changed of its image's files, as `docker diff` lists it.
+//! Lists a container's changes to its image's files, like `docker diff`.
 //!
-//! The kernel keeps changes in a directory of their own: new files as they are, removed ones as devices without a number.
-//! They are compared with the image's merged files. Mount points that were made for the container are not changes of it.
+//! Overlayfs records changes in the upper directory, with deletions as whiteouts (character devices 0:0).
+//! This module compares that directory with the image's merged files. Mount points created for the container
+//! do not count as changes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
@@ -13,67 +14,67 @@ use rustix::fs::{AtFlags, FileType, OFlags, Stat, lgetxattr, statat};
 use rustix::io::Errno;
 
 use super::FilesError;
-use super::pack::open_again;
+use super::pack::open_subdir;
 use crate::content::disk::DiskResult;
-use crate::content::tree::names;
+use crate::content::tree::list_names;
 use crate::unpack::open_in_root;
 
-/// What became of a file.
+/// The kind of change to a file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ChangeKind {
-    /// Its contents, or what is said of it.
+    /// Its contents or metadata changed.
     Modified,
-    /// It is new.
+    /// It was created.
     Added,
-    /// It is gone.
+    /// It was deleted.
     Deleted,
 }
 
 /// A file that a container changed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Change {
-    /// What became of it.
+    /// The kind of change.
     pub kind: ChangeKind,
-    /// Its path in the container.
+    /// The path in the container.
     pub path: PathBuf,
 }
 
-/// Compares a container's own files with those of its image, by path. `mounted` are the places, without a slash in front,
-/// where something is mounted.
-pub(crate) fn changes(
+/// Compares a container's upper directory with its image and returns the changes, sorted by path. `mounted`
+/// lists the mount points, without a leading slash.
+pub(crate) fn list_changes(
     upper: &OwnedFd,
     image: &OwnedFd,
     mounted: &BTreeSet<PathBuf>,
 ) -> Result<Vec<Change>, FilesError> {
-    let mut comparing = Comparing {
+    let mut differ = Differ {
         upper,
         image,
         mounted,
-        found: BTreeMap::new(),
+        changes: BTreeMap::new(),
     };
-    comparing.all()?;
-    let found = comparing.found.into_iter().map(|(path, kind)| Change {
+    differ.walk()?;
+    let changes = differ.changes.into_iter().map(|(path, kind)| Change {
         kind,
         path: Path::new("/").join(path),
     });
-    Ok(found.collect())
+    Ok(changes.collect())
 }
 
-struct Comparing<'a> {
+struct Differ<'a> {
     upper: &'a OwnedFd,
     image: &'a OwnedFd,
     mounted: &'a BTreeSet<PathBuf>,
-    found: BTreeMap<PathBuf, ChangeKind>,
+    changes: BTreeMap<PathBuf, ChangeKind>,
 }
 
-impl Comparing<'_> {
-    fn all(&mut self) -> Result<(), FilesError> {
+impl Differ<'_> {
+    fn walk(&mut self) -> Result<(), FilesError> {
         let mut pending = vec![PathBuf::new()];
         while let Some(path) = pending.pop() {
-            let Some(directory) = open_again(self.upper, &path)? else {
+            let Some(directory) = open_subdir(self.upper, &path)? else {
                 continue;
             };
-            for name in names(&directory).on("list", &path)? {
+            for name in list_names(&directory).on("list", &path)? {
                 let path = path.join(OsStr::from_bytes(name.to_bytes()));
                 if self.mounted.contains(&path) {
                     continue;
@@ -82,50 +83,50 @@ impl Comparing<'_> {
                     Err(Errno::NOENT) => continue,
                     stat => stat.on("read", &path)?,
                 };
-                if self.entry(&path, &stat)? {
+                if self.compare_entry(&path, &stat)? {
                     pending.push(path);
                 }
             }
-            self.hidden(&directory, &path)?;
+            self.record_opaque_deletions(&directory, &path)?;
         }
         Ok(())
     }
 
-    /// Notes what became of one file, and says whether it is a directory.
-    fn entry(&mut self, path: &Path, stat: &Stat) -> Result<bool, FilesError> {
+    /// Records the change to one file and returns whether the file is a directory.
+    fn compare_entry(&mut self, path: &Path, stat: &Stat) -> Result<bool, FilesError> {
         let kind = FileType::from_raw_mode(stat.st_mode);
         if kind == FileType::CharacterDevice && stat.st_rdev == 0 {
-            self.note(path, ChangeKind::Deleted);
+            self.record(path, ChangeKind::Deleted);
             return Ok(false);
         }
         let is_directory = kind == FileType::Directory;
-        match self.before(path)? {
-            None => self.note(path, ChangeKind::Added),
-            // The kernel copies a directory when something in it changes.
+        match self.image_stat(path)? {
+            None => self.record(path, ChangeKind::Added),
+            // Overlayfs copies up a directory whenever something inside it changes.
             Some(before) if is_directory && self.is_same(path, stat, &before) => {}
-            Some(_) => self.note(path, ChangeKind::Modified),
+            Some(_) => self.record(path, ChangeKind::Modified),
         }
         Ok(is_directory)
     }
 
-    /// A directory in which something came or went has changed too.
-    fn note(&mut self, path: &Path, kind: ChangeKind) {
-        self.found.insert(path.to_owned(), kind);
+    /// Records a change. An addition or deletion also marks the parent directory as modified.
+    fn record(&mut self, path: &Path, kind: ChangeKind) {
+        self.changes.insert(path.to_owned(), kind);
         let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
         if let Some(parent) = parent.filter(|_| kind != ChangeKind::Modified) {
-            let parent = self.found.entry(parent.to_owned());
+            let parent = self.changes.entry(parent.to_owned());
             parent.or_insert(ChangeKind::Modified);
         }
     }
 
-    fn before(&self, path: &Path) -> Result<Option<Stat>, FilesError> {
+    fn image_stat(&self, path: &Path) -> Result<Option<Stat>, FilesError> {
         let (Some(parent), Some(name)) = (path.parent(), path.file_name()) else {
             return Ok(None);
         };
         let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-        let found = open_in_root(self.image, parent, flags)
+        let stat = open_in_root(self.image, parent, flags)
             .and_then(|parent| statat(&parent, name, AtFlags::SYMLINK_NOFOLLOW));
-        match found {
+        match stat {
             Ok(stat) => Ok(Some(stat)),
             Err(Errno::NOENT | Errno::NOTDIR | Errno::LOOP) => Ok(None),
             Err(errno) => Err(crate::content::disk::DiskError::new("read", path, errno).into()),
@@ -134,29 +135,29 @@ impl Comparing<'_> {
 
     fn is_same(&self, path: &Path, now: &Stat, before: &Stat) -> bool {
         let attributes = |stat: &Stat| (stat.st_mode, stat.st_uid, stat.st_gid);
-        // Making a mount point changes the time of the directory that it is in.
+        // Creating a mount point changes the parent directory's mtime.
         let has_mount = self.mounted.iter().any(|mount| mount.parent() == Some(path));
         let is_untouched =
             has_mount || (now.st_mtime, now.st_mtime_nsec) == (before.st_mtime, before.st_mtime_nsec);
         attributes(now) == attributes(before) && is_untouched
     }
 
-    /// A directory that was removed and made again hides what the image has in it.
-    fn hidden(&mut self, directory: &OwnedFd, path: &Path) -> Result<(), FilesError> {
-        let place = format!("/proc/self/fd/{}/.", directory.as_fd().as_raw_fd());
+    /// Records the deletions hidden by an opaque directory, which is one that was removed and recreated.
+    fn record_opaque_deletions(&mut self, directory: &OwnedFd, path: &Path) -> Result<(), FilesError> {
+        let proc_path = format!("/proc/self/fd/{}/.", directory.as_fd().as_raw_fd());
         let mut value = [0; 1];
         let is_opaque =
-            lgetxattr(place, "trusted.overlay.opaque", &mut value[..]).is_ok_and(|_| value == *b"y");
+            lgetxattr(proc_path, "trusted.overlay.opaque", &mut value[..]).is_ok_and(|_| value == *b"y");
         if !is_opaque {
             return Ok(());
         }
-        let Some(before) = open_again(self.image, path)? else {
+        let Some(before) = open_subdir(self.image, path)? else {
             return Ok(());
         };
-        for name in names(&before).on("list", path)? {
+        for name in list_names(&before).on("list", path)? {
             if statat(directory, &name, AtFlags::SYMLINK_NOFOLLOW).is_err() {
                 let path = path.join(OsStr::from_bytes(name.to_bytes()));
-                self.note(&path, ChangeKind::Deleted);
+                self.record(&path, ChangeKind::Deleted);
             }
         }
         Ok(())

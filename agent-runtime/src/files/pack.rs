@@ -1,7 +1,8 @@
-//! Files of a container as a tar archive, read while its processes may change them.
+//! Packs a container's files into a tar archive while its processes may be changing them.
 //!
-//! One directory is open at a time, each found again from the top without following a link. What goes away meanwhile is
-//! left out, and a file has the size that it had when it was opened. Nothing is kept in memory but names.
+//! Only one directory is open at a time, and each is reopened from the top without following symlinks. Files
+//! that disappear are skipped, and each file is archived with its size at open. Only names are buffered in
+//! memory.
 
 use std::collections::HashMap;
 use std::ffi::{CStr, CString, OsStr};
@@ -19,19 +20,19 @@ use rustix::io::Errno;
 use tar::{Builder, EntryType, Header};
 
 use super::FilesError;
-use super::inside::Located;
+use super::path::ResolvedPath;
 use crate::content::disk::{DiskError, DiskResult};
-use crate::content::tree::names;
+use crate::content::tree::list_names;
 
-/// The longest value of an attribute that the kernel gives out.
-const MAX_VALUE_BYTES: usize = 65536;
+/// The kernel's limit on the size of an xattr value.
+const MAX_XATTR_BYTES: usize = 65536;
 
-/// Bytes of a name that a tar header holds.
+/// Size of the name field in a tar header.
 const NAME_BYTES: usize = 100;
 
-/// The magic numbers of file systems whose files the kernel makes up (linux/magic.h): proc, sysfs, both versions of
-/// control groups, devpts, mqueue, debugfs, tracefs, securityfs and bpf.
-const MADE_BY_KERNEL: [FsWord; 10] = [
+/// Magic numbers of virtual file systems (linux/magic.h): proc, sysfs, cgroup v1 and v2, devpts, mqueue,
+/// debugfs, tracefs, securityfs and bpf.
+const VIRTUAL_FS_MAGICS: [FsWord; 10] = [
     0x9fa0,
     0x6265_6572,
     0x0027_e0eb,
@@ -44,57 +45,57 @@ const MADE_BY_KERNEL: [FsWord; 10] = [
     0xcafe_4a11,
 ];
 
-/// Packs what was found, and everything below it. Its entry has this name, and those below begin with it.
-pub(crate) fn pack(found: &Located, name: &str, to: impl Write) -> Result<(), FilesError> {
-    let mut packer = Packer::new(to, name);
-    if is_made_by_kernel(&found.directory)? {
+/// Packs `source` recursively. Its entry is called `name`, which also prefixes the entries below it.
+pub(crate) fn pack(source: &ResolvedPath, name: &str, writer: impl Write) -> Result<(), FilesError> {
+    let mut packer = Packer::new(writer, name);
+    if is_virtual_fs(&source.directory)? {
         let path = Path::new("/").join(name);
-        return Err(FilesError::Kernel { path });
+        return Err(FilesError::VirtualFs { path });
     }
-    if packer.entry(&found.directory, &found.name, Path::new(""), &found.stat)? {
+    if packer.pack_entry(&source.directory, &source.name, Path::new(""), &source.stat)? {
         let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-        let top = openat(&found.directory, &found.name, flags, Mode::empty());
-        packer.below(&top.on("open", Path::new(name))?)?;
+        let top = openat(&source.directory, &source.name, flags, Mode::empty());
+        packer.pack_tree(&top.on("open", Path::new(name))?)?;
     }
     packer.finish()
 }
 
-/// Packs everything below a directory, without an entry of its own.
-pub(crate) fn pack_below(top: &OwnedFd, to: impl Write) -> Result<(), FilesError> {
-    let mut packer = Packer::new(to, "");
-    packer.below(top)?;
+/// Packs the contents of `top` recursively, without an entry for `top` itself.
+pub(crate) fn pack_contents(top: &OwnedFd, writer: impl Write) -> Result<(), FilesError> {
+    let mut packer = Packer::new(writer, "");
+    packer.pack_tree(top)?;
     packer.finish()
 }
 
-fn is_made_by_kernel(directory: &OwnedFd) -> Result<bool, FilesError> {
-    let found = fstatfs(directory).on("read the file system of", Path::new("/"))?;
-    Ok(MADE_BY_KERNEL.contains(&found.f_type))
+fn is_virtual_fs(directory: &OwnedFd) -> Result<bool, FilesError> {
+    let statfs = fstatfs(directory).on("read the file system of", Path::new("/"))?;
+    Ok(VIRTUAL_FS_MAGICS.contains(&statfs.f_type))
 }
 
 struct Packer<'a, W: Write> {
     builder: Builder<W>,
-    /// What every name begins with.
+    /// Prefix of every entry name.
     prefix: &'a str,
-    /// Where a file with several names was packed first.
+    /// First entry name of each hard-linked file, by device and inode.
     links: HashMap<(u64, u64), Vec<u8>>,
 }
 
 impl<'a, W: Write> Packer<'a, W> {
-    fn new(to: W, prefix: &'a str) -> Self {
+    fn new(writer: W, prefix: &'a str) -> Self {
         Self {
-            builder: Builder::new(to),
+            builder: Builder::new(writer),
             prefix: prefix.trim_end_matches('/'),
             links: HashMap::new(),
         }
     }
 
     fn finish(self) -> Result<(), FilesError> {
-        let finished = self.builder.into_inner().and_then(|mut to| to.flush());
+        let finished = self.builder.into_inner().and_then(|mut writer| writer.flush());
         Ok(finished.on("write the archive of", Path::new(self.prefix))?)
     }
 
-    /// A path as the archive has it.
-    fn named(&self, path: &Path) -> Vec<u8> {
+    /// Returns the entry name for `path`.
+    fn entry_name(&self, path: &Path) -> Vec<u8> {
         let (prefix, path) = (self.prefix.as_bytes(), path.as_os_str().as_bytes());
         match (prefix, path) {
             (b"", b"") => b".".to_vec(),
@@ -104,25 +105,25 @@ impl<'a, W: Write> Packer<'a, W> {
         }
     }
 
-    fn below(&mut self, top: &OwnedFd) -> Result<(), FilesError> {
+    fn pack_tree(&mut self, top: &OwnedFd) -> Result<(), FilesError> {
         let mut pending = vec![PathBuf::new()];
         while let Some(path) = pending.pop() {
-            let Some(directory) = open_again(top, &path)? else {
+            let Some(directory) = open_subdir(top, &path)? else {
                 continue;
             };
-            if is_made_by_kernel(&directory)? {
+            if is_virtual_fs(&directory)? {
                 continue;
             }
-            let mut found = names(&directory).on("list", &path)?;
-            found.sort();
+            let mut entries = list_names(&directory).on("list", &path)?;
+            entries.sort();
             let mut directories = Vec::new();
-            for name in found {
+            for name in entries {
                 let path = path.join(OsStr::from_bytes(name.to_bytes()));
                 let stat = match statat(&directory, &name, AtFlags::SYMLINK_NOFOLLOW) {
                     Err(Errno::NOENT) => continue,
                     stat => stat.on("read", &path)?,
                 };
-                if self.entry(&directory, OsStr::from_bytes(name.to_bytes()), &path, &stat)? {
+                if self.pack_entry(&directory, OsStr::from_bytes(name.to_bytes()), &path, &stat)? {
                     directories.push(path);
                 }
             }
@@ -131,33 +132,33 @@ impl<'a, W: Write> Packer<'a, W> {
         Ok(())
     }
 
-    /// Packs one file of an open directory, and says whether it is a directory itself.
-    fn entry(
+    /// Packs one directory entry and returns whether it is a directory.
+    fn pack_entry(
         &mut self,
         directory: &OwnedFd,
         name: &OsStr,
         path: &Path,
         stat: &Stat,
     ) -> Result<bool, FilesError> {
-        let shown = self.named(path);
+        let entry_name = self.entry_name(path);
         let mut header = header(stat);
         match FileType::from_raw_mode(stat.st_mode) {
             FileType::Directory => {
                 header.set_entry_type(EntryType::Directory);
-                self.attributes(directory, name, path)?;
-                self.append(&mut header, &[&shown, &b"/"[..]].concat(), b"", io::empty())?;
+                self.pack_xattrs(directory, name, path)?;
+                self.append(&mut header, &[&entry_name, &b"/"[..]].concat(), b"", io::empty())?;
                 return Ok(true);
             }
             FileType::Symlink => {
                 let target = match readlinkat(directory, name, Vec::new()) {
-                    // Replaced by something else since it was looked at.
+                    // Removed or replaced since the stat.
                     Err(Errno::NOENT | Errno::INVAL) => return Ok(false),
                     target => target.on("read", path)?,
                 };
                 header.set_entry_type(EntryType::Symlink);
-                self.append(&mut header, &shown, target.as_bytes(), io::empty())?;
+                self.append(&mut header, &entry_name, target.as_bytes(), io::empty())?;
             }
-            FileType::RegularFile => self.file((directory, name), path, stat)?,
+            FileType::RegularFile => self.pack_file((directory, name), path, stat)?,
             kind @ (FileType::Fifo | FileType::CharacterDevice | FileType::BlockDevice) => {
                 header.set_entry_type(match kind {
                     FileType::Fifo => EntryType::Fifo,
@@ -168,31 +169,31 @@ impl<'a, W: Write> Packer<'a, W> {
                     .set_device_major(major(stat.st_rdev))
                     .and_then(|()| header.set_device_minor(minor(stat.st_rdev)));
                 numbers.on("pack", path)?;
-                self.append(&mut header, &shown, b"", io::empty())?;
+                self.append(&mut header, &entry_name, b"", io::empty())?;
             }
-            // Nobody would listen at the copy of a socket.
+            // Skip sockets: a copy would have no listener.
             FileType::Socket | FileType::Unknown => {}
         }
         Ok(false)
     }
 
-    fn file(
+    fn pack_file(
         &mut self,
         (directory, name): (&OwnedFd, &OsStr),
         path: &Path,
-        seen: &Stat,
+        listed_stat: &Stat,
     ) -> Result<(), FilesError> {
-        let shown = self.named(path);
-        if seen.st_nlink > 1 {
-            let inode = (seen.st_dev, seen.st_ino);
+        let entry_name = self.entry_name(path);
+        if listed_stat.st_nlink > 1 {
+            let inode = (listed_stat.st_dev, listed_stat.st_ino);
             if let Some(first) = self.links.get(&inode).cloned() {
-                let mut header = header(seen);
+                let mut header = header(listed_stat);
                 header.set_entry_type(EntryType::Link);
-                return self.append(&mut header, &shown, &first, io::empty());
+                return self.append(&mut header, &entry_name, &first, io::empty());
             }
-            self.links.insert(inode, shown.clone());
+            self.links.insert(inode, entry_name.clone());
         }
-        // A pipe that has taken the file's place is not waited for.
+        // `NONBLOCK` avoids hanging if a FIFO has replaced the file.
         let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
         let file = match openat(directory, name, flags, Mode::empty()) {
             Err(Errno::NOENT | Errno::LOOP | Errno::NXIO) => return Ok(()),
@@ -206,46 +207,46 @@ impl<'a, W: Write> Packer<'a, W> {
         header.set_entry_type(EntryType::Regular);
         let size = u64::try_from(stat.st_size).unwrap_or(0);
         header.set_size(size);
-        self.attributes(directory, name, path)?;
-        // One that has become shorter ends in zeros, as GNU tar has it.
+        self.pack_xattrs(directory, name, path)?;
+        // Pad a file that has shrunk with zeros, as GNU tar does.
         let data = file.chain(io::repeat(0)).take(size);
-        self.append(&mut header, &shown, b"", data)
+        self.append(&mut header, &entry_name, b"", data)
     }
 
-    /// Attributes that belong to the file: capabilities, access lists, and what users wrote.
-    fn attributes(&mut self, directory: &OwnedFd, name: &OsStr, path: &Path) -> Result<(), FilesError> {
-        let place = Path::new("/proc/self/fd")
+    /// Appends the file's capability, ACL and user xattrs as PAX extensions.
+    fn pack_xattrs(&mut self, directory: &OwnedFd, name: &OsStr, path: &Path) -> Result<(), FilesError> {
+        let proc_path = Path::new("/proc/self/fd")
             .join(directory.as_fd().as_raw_fd().to_string())
             .join(name);
-        let mut list = vec![0; MAX_VALUE_BYTES];
-        let length = match llistxattr(&place, &mut list[..]) {
+        let mut list = vec![0; MAX_XATTR_BYTES];
+        let length = match llistxattr(&proc_path, &mut list[..]) {
             Err(Errno::OPNOTSUPP | Errno::NOENT) => return Ok(()),
             length => length.on("read the attributes of", path)?,
         };
-        let mut found = Vec::new();
+        let mut xattrs = Vec::new();
         for name in list[..length].split_inclusive(|byte| *byte == 0) {
             let Ok(name) = CStr::from_bytes_with_nul(name).map(CStr::to_owned) else {
                 continue;
             };
-            if let (true, Ok(text)) = (belongs(&name), name.to_str())
-                && let Some(value) = value(&place, &name).on("read the attributes of", path)?
+            if let (true, Ok(text)) = (is_archived_xattr(&name), name.to_str())
+                && let Some(value) = read_xattr(&proc_path, &name).on("read the attributes of", path)?
             {
-                found.push((format!("SCHILY.xattr.{text}"), value));
+                xattrs.push((format!("SCHILY.xattr.{text}"), value));
             }
         }
-        found.sort();
-        if !found.is_empty() {
-            let found = found
+        xattrs.sort();
+        if !xattrs.is_empty() {
+            let xattrs = xattrs
                 .iter()
                 .map(|(name, value)| (name.as_str(), value.as_slice()));
-            let appended = self.builder.append_pax_extensions(found);
+            let appended = self.builder.append_pax_extensions(xattrs);
             appended.on("pack", path)?;
         }
         Ok(())
     }
 
-    /// Writes an entry by names as they are: `./` in front, which the library would take away, says to Docker's client
-    /// where a name begins.
+    /// Appends an entry with its names verbatim. The `tar` crate would strip a leading `./`, which Docker's
+    /// client needs to find the start of a name.
     fn append(
         &mut self,
         header: &mut Header,
@@ -254,8 +255,8 @@ impl<'a, W: Write> Packer<'a, W> {
         data: impl Read,
     ) -> Result<(), FilesError> {
         let appended = self
-            .long(EntryType::GNULongName, name)
-            .and_then(|()| self.long(EntryType::GNULongLink, link))
+            .append_long_name(EntryType::GNULongName, name)
+            .and_then(|()| self.append_long_name(EntryType::GNULongLink, link))
             .and_then(|()| {
                 let old = header.as_old_mut();
                 for (field, text) in [(&mut old.name, name), (&mut old.linkname, link)] {
@@ -268,8 +269,8 @@ impl<'a, W: Write> Packer<'a, W> {
         Ok(appended.on("pack", Path::new(OsStr::from_bytes(name)))?)
     }
 
-    /// A name that is too long for its header goes before it, as GNU tar has it.
-    fn long(&mut self, kind: EntryType, text: &[u8]) -> io::Result<()> {
+    /// Appends a GNU long-name entry if `text` does not fit in the header.
+    fn append_long_name(&mut self, kind: EntryType, text: &[u8]) -> io::Result<()> {
         if text.len() <= NAME_BYTES {
             return Ok(());
         }
@@ -287,7 +288,7 @@ impl<'a, W: Write> Packer<'a, W> {
     }
 }
 
-fn belongs(name: &CString) -> bool {
+fn is_archived_xattr(name: &CString) -> bool {
     let name = name.to_bytes();
     name.starts_with(b"user.")
         || [
@@ -298,9 +299,9 @@ fn belongs(name: &CString) -> bool {
         .contains(&name)
 }
 
-fn value(place: &Path, name: &CString) -> Result<Option<Vec<u8>>, Errno> {
-    let mut value = vec![0; MAX_VALUE_BYTES];
-    match lgetxattr(place, name, &mut value[..]) {
+fn read_xattr(path: &Path, name: &CString) -> Result<Option<Vec<u8>>, Errno> {
+    let mut value = vec![0; MAX_XATTR_BYTES];
+    match lgetxattr(path, name, &mut value[..]) {
         Ok(length) => {
             value.truncate(length);
             Ok(Some(value))
@@ -310,8 +311,9 @@ fn value(place: &Path, name: &CString) -> Result<Option<Vec<u8>>, Errno> {
     }
 }
 
-/// A directory below the top; none if it has gone, or something else has taken its place.
-pub(crate) fn open_again(top: &OwnedFd, path: &Path) -> Result<Option<OwnedFd>, DiskError> {
+/// Opens a directory below `top` without following symlinks. Returns `None` if it was removed or is no longer
+/// a directory.
+pub(crate) fn open_subdir(top: &OwnedFd, path: &Path) -> Result<Option<OwnedFd>, DiskError> {
     let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     let resolve = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS | ResolveFlags::NO_MAGICLINKS;
     let named = match path.as_os_str().is_empty() {
@@ -339,11 +341,11 @@ fn header(stat: &Stat) -> Header {
 mod tests {
     use super::*;
     use crate::content::tree::open_directory;
-    use crate::files::inside::InsidePath;
+    use crate::files::path::ContainerPath;
     use std::os::unix::fs::symlink;
 
-    /// The names in an archive, with where links lead and how long files are.
-    fn listed(archive: &[u8]) -> Vec<String> {
+    /// Lists an archive's entries with their sizes and link targets.
+    fn list_entries(archive: &[u8]) -> Vec<String> {
         let mut archive = tar::Archive::new(archive);
         let entries = archive.entries().unwrap().map(|entry| {
             let entry = entry.unwrap();
@@ -358,25 +360,25 @@ mod tests {
         entries.collect()
     }
 
-    fn packed(root: &OwnedFd, path: &str, name: Option<&str>) -> Vec<String> {
-        let path = InsidePath::parse(path).unwrap();
+    fn pack_and_list(root: &OwnedFd, path: &str, name: Option<&str>) -> Vec<String> {
+        let path = ContainerPath::parse(path).unwrap();
         let mut archive = Vec::new();
         let name = name.map_or_else(|| path.name(), str::to_owned);
         pack(&path.locate(root).unwrap(), &name, &mut archive).unwrap();
-        listed(&archive)
+        list_entries(&archive)
     }
 
     #[test]
-    fn an_archive_begins_with_the_name_that_was_asked_for() {
+    fn entries_start_with_requested_name() {
         let scratch = tempfile::tempdir().unwrap();
-        let place = |name: &str| scratch.path().join(name);
+        let path = |name: &str| scratch.path().join(name);
         let long = "n".repeat(200);
-        std::fs::create_dir_all(place("etc/sub")).unwrap();
-        std::fs::write(place("etc/file"), "four").unwrap();
-        std::fs::hard_link(place("etc/file"), place("etc/same")).unwrap();
-        std::fs::write(place("etc/sub").join(&long), "x").unwrap();
-        symlink("/etc", place("link")).unwrap();
-        let _socket = std::os::unix::net::UnixListener::bind(place("etc/socket")).unwrap();
+        std::fs::create_dir_all(path("etc/sub")).unwrap();
+        std::fs::write(path("etc/file"), "four").unwrap();
+        std::fs::hard_link(path("etc/file"), path("etc/same")).unwrap();
+        std::fs::write(path("etc/sub").join(&long), "x").unwrap();
+        symlink("/etc", path("link")).unwrap();
+        let _socket = std::os::unix::net::UnixListener::bind(path("etc/socket")).unwrap();
         let root = open_directory(rustix::fs::CWD, scratch.path()).unwrap();
         let below = |top: &str| {
             vec![
@@ -387,25 +389,25 @@ mod tests {
                 format!("{top}/sub/{long} 1"),
             ]
         };
-        assert_eq!(packed(&root, "/etc", None), below("etc"));
-        assert_eq!(packed(&root, "/etc/.", None), below("."));
-        assert_eq!(packed(&root, "/link/", Some("other")), below("other"));
-        assert_eq!(packed(&root, "/link", None), ["link 0/etc"]);
-        assert_eq!(packed(&root, "/etc/file", None), ["file 4"]);
+        assert_eq!(pack_and_list(&root, "/etc", None), below("etc"));
+        assert_eq!(pack_and_list(&root, "/etc/.", None), below("."));
+        assert_eq!(pack_and_list(&root, "/link/", Some("other")), below("other"));
+        assert_eq!(pack_and_list(&root, "/link", None), ["link 0/etc"]);
+        assert_eq!(pack_and_list(&root, "/etc/file", None), ["file 4"]);
         let mut archive = Vec::new();
-        pack_below(&root, &mut archive).unwrap();
+        pack_contents(&root, &mut archive).unwrap();
         let mut expect = below("etc");
         expect.insert(1, "link 0/etc".to_owned());
-        // A directory's own files come before those of the directories in it.
-        assert_eq!(listed(&archive), expect);
+        // A directory's entries come before those of its subdirectories.
+        assert_eq!(list_entries(&archive), expect);
     }
 
     #[test]
-    fn what_the_kernel_makes_up_is_refused_and_left_out() {
+    fn virtual_file_systems_are_rejected_or_skipped() {
         let root = open_directory(rustix::fs::CWD, "/").unwrap();
-        let path = InsidePath::parse("/proc/self/status").unwrap();
-        let refused = pack(&path.locate(&root).unwrap(), "status", io::sink());
-        assert!(matches!(refused, Err(FilesError::Kernel { .. })));
-        assert_eq!(packed(&root, "/proc", None), ["proc/ 0"]);
+        let path = ContainerPath::parse("/proc/self/status").unwrap();
+        let result = pack(&path.locate(&root).unwrap(), "status", io::sink());
+        assert!(matches!(result, Err(FilesError::VirtualFs { .. })));
+        assert_eq!(pack_and_list(&root, "/proc", None), ["proc/ 0"]);
     }
 }

@@ -1,26 +1,26 @@
-//! Dockerfile instructions applied to an image's configuration, as `docker import --change` takes them.
+//! Applies Dockerfile instructions to an image configuration, as `docker import --change` does.
 //!
-//! Pure. Instructions that need a build (`RUN`, `COPY`, `FROM`, …) are refused by name.
+//! Instructions that need a build (`RUN`, `COPY`, `FROM`, …) are rejected.
 
 use std::time::Duration;
 
 use super::config::{ImageConfig, ImageHealthcheck};
 
-/// Why an instruction was not applied.
+/// An invalid instruction.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("change {change:?} is not usable: {problem}")]
 pub struct ChangeError {
-    /// The instruction, cut to 200 characters.
+    /// The instruction, truncated to 200 characters.
     pub change: String,
     pub problem: String,
 }
 
-/// Ports of one `EXPOSE` range; more is a mistake rather than a wish.
+/// Maximum width of an `EXPOSE` range. A wider one is most likely a mistake.
 const MAX_PORT_RANGE: u16 = 1000;
 
 /// Applies one instruction.
 pub(crate) fn apply(config: &mut ImageConfig, change: &str) -> Result<(), ChangeError> {
-    let (word, rest) = change
+    let (keyword, rest) = change
         .trim()
         .split_once(char::is_whitespace)
         .unwrap_or((change.trim(), ""));
@@ -28,7 +28,7 @@ pub(crate) fn apply(config: &mut ImageConfig, change: &str) -> Result<(), Change
     let applied = if rest.is_empty() {
         Err("it has no value".to_owned())
     } else {
-        instruction(config, &word.to_ascii_uppercase(), rest)
+        apply_instruction(config, &keyword.to_ascii_uppercase(), rest)
     };
     applied.map_err(|problem| ChangeError {
         change: change.chars().take(200).collect(),
@@ -36,42 +36,42 @@ pub(crate) fn apply(config: &mut ImageConfig, change: &str) -> Result<(), Change
     })
 }
 
-fn instruction(config: &mut ImageConfig, word: &str, rest: &str) -> Result<(), String> {
-    match word {
-        "CMD" => config.cmd = Some(command(rest)),
-        "ENTRYPOINT" => config.entrypoint = Some(command(rest)),
+fn apply_instruction(config: &mut ImageConfig, keyword: &str, rest: &str) -> Result<(), String> {
+    match keyword {
+        "CMD" => config.cmd = Some(parse_command(rest)),
+        "ENTRYPOINT" => config.entrypoint = Some(parse_command(rest)),
         "ENV" => {
-            for (name, value) in pairs(rest)? {
+            for (name, value) in parse_pairs(rest)? {
                 let prefix = format!("{name}=");
-                config.env.retain(|known| !known.starts_with(&prefix));
+                config.env.retain(|entry| !entry.starts_with(&prefix));
                 config.env.push(format!("{name}={value}"));
             }
         }
-        "LABEL" => config.labels.extend(pairs(rest)?),
+        "LABEL" => config.labels.extend(parse_pairs(rest)?),
         "EXPOSE" => {
-            for word in words(rest)? {
-                config.exposed_ports.extend(ports(&word)?);
+            for keyword in split_words(rest)? {
+                config.exposed_ports.extend(parse_ports(&keyword)?);
             }
         }
-        "VOLUME" => config.volumes.extend(list(rest)?),
-        "USER" => config.user = one(rest)?,
-        "WORKDIR" => config.working_dir = workdir(&config.working_dir, &one(rest)?),
-        "STOPSIGNAL" => config.stop_signal = one(rest)?,
-        "HEALTHCHECK" => config.healthcheck = Some(healthcheck(rest)?),
+        "VOLUME" => config.volumes.extend(parse_list(rest)?),
+        "USER" => config.user = parse_single_word(rest)?,
+        "WORKDIR" => config.working_dir = resolve_workdir(&config.working_dir, &parse_single_word(rest)?),
+        "STOPSIGNAL" => config.stop_signal = parse_single_word(rest)?,
+        "HEALTHCHECK" => config.healthcheck = Some(parse_healthcheck(rest)?),
         "SHELL" => config.shell = Some(json_list(rest).ok_or("expected a JSON list of strings")?),
         "ONBUILD" => config.on_build.get_or_insert_default().push(rest.to_owned()),
         other => {
             return Err(format!(
-                "instruction {other:?} is unknown or needs a build; known are CMD, ENTRYPOINT, ENV, EXPOSE, \
-                 HEALTHCHECK, LABEL, ONBUILD, SHELL, STOPSIGNAL, USER, VOLUME and WORKDIR"
+                "instruction {other:?} is unknown or needs a build; supported are CMD, ENTRYPOINT, \
+                 ENV, EXPOSE, HEALTHCHECK, LABEL, ONBUILD, SHELL, STOPSIGNAL, USER, VOLUME and WORKDIR"
             ));
         }
     }
     Ok(())
 }
 
-/// The JSON form as it is, or the shell form.
-fn command(rest: &str) -> Vec<String> {
+/// Parses a command in exec (JSON) or shell form.
+fn parse_command(rest: &str) -> Vec<String> {
     json_list(rest).unwrap_or_else(|| vec!["/bin/sh".to_owned(), "-c".to_owned(), rest.to_owned()])
 }
 
@@ -81,24 +81,24 @@ fn json_list(rest: &str) -> Option<Vec<String>> {
         .flatten()
 }
 
-fn list(rest: &str) -> Result<Vec<String>, String> {
+fn parse_list(rest: &str) -> Result<Vec<String>, String> {
     match json_list(rest) {
         Some(list) => Ok(list),
-        None => words(rest),
+        None => split_words(rest),
     }
 }
 
-fn one(rest: &str) -> Result<String, String> {
-    let mut words = words(rest)?;
+fn parse_single_word(rest: &str) -> Result<String, String> {
+    let mut words = split_words(rest)?;
     match (words.pop(), words.is_empty()) {
         (Some(word), true) => Ok(word),
         _ => Err("expected one value".to_owned()),
     }
 }
 
-/// `name=value name2="value 2"`, or the older `name value`.
-fn pairs(rest: &str) -> Result<Vec<(String, String)>, String> {
-    let words = words(rest)?;
+/// Parses `name=value name2="value 2"`, or the legacy form `name value`.
+fn parse_pairs(rest: &str) -> Result<Vec<(String, String)>, String> {
+    let words = split_words(rest)?;
     let first = words.first().map(String::as_str).unwrap_or_default();
     if !first.contains('=') {
         let (name, value) = rest
@@ -115,8 +115,8 @@ fn pairs(rest: &str) -> Result<Vec<(String, String)>, String> {
         .collect()
 }
 
-/// Words as a shell splits them, without substitution.
-fn words(text: &str) -> Result<Vec<String>, String> {
+/// Splits words as a shell does, without substitution.
+fn split_words(text: &str) -> Result<Vec<String>, String> {
     let (mut words, mut word, mut quote) = (Vec::new(), None::<String>, None::<char>);
     let mut chars = text.chars();
     while let Some(next) = chars.next() {
@@ -141,8 +141,8 @@ fn words(text: &str) -> Result<Vec<String>, String> {
     Ok(words)
 }
 
-/// `80`, `80/udp` or `8000-8002/tcp` as Docker keeps them.
-fn ports(word: &str) -> Result<Vec<String>, String> {
+/// Expands `80`, `80/udp` or `8000-8002/tcp` to Docker's `port/protocol` entries.
+fn parse_ports(word: &str) -> Result<Vec<String>, String> {
     let bad = || format!("{word:?} is not a port: expected for example 80, 53/udp or 8000-8010/tcp");
     let (numbers, protocol) = word.split_once('/').unwrap_or((word, "tcp"));
     let protocol = protocol.to_ascii_lowercase();
@@ -158,8 +158,8 @@ fn ports(word: &str) -> Result<Vec<String>, String> {
     Ok((first..=last).map(|port| format!("{port}/{protocol}")).collect())
 }
 
-/// A relative directory is taken from the one before it.
-fn workdir(before: &str, next: &str) -> String {
+/// Resolves `next` relative to the previous working directory.
+fn resolve_workdir(before: &str, next: &str) -> String {
     let joined = std::path::Path::new("/").join(before).join(next);
     let mut clean = std::path::PathBuf::from("/");
     for component in joined.components() {
@@ -174,7 +174,7 @@ fn workdir(before: &str, next: &str) -> String {
     clean.display().to_string()
 }
 
-fn healthcheck(rest: &str) -> Result<ImageHealthcheck, String> {
+fn parse_healthcheck(rest: &str) -> Result<ImageHealthcheck, String> {
     let mut check = ImageHealthcheck::default();
     let mut rest = rest;
     while let Some(option) = rest.strip_prefix("--") {
@@ -185,18 +185,18 @@ fn healthcheck(rest: &str) -> Result<ImageHealthcheck, String> {
             .split_once('=')
             .ok_or_else(|| format!("option --{option} has no value"))?;
         match name {
-            "interval" => check.interval = Some(duration(value)?),
-            "timeout" => check.timeout = Some(duration(value)?),
-            "start-period" => check.start_period = Some(duration(value)?),
-            "start-interval" => check.start_interval = Some(duration(value)?),
-            "retries" => check.retries = Some(number(value)?),
+            "interval" => check.interval = Some(parse_duration(value)?),
+            "timeout" => check.timeout = Some(parse_duration(value)?),
+            "start-period" => check.start_period = Some(parse_duration(value)?),
+            "start-interval" => check.start_interval = Some(parse_duration(value)?),
+            "retries" => check.retries = Some(parse_number(value)?),
             other => return Err(format!("option --{other} is unknown")),
         }
         rest = after.trim_start();
     }
-    let (word, test) = rest.split_once(char::is_whitespace).unwrap_or((rest, ""));
+    let (keyword, test) = rest.split_once(char::is_whitespace).unwrap_or((rest, ""));
     let test = test.trim();
-    check.test = match word.to_ascii_uppercase().as_str() {
+    check.test = match keyword.to_ascii_uppercase().as_str() {
         "NONE" if test.is_empty() => vec!["NONE".to_owned()],
         "CMD" if !test.is_empty() => match json_list(test) {
             Some(list) => std::iter::once("CMD".to_owned()).chain(list).collect(),
@@ -207,12 +207,12 @@ fn healthcheck(rest: &str) -> Result<ImageHealthcheck, String> {
     Ok(check)
 }
 
-fn number(text: &str) -> Result<u32, String> {
+fn parse_number(text: &str) -> Result<u32, String> {
     text.parse().map_err(|_bad| format!("{text:?} is not a number"))
 }
 
-/// Go's way to write durations: `1m30s`, `1.5h`, `200ms`.
-fn duration(text: &str) -> Result<Duration, String> {
+/// Parses a Go duration such as `1m30s`, `1.5h` or `200ms`.
+fn parse_duration(text: &str) -> Result<Duration, String> {
     let bad = || format!("{text:?} is not a duration: expected for example 30s or 1m30s");
     let (mut rest, mut sum) = (text, 0.0_f64);
     while !rest.is_empty() {
@@ -235,7 +235,7 @@ fn duration(text: &str) -> Result<Duration, String> {
         rest = &unit[length..];
     }
     let duration = Duration::try_from_secs_f64(sum).map_err(|_bad| bad())?;
-    // Docker refuses what its scheduler cannot keep.
+    // Docker has the same minimum.
     if duration < Duration::from_millis(1) {
         Err(format!("{text:?} is shorter than 1ms"))
     } else {
@@ -256,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn instructions_do_what_they_do_in_a_dockerfile() {
+    fn applies_instructions_like_dockerfile() {
         let config = applied(&[
             r#"CMD ["httpd", "-f"]"#,
             "entrypoint exec /init --all",
@@ -300,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn mistakes_are_named() {
+    fn rejects_invalid_instructions() {
         for bad in [
             "RUN make",
             "CMD",

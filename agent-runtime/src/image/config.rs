@@ -1,7 +1,7 @@
-//! The configuration object of an image: what a container made from it runs by default.
+//! The image configuration: the defaults for containers created from an image.
 //!
-//! Reads what Docker, BuildKit, buildah and others write (fields missing, null or empty), and writes the same keys
-//! for imported images. Only the shape is checked here; what the values mean is the container's builder's matter.
+//! Accepts the output of Docker, BuildKit, buildah and others, in which fields may be missing, null or empty.
+//! Only the structure is validated here; values are interpreted when a container is created.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -32,22 +32,22 @@ pub struct ImageConfig {
     /// `port/protocol`.
     #[serde(with = "empty_objects", skip_serializing_if = "BTreeSet::is_empty")]
     pub exposed_ports: BTreeSet<String>,
-    /// Paths that get a volume of their own.
+    /// Paths that get an anonymous volume.
     #[serde(with = "empty_objects", skip_serializing_if = "BTreeSet::is_empty")]
     pub volumes: BTreeSet<String>,
-    /// Free labels.
+    /// Image labels.
     #[serde(deserialize_with = "nullable", skip_serializing_if = "BTreeMap::is_empty")]
     pub labels: BTreeMap<String, String>,
-    /// Name or number of the signal that asks the program to stop; empty means SIGTERM.
+    /// Name or number of the stop signal. Empty means SIGTERM.
     #[serde(deserialize_with = "nullable", skip_serializing_if = "String::is_empty")]
     pub stop_signal: String,
-    /// The check that says whether the container is healthy.
+    /// The default health check.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub healthcheck: Option<ImageHealthcheck>,
-    /// The shell of `CMD-SHELL` checks and shell forms.
+    /// The shell for `CMD-SHELL` health checks and shell-form commands.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub shell: Option<Vec<String>>,
-    /// Triggers for builds from this image; carried, not used.
+    /// `ONBUILD` triggers for builds from this image.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub on_build: Option<Vec<String>>,
 }
@@ -67,12 +67,12 @@ pub struct ImageHealthcheck {
     pub start_period: Option<Duration>,
     #[serde(with = "nanoseconds", skip_serializing_if = "Option::is_none")]
     pub start_interval: Option<Duration>,
-    /// Failures in a row that make it unhealthy.
+    /// Consecutive failures after which the container is unhealthy.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub retries: Option<u32>,
 }
 
-/// The whole configuration blob, as far as it is used.
+/// The fields of the config blob that Shoal uses.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ConfigBlob {
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -92,7 +92,7 @@ pub(crate) struct ConfigBlob {
     pub(crate) variant: Option<String>,
     #[serde(default, deserialize_with = "nullable")]
     pub(crate) config: ImageConfig,
-    /// The container that the image was made of, and what it was run with: Docker's clients of before API 1.45 look for them.
+    /// The ID and configuration of the committed container. Docker clients before API 1.45 expect them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) container: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -102,11 +102,11 @@ pub(crate) struct ConfigBlob {
     pub(crate) history: Vec<HistoryBlob>,
 }
 
-/// What a container was run with that became an image.
+/// The configuration of a container that was committed to an image.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct ContainerConfig {
-    /// The name of its own image.
+    /// Name of the container's image.
     #[serde(deserialize_with = "nullable")]
     pub image: String,
     #[serde(flatten)]
@@ -134,14 +134,14 @@ pub(crate) struct HistoryBlob {
     pub(crate) empty_layer: bool,
 }
 
-/// Go writes absent values as `null`; here they are the default.
+/// Deserializes `null`, which Go writes for absent values, as the default.
 fn nullable<'de, D: Deserializer<'de>, T: Default + Deserialize<'de>>(
     deserializer: D,
 ) -> Result<T, D::Error> {
     Ok(Option::<T>::deserialize(deserializer)?.unwrap_or_default())
 }
 
-/// A Go set: an object whose values are empty objects.
+/// Serde format of a Go set: an object whose values are empty objects.
 mod empty_objects {
     use super::{BTreeMap, BTreeSet, Deserialize, Deserializer, Serialize, Serializer};
 
@@ -160,11 +160,11 @@ mod empty_objects {
     }
 }
 
-/// A Go duration: nanoseconds, zero and absent meaning the default.
+/// Serde format of a Go duration in nanoseconds. Zero or absent means the default.
 mod nanoseconds {
     use super::{Deserialize, Deserializer, Duration, Serialize, Serializer};
 
-    #[expect(clippy::ref_option, reason = "the signature is serde's")]
+    #[expect(clippy::ref_option, reason = "serde requires this signature")]
     pub(super) fn serialize<S: Serializer>(
         value: &Option<Duration>,
         serializer: S,
@@ -189,7 +189,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reads_what_docker_writes() {
+    fn parses_docker_config() {
         let digest = Digest::of(b"layer");
         let text = format!(
             r#"{{"architecture":"amd64","os":"linux","created":"2024-01-02T03:04:05Z","author":null,

@@ -1,5 +1,5 @@
-//! SIGKILL at every step that changes the store: afterwards an operation has happened whole or not at all, nothing
-//! else is left, and doing it again works.
+//! Crash tests of the image store. After SIGKILL at any step, an operation has either completed or had no
+//! effect, leaves no debris, and can be repeated.
 
 use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
@@ -7,11 +7,11 @@ use std::process::Command;
 
 use super::tests::{load, open, stored, tree};
 use super::{Digest, Images};
-use crate::content::step::{DIE_AT, STEPS};
+use crate::content::crash_point::{DIE_AT, STEPS};
 use crate::fixtures::{TarBuilder, docker_save};
 use crate::volumes::Volumes;
 
-/// Where the child works; without it the child test does nothing.
+/// Environment variable with the child's directory. Without it, the child test does nothing.
 const DIR: &str = "SHOAL_TEST_CRASH_DIR";
 
 fn archive() -> Vec<u8> {
@@ -32,8 +32,8 @@ async fn volumes(dir: &Path) -> Volumes {
         .expect("open the volumes")
 }
 
-/// A life from load to removal; each part is skipped if it has happened already.
-async fn life(dir: &Path) {
+/// Runs the lifecycle from load to removal, skipping the parts that have already happened.
+async fn run_lifecycle(dir: &Path) {
     let images = open(dir).await;
     let volumes = volumes(dir).await;
     let digest = match loaded(&images).await {
@@ -57,7 +57,7 @@ async fn life(dir: &Path) {
     assert_eq!(tree(&filled), ["one", "two"]);
     drop(rootfs);
     images.snapshots().release(&container()).await.expect("release");
-    images.snapshots().swept().await;
+    images.snapshots().wait_for_deletions().await;
     volumes.remove("v", &[]).await.expect("remove the volume");
     images.remove("app:1", false).await.expect("remove the image");
 }
@@ -72,12 +72,12 @@ async fn loaded(images: &Images) -> Option<Digest> {
 #[tokio::test]
 async fn child_that_dies() {
     if let Some(dir) = std::env::var_os(DIR) {
-        life(&PathBuf::from(dir)).await;
+        run_lifecycle(&PathBuf::from(dir)).await;
     }
 }
 
 #[tokio::test]
-async fn a_kill_at_any_step_leaves_whole_things_only() {
+async fn operations_are_atomic_at_every_crash_point() {
     for step in STEPS {
         let scratch = tempfile::tempdir().expect("temporary directory");
         drop(open(scratch.path()).await);
@@ -93,30 +93,33 @@ async fn a_kill_at_any_step_leaves_whole_things_only() {
         assert_eq!(status.signal(), Some(9), "{step} was not reached: {status:?}");
 
         let images = open(scratch.path()).await;
-        let left = stored(scratch.path());
+        let remaining = stored(scratch.path());
         assert!(
-            !left.iter().any(|name| name.starts_with("tmp/")),
-            "{step}: {left:?}"
+            !remaining.iter().any(|name| name.starts_with("tmp/")),
+            "{step}: {remaining:?}"
         );
-        let held = images.snapshots().leases().await.expect("leases");
+        let leases = images.snapshots().leases().await.expect("leases");
         let image = loaded(&images).await;
         if image.is_none() {
-            assert_eq!(left, empty, "{step} left parts of an image");
-            assert!(held.is_empty(), "{step}");
+            assert_eq!(remaining, empty, "{step} left parts of an image");
+            assert!(leases.is_empty(), "{step}");
         } else {
             assert_eq!(images.list().await.expect("list").len(), 1, "{step}");
-            let layers = left.iter().filter(|name| name.starts_with("layers/")).count();
-            assert_eq!(layers, 2 + 4, "{step}: {left:?}");
+            let layers = remaining
+                .iter()
+                .filter(|name| name.starts_with("layers/"))
+                .count();
+            assert_eq!(layers, 2 + 4, "{step}: {remaining:?}");
         }
         drop(images);
-        let kept = volumes(scratch.path()).await.list().await.expect("list");
-        if kept.is_empty() {
+        let volume_list = volumes(scratch.path()).await.list().await.expect("list");
+        if volume_list.is_empty() {
             assert!(
                 tree(&scratch.path().join("volumes")).is_empty(),
                 "{step} left parts of a volume"
             );
         }
-        life(scratch.path()).await;
+        run_lifecycle(scratch.path()).await;
         assert_eq!(stored(scratch.path()), empty, "{step}");
         assert!(tree(&scratch.path().join("volumes")).is_empty(), "{step}");
     }

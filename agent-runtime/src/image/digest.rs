@@ -1,8 +1,7 @@
-//! A sha256 digest as OCI writes it, and the chain id that names a stack of layers.
+//! SHA-256 digests in OCI notation, and layer chain IDs.
 //!
-//! Everything in the image store is addressed by this type. Other algorithms are refused where a digest enters
-//! (references, manifests, archives): every registry and builder in use writes sha256, and a second algorithm
-//! would give one layer two names.
+//! Everything in the image store is addressed by [`Digest`]. Other algorithms are rejected: registries and
+//! builders in use all write SHA-256, and a second algorithm would give one layer two names.
 
 use std::fmt;
 use std::str::FromStr;
@@ -14,55 +13,55 @@ use sha2::{Digest as _, Sha256};
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Digest([u8; 32]);
 
-/// Why a text is not a digest that the store can use.
+/// The error for a malformed or unsupported digest.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{text:?} is not a digest: expected \"sha256:\" and 64 lowercase hexadecimal digits")]
 pub struct DigestError {
-    /// What was found, cut to 100 characters.
+    /// The input, truncated to 100 characters.
     pub text: String,
 }
 
 impl Digest {
-    /// The digest of `bytes`.
+    /// Computes the digest of `bytes`.
     #[must_use]
     pub fn of(bytes: &[u8]) -> Self {
         Self(Sha256::digest(bytes).into())
     }
 
-    /// The digest that a finished hasher holds.
+    /// Finalises `hasher`.
     pub(crate) fn from_hasher(hasher: Sha256) -> Self {
         Self(hasher.finalize().into())
     }
 
-    /// The 64 hexadecimal digits, without the algorithm.
+    /// Returns the 64 hexadecimal digits, without the algorithm.
     #[must_use]
     pub fn hex(&self) -> String {
         hex::encode(self.0)
     }
 
-    /// From the 64 digits alone, as directories and `docker save` name files.
+    /// Parses 64 hexadecimal digits without the algorithm, as used in file names.
     pub(crate) fn from_hex(text: &str) -> Result<Self, DigestError> {
-        let refuse = || DigestError {
+        let invalid = || DigestError {
             text: text.chars().take(100).collect(),
         };
         if text.len() != 64 || text.bytes().any(|b| b.is_ascii_uppercase()) {
-            return Err(refuse());
+            return Err(invalid());
         }
         let mut bytes = [0; 32];
         match hex::decode_to_slice(text, &mut bytes) {
             Ok(()) => Ok(Self(bytes)),
-            Err(_) => Err(refuse()),
+            Err(_) => Err(invalid()),
         }
     }
 }
 
-/// The chain ids of a stack of layers, bottom first (OCI image specification, "Layer ChainID").
+/// Returns the chain IDs of a stack of layers, bottom first (OCI image specification, "Layer ChainID").
 pub(crate) fn chain_ids(diff_ids: &[Digest]) -> Vec<Digest> {
     let mut chain: Vec<Digest> = Vec::with_capacity(diff_ids.len());
     for diff_id in diff_ids {
         let next = match chain.last() {
             None => diff_id.clone(),
-            Some(below) => Digest::of(format!("{below} {diff_id}").as_bytes()),
+            Some(parent) => Digest::of(format!("{parent} {diff_id}").as_bytes()),
         };
         chain.push(next);
     }
@@ -86,7 +85,7 @@ impl FromStr for Digest {
 
     fn from_str(text: &str) -> Result<Self, DigestError> {
         match text.strip_prefix("sha256:") {
-            Some(hex) => Self::from_hex(hex).map_err(|_refused| DigestError {
+            Some(hex) => Self::from_hex(hex).map_err(|_invalid| DigestError {
                 text: text.chars().take(100).collect(),
             }),
             None => Err(DigestError {
@@ -115,7 +114,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn parses_what_it_prints_and_nothing_else() {
+    fn round_trips_and_rejects_malformed() {
         let digest = Digest::of(b"shoal");
         assert_eq!(digest.to_string().parse(), Ok(digest.clone()));
         let hex = digest.hex();

@@ -1,6 +1,4 @@
-//! Looking images up: by name, digest or the beginning of an id; lists and details as Docker shows them.
-//!
-//! Called by `Images`; reads the records in memory and never the disk.
+//! Looks up images by name, digest or ID prefix, and builds Docker-style listings and details.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
@@ -17,22 +15,22 @@ use crate::content::BlobError;
 use crate::content::disk::{DiskError, DiskResult};
 use crate::snapshot::lease;
 
-/// Why an image was not found or not read.
+/// An error from looking up or reading an image.
 #[derive(Debug, thiserror::Error)]
 pub enum LookupError {
-    /// Nothing has this name.
+    /// No image has this name.
     #[error("no image {name:?} on this node; \"image ls\" shows what there is")]
     NotFound { name: String },
-    /// The image has no such part.
-    #[error("image {image} on this node has no blob {blob}; it may be of another platform")]
+    /// The blob does not belong to the image.
+    #[error("image {image} on this node has no blob {blob}; it may belong to another platform")]
     NoBlob { image: Digest, blob: Digest },
-    /// The beginning of an id fits several.
+    /// The ID prefix matches several images.
     #[error("{name:?} is the beginning of {count} image ids; give more digits")]
     Ambiguous { name: String, count: usize },
     /// A blob of the image cannot be read.
     #[error("the image cannot be read")]
     Blob(#[from] BlobError),
-    /// A document of the image is broken.
+    /// A manifest or configuration is invalid.
     #[error("the image cannot be read")]
     Document(#[from] DocumentError),
     /// The metadata cannot be read.
@@ -46,16 +44,16 @@ pub enum LookupError {
     Stopped,
 }
 
-/// What a text of the user's stands for.
+/// How a user-supplied name matched an image.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Found {
-    /// A name, and the image behind it.
+pub(crate) enum ImageMatch {
+    /// Matched by reference. Holds the reference and the manifest digest.
     Name(Reference, Digest),
-    /// An image by its id or digest.
+    /// Matched by ID or digest prefix.
     Id(Digest),
 }
 
-impl Found {
+impl ImageMatch {
     pub(crate) fn image(&self) -> &Digest {
         match self {
             Self::Name(_, image) | Self::Id(image) => image,
@@ -63,57 +61,61 @@ impl Found {
     }
 }
 
-/// The manifest digest that a reference stands for here. A tag beside a digest is not looked at, as in Docker.
+/// Resolves a reference to a local manifest digest. As in Docker, a digest takes precedence over a tag.
 pub(crate) fn resolve(store: &ImageStore, reference: &Reference) -> Result<Option<Digest>, LookupError> {
     if let Some(digest) = reference.digest() {
-        if let Some(image) = store.records.named(&reference.with_digest(digest.clone()))? {
+        if let Some(image) = store
+            .records
+            .lookup_name(&reference.with_digest(digest.clone()))?
+        {
             return Ok(Some(image));
         }
         return Ok(store.image_by_digest(digest)?.map(|image| image.manifest));
     }
-    Ok(store.records.named(reference)?)
+    Ok(store.records.lookup_name(reference)?)
 }
 
-/// What a reference stands for on this node.
+/// The local resolution of a reference.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct KnownImage {
+pub struct LocalImage {
     /// The digest to pin.
     pub digest: Digest,
-    /// Whether it is a tag that was pulled: its registry may have moved it since.
+    /// Whether the reference is a pulled tag, which may have moved at its registry since.
     pub may_have_moved: bool,
 }
 
-/// The digest to pin for a reference that is known here: the one that its registry knows it by, so that other nodes
-/// can pull it and choose their own platform; else the manifest's.
+/// Returns the digest to pin for a local image. Prefers the registry's digest, so that other nodes can pull
+/// it for their own platform, and falls back to the manifest digest.
 pub(crate) fn resolve_shared(
     store: &ImageStore,
     reference: &Reference,
-) -> Result<Option<KnownImage>, LookupError> {
+) -> Result<Option<LocalImage>, LookupError> {
     let Some(image) = resolve(store, reference)? else {
         return Ok(None);
     };
     if let Some(digest) = reference.digest() {
-        return Ok(Some(KnownImage {
+        return Ok(Some(LocalImage {
             digest: digest.clone(),
             may_have_moved: false,
         }));
     }
     let names = store.records.names()?.into_iter();
-    let shared = names.filter(|(name, of)| {
-        *of == image && (name.registry(), name.repository()) == (reference.registry(), reference.repository())
+    let shared = names.filter(|(name, target)| {
+        *target == image
+            && (name.registry(), name.repository()) == (reference.registry(), reference.repository())
     });
-    // Of several, the one that is an index: it serves every platform.
+    // Prefer an index, which serves every platform.
     let mut digests: Vec<Digest> = shared.filter_map(|(name, _)| name.digest().cloned()).collect();
     digests.sort_by_key(|digest| *digest == image);
     let pulled = digests.into_iter().next();
-    Ok(Some(KnownImage {
+    Ok(Some(LocalImage {
         may_have_moved: pulled.is_some(),
         digest: pulled.unwrap_or(image),
     }))
 }
 
-/// Finds what the user named.
-pub(crate) fn find(store: &ImageStore, text: &str) -> Result<Found, LookupError> {
+/// Finds an image by reference or ID prefix.
+pub(crate) fn find(store: &ImageStore, text: &str) -> Result<ImageMatch, LookupError> {
     let not_found = || LookupError::NotFound {
         name: text.chars().take(300).collect(),
     };
@@ -125,7 +127,7 @@ pub(crate) fn find(store: &ImageStore, text: &str) -> Result<Found, LookupError>
             Some(digest) => reference.with_digest(digest.clone()),
             None => reference.clone(),
         };
-        return Ok(Found::Name(name, image));
+        return Ok(ImageMatch::Name(name, image));
     }
     let prefix = text.strip_prefix("sha256:").unwrap_or(text);
     let is_id =
@@ -133,16 +135,16 @@ pub(crate) fn find(store: &ImageStore, text: &str) -> Result<Found, LookupError>
     if !is_id {
         return Err(not_found());
     }
-    let fits = |digest: &Digest| digest.hex().starts_with(prefix);
-    let mut found: Vec<Digest> = Vec::new();
+    let has_prefix = |digest: &Digest| digest.hex().starts_with(prefix);
+    let mut matches: Vec<Digest> = Vec::new();
     for image in store.records.images()? {
-        if fits(&image.config) || fits(&image.manifest) || image.indexes.iter().any(fits) {
-            found.push(image.manifest);
+        if has_prefix(&image.config) || has_prefix(&image.manifest) || image.indexes.iter().any(has_prefix) {
+            matches.push(image.manifest);
         }
     }
-    match found.len() {
+    match matches.len() {
         0 => Err(not_found()),
-        1 => found.pop().map(Found::Id).ok_or_else(not_found),
+        1 => matches.pop().map(ImageMatch::Id).ok_or_else(not_found),
         count => Err(LookupError::Ambiguous {
             name: text.to_owned(),
             count,
@@ -155,11 +157,11 @@ pub(crate) fn config(store: &ImageStore, digest: &Digest) -> Result<ImageConfig,
     let image = image.ok_or_else(|| LookupError::NotFound {
         name: digest.to_string(),
     })?;
-    store.note_use(&image.manifest);
+    store.mark_used(&image.manifest);
     Ok(config_blob(store, &image)?.config)
 }
 
-/// The configuration and the manifest, byte for byte.
+/// Returns the raw configuration and manifest.
 pub(crate) fn documents(store: &ImageStore, digest: &Digest) -> Result<(Vec<u8>, Vec<u8>), LookupError> {
     let image = store.image_by_digest(digest)?;
     let image = image.ok_or_else(|| LookupError::NotFound {
@@ -170,17 +172,17 @@ pub(crate) fn documents(store: &ImageStore, digest: &Digest) -> Result<(Vec<u8>,
     Ok((config, manifest))
 }
 
-/// A blob of an image, opened: it can be read to its end even if the image is removed meanwhile.
+/// Opens a blob of an image. The file stays readable even if the image is removed.
 pub(crate) fn open_blob(store: &ImageStore, image: &Digest, blob: &Digest) -> Result<File, LookupError> {
-    let found = store.image_by_digest(image)?;
-    let found = found.ok_or_else(|| LookupError::NotFound {
+    let record = store.image_by_digest(image)?;
+    let record = record.ok_or_else(|| LookupError::NotFound {
         name: image.to_string(),
     })?;
-    let has_blob = [&found.manifest, &found.config]
+    let has_blob = [&record.manifest, &record.config]
         .into_iter()
-        .chain(&found.indexes)
-        .chain(found.layers.iter().map(|layer| &layer.blob))
-        .any(|known| known == blob);
+        .chain(&record.indexes)
+        .chain(record.layers.iter().map(|layer| &layer.blob))
+        .any(|digest| digest == blob);
     if !has_blob {
         return Err(LookupError::NoBlob {
             image: image.clone(),
@@ -200,7 +202,7 @@ fn config_blob(store: &ImageStore, image: &ImageRecord) -> Result<ConfigBlob, Lo
     )?)
 }
 
-/// The steps by which an image was made.
+/// Returns the history of an image.
 pub(crate) fn history(store: &ImageStore, digest: &Digest) -> Result<Vec<HistoryBlob>, LookupError> {
     let image = store.image_by_digest(digest)?;
     let image = image.ok_or_else(|| LookupError::NotFound {
@@ -209,11 +211,11 @@ pub(crate) fn history(store: &ImageStore, digest: &Digest) -> Result<Vec<History
     Ok(config_blob(store, &image)?.history)
 }
 
-/// Names by image: those with tags, those with digests.
-type Names = BTreeMap<Digest, (Vec<String>, Vec<String>)>;
+/// The (repo tags, repo digests) of each image.
+type NamesByImage = BTreeMap<Digest, (Vec<String>, Vec<String>)>;
 
-fn names(store: &ImageStore) -> Result<Names, LookupError> {
-    let mut by_image: Names = BTreeMap::new();
+fn names(store: &ImageStore) -> Result<NamesByImage, LookupError> {
+    let mut by_image: NamesByImage = BTreeMap::new();
     for (name, image) in store.records.names()? {
         let (tags, digests) = by_image.entry(image).or_default();
         if name.digest().is_some() {
@@ -232,7 +234,7 @@ pub(crate) fn list(store: &Arc<ImageStore>) -> Result<Vec<ImageSummary>, LookupE
         .records
         .steps()?
         .into_iter()
-        .filter(|(key, _)| !key.starts_with(crate::building::FINISHED))
+        .filter(|(key, _)| !key.starts_with(crate::building::FINAL_IMAGE_PREFIX))
         .map(|(_, image)| image)
         .collect();
     let mut summaries = Vec::new();
@@ -312,7 +314,7 @@ pub(crate) fn inspect(store: &Arc<ImageStore>, name: &str) -> Result<ImageDetail
     })
 }
 
-/// Seconds of an RFC 3339 time; images without one, or with nonsense, are from 1970.
+/// Converts an RFC 3339 time to Unix seconds. Returns 0 if it is missing or invalid.
 fn unix_seconds(created: Option<&str>) -> i64 {
     let parsed: Option<jiff::Timestamp> = created.and_then(|text| text.parse().ok());
     parsed.map_or(0, |time| time.as_second())

@@ -1,7 +1,8 @@
-//! Reads image documents as Go's `encoding/json` does, because the tools that write them only test against it.
+//! Parses image documents as Go's `encoding/json` does, because the tools that write them are only tested
+//! against it.
 //!
-//! Keys of structures match in any case, and `null` is the zero value of whatever stands there. Keys of maps, such as
-//! labels, stay as they are. Called for manifests, indexes, configurations and `manifest.json`.
+//! Struct keys match case-insensitively, and `null` is the zero value of any type. Map keys, such as labels,
+//! keep their case.
 
 use serde::Deserializer;
 use serde::de::value::{MapDeserializer, SeqDeserializer};
@@ -24,7 +25,7 @@ impl IntoDeserializer<'_, Error> for GoValue {
     }
 }
 
-/// Renames keys that differ from a field in case only; an exact key wins over others.
+/// Renames keys that differ from a field only in case. An exact match takes precedence.
 fn with_exact_keys(object: Map<String, Value>, fields: &[&str]) -> Map<String, Value> {
     let mut exact = Map::new();
     let mut folded = Vec::new();
@@ -42,7 +43,7 @@ fn with_exact_keys(object: Map<String, Value>, fields: &[&str]) -> Map<String, V
     exact
 }
 
-/// Methods that give the zero value for `null`, and the value itself otherwise.
+/// Defines deserializer methods that map `null` to the zero value.
 macro_rules! zero_for_null {
     ($($method:ident: $visit:ident($zero:expr);)*) => {
         $(fn $method<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {

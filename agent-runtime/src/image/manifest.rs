@@ -1,6 +1,4 @@
-//! Manifests and indexes: reading them with bounds, and making a manifest for archives that have none.
-//!
-//! Called by pull, load and import; never trusts a size or a digest that it has not checked.
+//! Parses manifests and indexes with size limits, and generates manifests for archives that have none.
 
 use std::collections::BTreeMap;
 use std::io::Read;
@@ -13,13 +11,14 @@ use super::digest::Digest;
 use super::{go_json, platform};
 use crate::content::disk::{DiskError, DiskResult};
 
-/// Bytes of one manifest, index or configuration. Registries refuse larger manifests; configurations carry history.
+/// Maximum size of a manifest, index or configuration. Registries limit manifests to less; configurations can
+/// be large because of their history.
 pub(crate) const MAX_DOCUMENT_BYTES: u64 = 8 << 20;
 
-/// Layers of one image: overlayfs refuses more than 500 lower directories.
+/// Maximum number of layers in an image: the overlayfs limit on lower directories.
 pub(crate) const MAX_LAYERS: usize = 500;
 
-/// Entries of an index, many times the number of platforms there are.
+/// Maximum number of index entries, far more than there are platforms.
 const MAX_INDEX_ENTRIES: usize = 1000;
 
 pub(crate) const OCI_MANIFEST: &str = "application/vnd.oci.image.manifest.v1+json";
@@ -30,8 +29,8 @@ const OCI_CONFIG: &str = "application/vnd.oci.image.config.v1+json";
 const DOCKER_CONFIG: &str = "application/vnd.docker.container.image.v1+json";
 const OCI_LAYER: &str = "application/vnd.oci.image.layer.v1.tar";
 
-/// Media types of an image's configuration: the two real ones, none at all, and what old registries and clients made of
-/// them (as Docker accepts them).
+/// Accepted config media types, as in Docker: the two standard ones, the empty one, and wrong ones written by
+/// old registries and clients.
 const CONFIG_TYPES: [&str; 6] = [
     OCI_CONFIG,
     DOCKER_CONFIG,
@@ -41,23 +40,23 @@ const CONFIG_TYPES: [&str; 6] = [
     "",
 ];
 
-/// Why a document about an image is not usable.
+/// An error from parsing a manifest, index or configuration.
 #[derive(Debug, thiserror::Error)]
 pub enum DocumentError {
-    /// Not the JSON that it should be.
-    #[error("{what} is not valid")]
+    /// The JSON is malformed or has the wrong structure.
+    #[error("{document} is not valid")]
     Json {
-        what: String,
+        document: String,
         #[source]
         source: serde_json::Error,
     },
-    /// A manifest of another kind than an image's.
-    #[error("{what} has the media type {media_type:?}, which is not that of an image")]
-    MediaType { what: String, media_type: String },
-    /// The parts contradict each other or a bound.
-    #[error("{what} is not usable: {problem}")]
-    Unusable { what: String, problem: String },
-    /// No variant of the image runs here.
+    /// The manifest describes an artifact that is not an image.
+    #[error("{document} has the media type {media_type:?}, which is not that of an image")]
+    MediaType { document: String, media_type: String },
+    /// The document is inconsistent or exceeds a limit.
+    #[error("{document} is not usable: {problem}")]
+    Invalid { document: String, problem: String },
+    /// The image has no variant for this platform.
     #[error("the image has no variant for {wanted}; it has {found}")]
     NoPlatform { wanted: String, found: String },
 }
@@ -98,23 +97,23 @@ pub(crate) struct Manifest {
 }
 
 impl Manifest {
-    /// The one that it says, else OCI's.
+    /// Returns the declared media type, defaulting to OCI's.
     pub(crate) fn media_type(&self) -> &str {
         match self.media_type.as_str() {
             "" => OCI_MANIFEST,
-            named => named,
+            declared => declared,
         }
     }
 }
 
-/// Several manifests, one a platform.
+/// An image index: one manifest per platform.
 #[derive(Debug, Clone, Deserialize)]
 pub(crate) struct Index {
     #[serde(default)]
     pub(crate) manifests: Vec<Descriptor>,
 }
 
-/// What a document fetched by reference turned out to be.
+/// A manifest or an index.
 #[derive(Debug, Clone)]
 pub(crate) enum Document {
     Manifest(Manifest),
@@ -130,20 +129,20 @@ struct Shape {
     manifests: Option<serde::de::IgnoredAny>,
 }
 
-/// Reads a manifest or index; `what` names it in errors.
-pub(crate) fn parse_document(bytes: &[u8], what: &str) -> Result<Document, DocumentError> {
+/// Parses a manifest or an index. `document` names it in errors.
+pub(crate) fn parse_document(bytes: &[u8], document: &str) -> Result<Document, DocumentError> {
     let json = |source| DocumentError::Json {
-        what: what.to_owned(),
+        document: document.to_owned(),
         source,
     };
     let shape: Shape = go_json::from_slice(bytes).map_err(json)?;
-    let unusable = |problem: String| DocumentError::Unusable {
-        what: what.to_owned(),
+    let invalid = |problem: String| DocumentError::Invalid {
+        document: document.to_owned(),
         problem,
     };
     if shape.schema_version == Some(1) {
-        return Err(unusable(
-            "it is of Docker's schema 1, which is no longer in use; push the image again".into(),
+        return Err(invalid(
+            "it uses Docker's obsolete schema 1; push the image again".into(),
         ));
     }
     let media_type = shape.media_type.unwrap_or_default();
@@ -153,7 +152,7 @@ pub(crate) fn parse_document(bytes: &[u8], what: &str) -> Result<Document, Docum
         "" if shape.config.is_some() != shape.manifests.is_some() => shape.manifests.is_some(),
         _ => {
             return Err(DocumentError::MediaType {
-                what: what.to_owned(),
+                document: document.to_owned(),
                 media_type,
             });
         }
@@ -161,7 +160,7 @@ pub(crate) fn parse_document(bytes: &[u8], what: &str) -> Result<Document, Docum
     if is_index {
         let index: Index = go_json::from_slice(bytes).map_err(json)?;
         if index.manifests.len() > MAX_INDEX_ENTRIES {
-            return Err(unusable(format!("it lists {} manifests", index.manifests.len())));
+            return Err(invalid(format!("it lists {} manifests", index.manifests.len())));
         }
         return Ok(Document::Index(index));
     }
@@ -169,12 +168,12 @@ pub(crate) fn parse_document(bytes: &[u8], what: &str) -> Result<Document, Docum
     let config_type = manifest.config.media_type.as_str();
     if !CONFIG_TYPES.contains(&config_type) {
         return Err(DocumentError::MediaType {
-            what: what.to_owned(),
+            document: document.to_owned(),
             media_type: config_type.to_owned(),
         });
     }
     if manifest.layers.len() > MAX_LAYERS {
-        return Err(unusable(format!(
+        return Err(invalid(format!(
             "it has {} layers, more than {MAX_LAYERS}",
             manifest.layers.len()
         )));
@@ -182,18 +181,18 @@ pub(crate) fn parse_document(bytes: &[u8], what: &str) -> Result<Document, Docum
     Ok(Document::Manifest(manifest))
 }
 
-/// Reads a configuration and checks that it fits the number of layers.
-pub(crate) fn parse_config(bytes: &[u8], what: &str, layers: usize) -> Result<ConfigBlob, DocumentError> {
+/// Parses a configuration and checks that it has `layers` diff IDs.
+pub(crate) fn parse_config(bytes: &[u8], document: &str, layers: usize) -> Result<ConfigBlob, DocumentError> {
     let json = |source| DocumentError::Json {
-        what: what.to_owned(),
+        document: document.to_owned(),
         source,
     };
     let mut config: ConfigBlob = go_json::from_slice(bytes).map_err(json)?;
-    let unusable = |problem: String| DocumentError::Unusable {
-        what: what.to_owned(),
+    let invalid = |problem: String| DocumentError::Invalid {
+        document: document.to_owned(),
         problem,
     };
-    // Tools that build images by hand leave the platform out and mean the machine that runs them.
+    // Some tools omit the platform; assume the host's.
     let host = platform::host();
     if config.os.is_empty() {
         config.os = host.os;
@@ -202,22 +201,22 @@ pub(crate) fn parse_config(bytes: &[u8], what: &str, layers: usize) -> Result<Co
         config.architecture = host.architecture;
     }
     if config.os != "linux" {
-        return Err(unusable(format!(
+        return Err(invalid(format!(
             "it is for the operating system {:?}, not linux",
             config.os
         )));
     }
     if config.rootfs.diff_ids.len() != layers {
-        let named = config.rootfs.diff_ids.len();
-        return Err(unusable(format!(
-            "it names {named} layers where the manifest has {layers}"
+        let count = config.rootfs.diff_ids.len();
+        return Err(invalid(format!(
+            "it names {count} layers where the manifest has {layers}"
         )));
     }
     Ok(config)
 }
 
-/// The manifest of an image that came without one. The same parts always give the same bytes, so that an image
-/// loaded on two nodes has one digest.
+/// Generates a manifest for an image that has none. The output is deterministic, so an image loaded on two
+/// nodes has the same digest.
 pub(crate) fn build_manifest(
     config: (Digest, u64),
     layers: &[(Digest, u64, Compression)],
@@ -249,7 +248,7 @@ pub(crate) enum Compression {
 }
 
 impl Compression {
-    /// From the first bytes of the blob.
+    /// Detects the compression from the magic bytes.
     fn detect(first: &[u8]) -> Self {
         match first {
             [0x1f, 0x8b, ..] => Self::Gzip,
@@ -258,8 +257,8 @@ impl Compression {
         }
     }
 
-    /// From the first bytes of a file.
-    pub(crate) fn of_file(path: &Path) -> Result<Self, DiskError> {
+    /// Detects the compression of a file.
+    pub(crate) fn detect_file(path: &Path) -> Result<Self, DiskError> {
         let mut first = Vec::new();
         let file = std::fs::File::open(path).on("open", path)?;
         file.take(4).read_to_end(&mut first).on("read", path)?;
@@ -280,19 +279,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn made_manifests_are_the_same_bytes_every_time() {
+    fn generated_manifest_is_deterministic() {
         let layers = [
             (Digest::of(b"l1"), 10, Compression::None),
             (Digest::of(b"l2"), 20, Compression::Gzip),
         ];
         let bytes = build_manifest((Digest::of(b"c"), 5), &layers).expect("build");
-        // Pinned: a change here changes the digest of every loaded image.
+        // Changing this value changes the digest of every loaded image.
         assert_eq!(
             Digest::of(&bytes).to_string(),
             "sha256:b3c977c3f0616d93c5aa91aa1ec603016ab653cff4a07bdac090fd4034f703dc"
         );
         let Document::Manifest(manifest) = parse_document(&bytes, "it").expect("parse") else {
-            unreachable!("a manifest is no index");
+            unreachable!("expected a manifest, found an index");
         };
         assert_eq!(
             manifest.layers[1].media_type,
@@ -301,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn refuses_what_is_no_image() {
+    fn rejects_non_image_documents() {
         let digest = Digest::of(b"x");
         let config = format!(
             r#"{{"mediaType":"application/vnd.cncf.helm.config.v1+json","digest":"{digest}","size":1}}"#

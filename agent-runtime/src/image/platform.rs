@@ -1,10 +1,8 @@
-//! Which of an index's manifests runs on this node: operating system, architecture and, for ARM, the variant.
-//!
-//! Pure; called by pull and by `resolve`.
+//! Selects the manifest of an index that matches this node's operating system, architecture and variant.
 
 use super::manifest::{Descriptor, DocumentError, Platform};
 
-/// This node's platform in OCI's words.
+/// Returns this node's platform in OCI terms.
 pub(crate) fn host() -> Platform {
     let (architecture, variant) = match std::env::consts::ARCH {
         "x86_64" => ("amd64", None),
@@ -22,7 +20,7 @@ pub(crate) fn host() -> Platform {
     }
 }
 
-/// The 32-bit platform whose programs the processors of `platform` run as well.
+/// Returns the 32-bit platform that `platform` can also run.
 fn compatible(platform: &Platform) -> Option<Platform> {
     let (architecture, variant) = match platform.architecture.as_str() {
         "amd64" => ("386", None),
@@ -36,27 +34,27 @@ fn compatible(platform: &Platform) -> Option<Platform> {
     })
 }
 
-/// The best manifest for `wanted`: the same variant, else the highest one below it, else one that names none; and one
-/// for its 32-bit sibling where there is no other.
+/// Selects the best manifest for `target`: the same variant, else the highest lower one, else one without a
+/// variant. Falls back to the compatible 32-bit platform.
 pub(crate) fn choose<'a>(
     manifests: &'a [Descriptor],
-    wanted: &Platform,
+    target: &Platform,
 ) -> Result<&'a Descriptor, DocumentError> {
-    choose_exact(manifests, wanted).or_else(|refused| {
-        let sibling = compatible(wanted).and_then(|sibling| choose_exact(manifests, &sibling).ok());
-        sibling.ok_or(refused)
+    choose_exact(manifests, target).or_else(|error| {
+        let sibling = compatible(target).and_then(|sibling| choose_exact(manifests, &sibling).ok());
+        sibling.ok_or(error)
     })
 }
 
-fn choose_exact<'a>(manifests: &'a [Descriptor], wanted: &Platform) -> Result<&'a Descriptor, DocumentError> {
+fn choose_exact<'a>(manifests: &'a [Descriptor], target: &Platform) -> Result<&'a Descriptor, DocumentError> {
     let ranked = manifests.iter().filter_map(|candidate| {
         let rank = match &candidate.platform {
-            Some(platform) => rank(platform, wanted)?,
+            Some(platform) => rank(platform, target)?,
             None => return None,
         };
         Some((rank, candidate))
     });
-    // The first of the best: registries list the preferred one first.
+    // Of equal ranks take the first: registries list the preferred one first.
     let best = ranked.rev().max_by_key(|(rank, _)| *rank);
     let only = match manifests {
         [only] if only.platform.is_none() => Some(only),
@@ -64,11 +62,11 @@ fn choose_exact<'a>(manifests: &'a [Descriptor], wanted: &Platform) -> Result<&'
     };
     best.map(|(_, candidate)| candidate)
         .or(only)
-        .ok_or_else(|| no_platform(manifests, wanted))
+        .ok_or_else(|| no_platform(manifests, target))
 }
 
-fn rank(platform: &Platform, wanted: &Platform) -> Option<u32> {
-    if platform.os != wanted.os || platform.architecture != wanted.architecture {
+fn rank(platform: &Platform, target: &Platform) -> Option<u32> {
+    if platform.os != target.os || platform.architecture != target.architecture {
         return None;
     }
     let number = |platform: &Platform| {
@@ -77,12 +75,12 @@ fn rank(platform: &Platform, wanted: &Platform) -> Option<u32> {
             .as_deref()
             .and_then(|text| text.trim_start_matches('v').parse::<u32>().ok())
     };
-    match (number(platform), number(wanted)) {
-        (Some(has), Some(runs)) if has > runs => None,
+    match (number(platform), number(target)) {
+        (Some(offered), Some(supported)) if offered > supported => None,
         // amd64 variants above the baseline need instructions that this node may lack.
-        (Some(has), None) if has > 1 => None,
-        (Some(has), _) => Some(has + 1),
-        (None, _) => Some(if wanted.variant.is_none() || wanted.architecture == "arm64" {
+        (Some(offered), None) if offered > 1 => None,
+        (Some(offered), _) => Some(offered + 1),
+        (None, _) => Some(if target.variant.is_none() || target.architecture == "arm64" {
             100
         } else {
             0
@@ -90,13 +88,13 @@ fn rank(platform: &Platform, wanted: &Platform) -> Option<u32> {
     }
 }
 
-fn no_platform(manifests: &[Descriptor], wanted: &Platform) -> DocumentError {
+fn no_platform(manifests: &[Descriptor], target: &Platform) -> DocumentError {
     let mut found: Vec<String> = manifests
         .iter()
         .filter_map(|candidate| candidate.platform.as_ref())
         // Attestations are listed under an unknown platform.
         .filter(|platform| platform.os != "unknown")
-        .map(show)
+        .map(display_platform)
         .collect();
     found.truncate(20);
     let found = if found.is_empty() {
@@ -105,12 +103,12 @@ fn no_platform(manifests: &[Descriptor], wanted: &Platform) -> DocumentError {
         found.join(", ")
     };
     DocumentError::NoPlatform {
-        wanted: show(wanted),
+        wanted: display_platform(target),
         found,
     }
 }
 
-pub(crate) fn show(platform: &Platform) -> String {
+pub(crate) fn display_platform(platform: &Platform) -> String {
     let variant = platform
         .variant
         .as_ref()
@@ -145,21 +143,21 @@ mod tests {
         }
     }
 
-    fn check(wanted: &str, offered: &[&str], expect: Option<&str>) {
-        let wanted = entry(wanted).platform.expect("platform");
+    fn check(target: &str, offered: &[&str], expect: Option<&str>) {
+        let target = entry(target).platform.expect("platform");
         let manifests: Vec<Descriptor> = offered.iter().map(|text| entry(text)).collect();
-        let chosen = choose(&manifests, &wanted)
+        let chosen = choose(&manifests, &target)
             .ok()
             .map(|chosen| chosen.digest.clone());
         assert_eq!(
             chosen,
             expect.map(|text| Digest::of(text.as_bytes())),
-            "{wanted:?} of {offered:?}"
+            "{target:?} of {offered:?}"
         );
     }
 
     #[test]
-    fn picks_the_best_that_runs() {
+    fn chooses_best_compatible_platform() {
         check(
             "linux/amd64",
             &["linux/arm64", "linux/amd64", "unknown/unknown"],

@@ -1,6 +1,7 @@
-//! Progress of a load, import or pull, as a stream of events that may be dropped but never waited for.
+//! Progress events of image operations.
 //!
-//! The operation's result is its return value; events are for the eyes of whoever waits.
+//! Sending never blocks, so events may be dropped. They are for display only; the result is the operation's
+//! return value.
 
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -8,77 +9,77 @@ use tokio_stream::wrappers::ReceiverStream;
 use super::digest::Digest;
 use super::reference::Reference;
 
-/// Events that may wait for a slow reader; more are dropped.
-const WAITING_EVENTS: usize = 512;
+/// Capacity of the event channel. Further events are dropped.
+const CHANNEL_CAPACITY: usize = 512;
 
-/// Places that are left to events that say more than how many bytes there are, which the next one says again: an
-/// image of a hundred layers is told of completely, however slow its reader.
-const KEPT_EVENTS: usize = 448;
+/// Slots that byte-count events may not use, since the next one supersedes them. This leaves room for all
+/// other events of a 100-layer image, however slow the reader is.
+const RESERVED_SLOTS: usize = 448;
 
-/// One step of a load, import or pull.
+/// A progress event of a load, import, pull or push.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ImageEvent {
     /// The reference was resolved to this manifest or index.
     Resolved { reference: Reference, digest: Digest },
     /// Bytes of the archive read so far.
     Reading { bytes: u64 },
-    /// The layer is here already.
+    /// The layer is already present.
     LayerExists { digest: Digest },
-    /// The layer will be fetched; told of all of them before the first byte.
+    /// The layer is queued for download. Sent for all layers before any is downloaded.
     LayerWaiting { digest: Digest, total: u64 },
-    /// Compressed bytes of a layer that were fetched so far; they are unpacked as they come.
+    /// Compressed bytes of a layer downloaded so far. They are unpacked as they arrive.
     LayerProgress { digest: Digest, bytes: u64, total: u64 },
-    /// Bytes of a layer that were sent to a registry so far.
+    /// Bytes of a layer uploaded so far.
     LayerPushing { digest: Digest, bytes: u64, total: u64 },
-    /// All of the layer is here, and is being unpacked.
+    /// The layer is complete and is being unpacked.
     LayerUnpacking { digest: Digest },
     /// The layer is verified and unpacked.
     LayerDone { digest: Digest },
-    /// Nothing is fetched yet, for this reason.
+    /// The download has not started, for this reason.
     Waiting { reason: String },
-    /// A fetch failed and is tried again.
+    /// A download failed and is being retried.
     Retrying {
         digest: Option<Digest>,
         attempt: u32,
         reason: String,
     },
-    /// Everything is here and is being written to disk for good.
+    /// All data has arrived and is being synced to disk.
     Committing,
     /// The image is usable under these names.
     Done { image: Digest, names: Vec<Reference> },
 }
 
-/// Where events go; cheap to clone.
+/// A sender of progress events. Cheap to clone.
 #[derive(Debug, Clone, Default)]
 pub struct Progress(Option<mpsc::Sender<ImageEvent>>);
 
 impl Progress {
-    /// Nobody looks.
+    /// Returns a sender that discards all events.
     #[must_use]
     pub fn none() -> Self {
         Self(None)
     }
 
-    /// A progress and the stream of its events, which ends with the last clone of the progress.
+    /// Returns a sender and its event stream, which ends when all clones of the sender are dropped.
     #[must_use]
     pub fn channel() -> (Self, ReceiverStream<ImageEvent>) {
-        let (sender, receiver) = mpsc::channel(WAITING_EVENTS);
+        let (sender, receiver) = mpsc::channel(CHANNEL_CAPACITY);
         (Self(Some(sender)), ReceiverStream::new(receiver))
     }
 
-    /// Sends an event unless the reader lags or is gone.
+    /// Sends an event, or drops it if the receiver lags or has closed.
     pub fn send(&self, event: ImageEvent) {
         if let Some(sender) = &self.0 {
-            let passing = matches!(
+            let is_byte_count = matches!(
                 event,
                 ImageEvent::LayerProgress { .. }
                     | ImageEvent::LayerPushing { .. }
                     | ImageEvent::Reading { .. }
             );
-            if passing && sender.capacity() <= KEPT_EVENTS {
+            if is_byte_count && sender.capacity() <= RESERVED_SLOTS {
                 return;
             }
-            // A full or closed channel loses the event by design.
+            // Dropping the event is intended if the channel is full or closed.
             drop(sender.try_send(event));
         }
     }
@@ -90,7 +91,7 @@ mod tests {
     use tokio_stream::StreamExt;
 
     #[tokio::test]
-    async fn a_slow_reader_misses_bytes_and_no_steps() {
+    async fn slow_reader_misses_only_byte_counts() {
         let (progress, events) = Progress::channel();
         let digest = Digest::of(b"layer");
         for bytes in 0..10_000 {
@@ -113,6 +114,6 @@ mod tests {
             .filter(|event| !matches!(event, ImageEvent::LayerProgress { .. }))
             .count();
         assert_eq!((steps, events.last()), (101, Some(&ImageEvent::Committing)));
-        assert!(events.len() <= WAITING_EVENTS && events.len() > steps);
+        assert!(events.len() <= CHANNEL_CAPACITY && events.len() > steps);
     }
 }

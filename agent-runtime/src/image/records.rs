@@ -1,7 +1,7 @@
-//! What the image store knows, in sled: images and their names.
+//! Metadata of the image store in sled: images, names and build cache entries.
 //!
-//! One tree with a prefix per kind, so that a change of several records is one atomic batch. Every record is
-//! versioned JSON. A change is flushed and synced before it is acted on.
+//! All records share one tree, with a key prefix per kind, so that several can change in one atomic batch.
+//! Records are versioned JSON. A change is synced before it takes effect.
 
 mod database;
 
@@ -14,13 +14,13 @@ use super::digest::Digest;
 use super::reference::Reference;
 use database::{Batch, Database};
 
-/// The version of every record written here. A reader refuses higher ones.
+/// Version of the records that this build writes. Higher versions are rejected on read.
 const VERSION: u32 = 1;
 
-/// Why the metadata could not be read or written.
+/// An error from reading or writing the metadata.
 #[derive(Debug, thiserror::Error)]
 pub enum RecordError {
-    /// Another process holds it.
+    /// Another process has locked the database.
     #[error("the image store in {path} is in use by another process; only one shoald can use a data directory", path = path.display())]
     Locked { path: PathBuf },
     /// The database failed.
@@ -35,26 +35,26 @@ pub enum RecordError {
         "record {key:?} of the image store has version {found}, and this program reads up to {VERSION}; upgrade it"
     )]
     Version { key: String, found: u32 },
-    /// A record is not what was written.
+    /// A record is corrupt.
     #[error("record {key:?} of the image store is damaged")]
     Damaged {
         key: String,
         #[source]
         source: serde_json::Error,
     },
-    /// The disk refused the sync.
+    /// The disk is full or a file operation failed.
     #[error(transparent)]
     Disk(#[from] crate::content::disk::DiskError),
 }
 
-/// An image of this node.
+/// The metadata of a stored image.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ImageRecord {
     pub(crate) manifest: Digest,
     pub(crate) config: Digest,
-    /// Bottom first.
+    /// The layers, bottom first.
     pub(crate) layers: Vec<LayerRecord>,
-    /// Indexes through which it was found; each is a blob and stands for this image here.
+    /// Digests of the indexes that list this image. Each is stored as a blob and resolves to this image.
     pub(crate) indexes: Vec<Digest>,
 }
 
@@ -63,7 +63,7 @@ pub(crate) struct LayerRecord {
     pub(crate) blob: Digest,
     pub(crate) diff_id: Digest,
     pub(crate) chain_id: Digest,
-    /// Bytes of its files.
+    /// Total size of the unpacked files.
     pub(crate) bytes: u64,
 }
 
@@ -78,11 +78,11 @@ struct Versioned<T> {
     record: T,
 }
 
-/// Changes that become visible together.
+/// A batch of changes that is applied atomically.
 #[derive(Debug, Default)]
-pub(crate) struct Changes(Batch);
+pub(crate) struct RecordBatch(Batch);
 
-impl Changes {
+impl RecordBatch {
     pub(crate) fn put_image(&mut self, image: &ImageRecord) -> Result<(), RecordError> {
         self.put(&format!("image/{}", image.manifest), image)
     }
@@ -91,7 +91,7 @@ impl Changes {
         self.0.remove(&format!("image/{manifest}"));
     }
 
-    /// A name with a tag, or with a digest as a registry knows it.
+    /// Points `name`, which has a tag or a repo digest, at `image`.
     pub(crate) fn put_name(&mut self, name: &Reference, image: &Digest) -> Result<(), RecordError> {
         self.put(&format!("name/{name}"), &NameRecord { image: image.clone() })
     }
@@ -100,7 +100,7 @@ impl Changes {
         self.0.remove(&format!("name/{name}"));
     }
 
-    /// The image that a step of a build made, by the step's key.
+    /// Records `image` as the cached result of the build step `key`.
     pub(crate) fn put_step(&mut self, key: &str, image: &Digest) -> Result<(), RecordError> {
         self.put(&format!("step/{key}"), &NameRecord { image: image.clone() })
     }
@@ -123,7 +123,7 @@ impl Changes {
     }
 }
 
-/// The open database; holds its lock.
+/// The open, locked metadata database.
 #[derive(Debug)]
 pub(crate) struct Records {
     db: Database,
@@ -136,18 +136,18 @@ impl Records {
         })
     }
 
-    /// Applies changes in one step and makes them durable.
-    pub(crate) fn apply(&self, changes: Changes) -> Result<(), RecordError> {
+    /// Applies a batch atomically and durably.
+    pub(crate) fn apply(&self, changes: RecordBatch) -> Result<(), RecordError> {
         self.db.apply(changes.0)
     }
 
-    /// The same for changes after which files are removed: they work on a full disk too.
-    pub(crate) fn apply_removal(&self, changes: Changes) -> Result<(), RecordError> {
+    /// Like `apply`, for a batch that precedes file removal. Works on a full disk.
+    pub(crate) fn apply_removal(&self, changes: RecordBatch) -> Result<(), RecordError> {
         self.db.apply_removal(changes.0)
     }
 
-    /// Called after files were removed.
-    pub(crate) fn freed(&self) {
+    /// Restores the ballast file. Call it after removing files.
+    pub(crate) fn restore_ballast(&self) {
         self.db.restore_ballast();
     }
 
@@ -159,29 +159,29 @@ impl Records {
         Ok(self.scan("image/")?.into_iter().map(|(_, image)| image).collect())
     }
 
-    /// The image that a name (with tag or digest) stands for.
-    pub(crate) fn named(&self, name: &Reference) -> Result<Option<Digest>, RecordError> {
+    /// Returns the manifest digest that `name` refers to.
+    pub(crate) fn lookup_name(&self, name: &Reference) -> Result<Option<Digest>, RecordError> {
         Ok(self
             .get::<NameRecord>(&format!("name/{name}"))?
             .map(|record| record.image))
     }
 
-    /// The image that a step of a build made; it may have been removed since.
+    /// Returns the cached image of a build step. The image may have been removed since.
     pub(crate) fn step(&self, key: &str) -> Result<Option<Digest>, RecordError> {
         let found = self.get::<NameRecord>(&format!("step/{key}"))?;
         Ok(found.map(|record| record.image))
     }
 
-    /// Every step's key with its image.
+    /// Returns all build cache keys with their images.
     pub(crate) fn steps(&self) -> Result<Vec<(String, Digest)>, RecordError> {
         let found = self.scan::<NameRecord>("step/")?.into_iter();
         Ok(found.map(|(key, record)| (key, record.image)).collect())
     }
 
-    /// Every name with the image that it stands for.
+    /// Returns all names with their images.
     pub(crate) fn names(&self) -> Result<Vec<(Reference, Digest)>, RecordError> {
         let found = self.scan::<NameRecord>("name/")?.into_iter();
-        // A key that is no reference cannot have been written by this program.
+        // Skip keys that are not references: this program never writes them.
         Ok(found
             .filter_map(|(name, record)| Some((name.parse().ok()?, record.image)))
             .collect())
@@ -229,7 +229,7 @@ fn decode<T: DeserializeOwned>(key: &str, bytes: &[u8]) -> Result<T, RecordError
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::snapshot::tests::Disk;
+    use crate::snapshot::tests::TestDisk;
 
     fn name(number: usize) -> Reference {
         format!("a/{}/{number}:1", "b".repeat(200))
@@ -238,21 +238,21 @@ mod tests {
     }
 
     #[test]
-    fn a_disk_that_was_full_heals_without_a_restart() {
-        let disk = Disk::tmpfs("size=12m");
+    fn recovers_from_full_disk_without_restart() {
+        let disk = TestDisk::tmpfs("size=12m");
         let records = Records::open(&disk.path().join("meta")).expect("open");
         let image = Digest::of(b"x");
-        let mut first = Changes::default();
+        let mut first = RecordBatch::default();
         first.put_name(&name(0), &image).expect("put");
         records.apply(first).expect("apply");
         let filler = disk.fill();
-        let mut refused = Changes::default();
-        refused.put_name(&name(1), &image).expect("put");
-        assert!(matches!(records.apply(refused), Err(RecordError::Disk(_))));
-        // Past the check, into sled: the ballast gives room for a while, then sled itself fails.
+        let mut rejected = RecordBatch::default();
+        rejected.put_name(&name(1), &image).expect("put");
+        assert!(matches!(records.apply(rejected), Err(RecordError::Disk(_))));
+        // Bypass the free space check. The ballast lasts for a while, and then sled itself fails.
         let mut number = 2;
         let error = loop {
-            let mut changes = Changes::default();
+            let mut changes = RecordBatch::default();
             for _ in 0..1000 {
                 changes.put_name(&name(number), &image).expect("put");
                 number += 1;
@@ -260,33 +260,33 @@ mod tests {
             if let Err(error) = records.apply_removal(changes) {
                 break error;
             }
-            assert!(number < 1_000_000, "the disk is never full");
+            assert!(number < 1_000_000, "the disk never filled up");
         };
         assert!(matches!(error, RecordError::Disk(_)), "{error:?}");
         assert_eq!(
-            records.named(&name(0)).expect("reads are served"),
+            records.lookup_name(&name(0)).expect("reads are served"),
             Some(image.clone())
         );
-        filler.give_room_back();
-        let mut after = Changes::default();
+        filler.release();
+        let mut after = RecordBatch::default();
         after.put_name(&name(1), &image).expect("put");
         records.apply(after).expect("healed");
         drop(records);
         let records = Records::open(&disk.path().join("meta")).expect("open again");
-        assert_eq!(records.named(&name(1)).expect("read"), Some(image));
+        assert_eq!(records.lookup_name(&name(1)).expect("read"), Some(image));
     }
 
     #[test]
-    fn records_of_a_newer_version_are_refused_by_name() {
+    fn rejects_records_of_newer_version() {
         let newer = format!(
             r#"{{"version":{},"record":{{"image":"{}"}}}}"#,
             VERSION + 1,
             Digest::of(b"x")
         );
-        let refused = decode::<NameRecord>("name/x", newer.as_bytes()).map(|record| record.image);
+        let rejected = decode::<NameRecord>("name/x", newer.as_bytes()).map(|record| record.image);
         assert!(
-            matches!(refused, Err(RecordError::Version { found: 2, .. })),
-            "{refused:?}"
+            matches!(rejected, Err(RecordError::Version { found: 2, .. })),
+            "{rejected:?}"
         );
         assert!(matches!(
             decode::<NameRecord>("name/x", b"{").map(drop),

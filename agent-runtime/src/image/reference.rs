@@ -1,7 +1,7 @@
-//! Image references as Docker's users write them: `busybox`, `ghcr.io/owner/app:1.2`, `app@sha256:…`.
+//! Docker-style image references: `busybox`, `ghcr.io/owner/app:1.2`, `app@sha256:…`.
 //!
-//! Normalised as Docker does it (`docker.io/library/…:latest`); lists show the short spelling. Digests other than
-//! sha256 are refused.
+//! References are normalised as in Docker (`docker.io/library/…:latest`); listings show the short form. Only
+//! SHA-256 digests are accepted.
 
 mod parse;
 
@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::digest::Digest;
 
-/// A normalised reference: always a registry and a repository, and a tag or a digest or both.
+/// A normalised reference: a registry, a repository, and a tag, a digest or both.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Reference {
     registry: String,
@@ -21,45 +21,45 @@ pub struct Reference {
     digest: Option<Digest>,
 }
 
-/// Why a text is not an image reference.
+/// The error for an invalid image reference.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
     "{text:?} is not an image reference ({reason}): expected [registry[:port]/]name[:tag][@sha256:digest], \
      for example \"nginx:1.27\""
 )]
 pub struct ReferenceError {
-    /// What was found, cut to 300 characters.
+    /// The input, truncated to 300 characters.
     pub text: String,
-    /// What about it is wrong.
+    /// The reason why it is invalid.
     pub reason: String,
 }
 
 impl Reference {
-    /// The registry's host and port, `docker.io` for Docker Hub.
+    /// Returns the registry's `host[:port]`, or `docker.io` for Docker Hub.
     #[must_use]
     pub fn registry(&self) -> &str {
         &self.registry
     }
 
-    /// The repository inside the registry, for example `library/nginx`.
+    /// Returns the repository, for example `library/nginx`.
     #[must_use]
     pub fn repository(&self) -> &str {
         &self.repository
     }
 
-    /// The tag, if one was given or implied.
+    /// Returns the explicit or implied tag.
     #[must_use]
     pub fn tag(&self) -> Option<&str> {
         self.tag.as_deref()
     }
 
-    /// The digest, if one was given.
+    /// Returns the digest, if any.
     #[must_use]
     pub fn digest(&self) -> Option<&Digest> {
         self.digest.as_ref()
     }
 
-    /// The same repository with this digest and no tag.
+    /// Returns the same repository with `digest` and no tag.
     #[must_use]
     pub fn with_digest(&self, digest: Digest) -> Self {
         Self {
@@ -69,21 +69,21 @@ impl Reference {
         }
     }
 
-    /// The same repository of another registry, by its `host[:port]`.
-    pub(crate) fn at(&self, registry: &str) -> Self {
+    /// Returns the same reference at another registry (`host[:port]`).
+    pub(crate) fn with_registry(&self, registry: &str) -> Self {
         Self {
             registry: registry.to_owned(),
             ..self.clone()
         }
     }
 
-    /// As Docker shows it: without `docker.io/` and `library/`.
+    /// Returns Docker's short form, without `docker.io/` and `library/`.
     #[must_use]
     pub fn familiar(&self) -> String {
         format!("{}{}", self.familiar_name(), self.suffix())
     }
 
-    /// The repository as Docker shows it, without tag and digest.
+    /// Returns the short form without tag and digest.
     #[must_use]
     pub fn familiar_name(&self) -> String {
         match (self.registry.as_str(), self.repository.strip_prefix("library/")) {
@@ -108,20 +108,20 @@ impl FromStr for Reference {
     type Err = ReferenceError;
 
     fn from_str(text: &str) -> Result<Self, ReferenceError> {
-        let refuse = |reason: String| ReferenceError {
+        let invalid = |reason: String| ReferenceError {
             text: text.chars().take(300).collect(),
             reason,
         };
-        // Docker refuses 64 hexadecimal digits as a name, because they read as an image id.
+        // As in Docker, 64 hexadecimal digits are rejected because they look like an image ID.
         if text.len() == 64 && text.bytes().all(|b| b.is_ascii_hexdigit()) {
-            return Err(refuse(
+            return Err(invalid(
                 "64 hexadecimal digits are an image id, not a name".to_owned(),
             ));
         }
-        let parts = parse::parse(text).map_err(|reason| refuse(reason.to_owned()))?;
+        let parts = parse::parse(text).map_err(|reason| invalid(reason.to_owned()))?;
         let digest = parts.digest.map(str::parse).transpose();
         let digest: Option<Digest> =
-            digest.map_err(|_refused| refuse("the digest is not sha256".to_owned()))?;
+            digest.map_err(|_invalid| invalid("the digest is not sha256".to_owned()))?;
         Ok(Self {
             registry: parts.registry.to_owned(),
             repository: parts.repository,
@@ -206,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn refuses_what_is_no_reference() {
+    fn rejects_invalid_references() {
         let id = "a".repeat(64);
         let sha512 = format!("a@sha512:{}", "0".repeat(128));
         let long = format!("a/{}", "b".repeat(300));

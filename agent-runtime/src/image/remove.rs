@@ -1,33 +1,33 @@
-//! Removing names and images, as `docker rmi` does.
+//! Removes names and images, as `docker rmi` does.
 //!
-//! A name goes alone while the image has others; with its last tag the image goes, unless a container uses it. The
-//! records change in one step, and what they no longer name is collected after it: a removal that a crash cuts off
-//! is either not begun or finished at the next start.
+//! Removing one of several tags only untags. Removing the last tag deletes the image, unless a container uses
+//! it. The records change atomically and garbage collection follows, so a removal interrupted by a crash
+//! either has no effect or completes at the next start.
 
 use super::digest::Digest;
-use super::find::{self, Found, LookupError};
-use super::records::{Changes, RecordError};
+use super::find::{self, ImageMatch, LookupError};
+use super::records::{RecordBatch, RecordError};
 use super::reference::Reference;
 use super::store::{ImageStore, StoreError};
-use super::types::Removed;
+use super::types::RemovalEvent;
+use crate::content::crash_point::step;
 use crate::content::disk::DiskError;
-use crate::content::step::step;
 use crate::snapshot::lease;
 
-/// Why an image was not removed.
+/// An error from removing an image.
 #[derive(Debug, thiserror::Error)]
 pub enum ImageRemoveError {
-    /// It was not found.
+    /// The image was not found.
     #[error(transparent)]
     Lookup(#[from] LookupError),
-    /// Containers need it.
+    /// Containers use the image.
     #[error(
         "image {name} is in use by {} on this node ({}); remove them first",
-        count(containers.len()),
-        shorten(containers)
+        describe_count(containers.len()),
+        short_ids(containers)
     )]
     InUse { name: String, containers: Vec<String> },
-    /// An id stands for several names.
+    /// The ID has tags in several repositories.
     #[error("image {id} has several names ({}); name one of them, or remove them all with --force", names.join(", "))]
     SeveralNames { id: String, names: Vec<String> },
     /// The metadata could not be written.
@@ -36,15 +36,17 @@ pub enum ImageRemoveError {
     /// The containers' directories cannot be read.
     #[error("cannot tell whether the image is in use")]
     Disk(#[from] DiskError),
-    /// The image is removed, but its files could not all be.
-    #[error("the image is removed, but not all of its files could be; they are at the next start")]
+    /// The image was removed, but deleting its files failed.
+    #[error(
+        "the image was removed, but some of its files could not be deleted; they will be at the next start"
+    )]
     Files(#[source] StoreError),
     /// The daemon is stopping.
     #[error("interrupted because the daemon is stopping")]
     Stopped,
 }
 
-fn count(containers: usize) -> String {
+fn describe_count(containers: usize) -> String {
     if containers == 1 {
         "a container".to_owned()
     } else {
@@ -52,7 +54,7 @@ fn count(containers: usize) -> String {
     }
 }
 
-fn shorten(containers: &[String]) -> String {
+fn short_ids(containers: &[String]) -> String {
     let mut shown: Vec<&str> = containers
         .iter()
         .take(5)
@@ -64,8 +66,12 @@ fn shorten(containers: &[String]) -> String {
     shown.join(", ")
 }
 
-/// Removes what `text` names.
-pub(crate) fn remove(store: &ImageStore, text: &str, force: bool) -> Result<Vec<Removed>, ImageRemoveError> {
+/// Removes the name or image that `text` refers to.
+pub(crate) fn remove(
+    store: &ImageStore,
+    text: &str,
+    force: bool,
+) -> Result<Vec<RemovalEvent>, ImageRemoveError> {
     let guard = store.commit_lock();
     let found = find::find(store, text)?;
     let image = found.image().clone();
@@ -73,26 +79,26 @@ pub(crate) fn remove(store: &ImageStore, text: &str, force: bool) -> Result<Vec<
         .records
         .names()?
         .into_iter()
-        .filter(|(_, of)| *of == image)
+        .filter(|(_, target)| *target == image)
         .map(|(name, _)| name)
         .collect();
     let tags: Vec<&Reference> = names.iter().filter(|name| name.digest().is_none()).collect();
-    let alone = match &found {
-        Found::Name(name, _) => !tags.iter().any(|tag| *tag != name),
-        Found::Id(_) if !force && repositories(&tags) > 1 => {
+    let delete_image = match &found {
+        ImageMatch::Name(name, _) => !tags.iter().any(|tag| *tag != name),
+        ImageMatch::Id(_) if !force && count_repositories(&tags) > 1 => {
             let names = tags.iter().map(|tag| tag.familiar()).collect();
             return Err(ImageRemoveError::SeveralNames {
                 id: text.to_owned(),
                 names,
             });
         }
-        Found::Id(_) => true,
+        ImageMatch::Id(_) => true,
     };
-    let mut changes = Changes::default();
+    let mut changes = RecordBatch::default();
     let mut removed = Vec::new();
-    if let (Found::Name(name, _), false) = (&found, alone) {
+    if let (ImageMatch::Name(name, _), false) = (&found, delete_image) {
         changes.remove_name(name);
-        removed.push(Removed::Untagged(name.familiar()));
+        removed.push(RemovalEvent::Untagged(name.familiar()));
         store.records.apply_removal(changes)?;
         return Ok(removed);
     }
@@ -100,20 +106,20 @@ pub(crate) fn remove(store: &ImageStore, text: &str, force: bool) -> Result<Vec<
     step("remove.1-found");
     for name in &names {
         changes.remove_name(name);
-        removed.push(Removed::Untagged(name.familiar()));
+        removed.push(RemovalEvent::Untagged(name.familiar()));
     }
     changes.remove_image(&image);
     let id = store.records.image(&image)?.map_or(image, |record| record.config);
-    removed.push(Removed::Deleted(id));
+    removed.push(RemovalEvent::Deleted(id));
     store.records.apply_removal(changes)?;
     step("remove.2-recorded");
     drop(guard);
-    store.collect().map_err(ImageRemoveError::Files)?;
-    store.records.freed();
+    store.collect_garbage().map_err(ImageRemoveError::Files)?;
+    store.records.restore_ballast();
     Ok(removed)
 }
 
-fn repositories(tags: &[&Reference]) -> usize {
+fn count_repositories(tags: &[&Reference]) -> usize {
     let mut names: Vec<String> = tags.iter().map(|tag| tag.familiar_name()).collect();
     names.sort();
     names.dedup();
@@ -146,7 +152,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn names_go_one_by_one_and_the_image_with_the_last() {
+    async fn removing_last_tag_deletes_image() {
         let scratch = tempfile::tempdir().expect("temporary directory");
         let images = open(scratch.path()).await;
         let empty = stored(scratch.path());
@@ -162,14 +168,17 @@ mod tests {
         );
         assert_eq!(
             images.remove("other:2", false).await.expect("untag"),
-            [Removed::Untagged("other:2".into())]
+            [RemovalEvent::Untagged("other:2".into())]
         );
         assert!(matches!(
             images.inspect("other:2").await,
             Err(LookupError::NotFound { .. })
         ));
         let removed = images.remove("app:1", false).await.expect("remove");
-        assert_eq!(removed, [Removed::Untagged("app:1".into()), Removed::Deleted(id)]);
+        assert_eq!(
+            removed,
+            [RemovalEvent::Untagged("app:1".into()), RemovalEvent::Deleted(id)]
+        );
         assert_eq!(stored(scratch.path()), empty);
         let again = images.remove("app:1", false).await;
         assert!(matches!(
@@ -179,7 +188,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_image_in_use_stays_and_shared_layers_outlive_it() {
+    async fn keeps_image_in_use_and_shared_layers() {
         let scratch = tempfile::tempdir().expect("temporary directory");
         let images = open(scratch.path()).await;
         let shared = layer("shared");
@@ -197,8 +206,8 @@ mod tests {
                 .await
                 .expect("prepare"),
         );
-        let refused = images.remove("one:1", true).await.expect_err("in use");
-        assert!(refused.to_string().contains(&container[..12]), "{refused}");
+        let error = images.remove("one:1", true).await.expect_err("in use");
+        assert!(error.to_string().contains(&container[..12]), "{error}");
         images.remove("two:1", false).await.expect("remove");
         let rootfs = images
             .snapshots()
@@ -218,7 +227,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_name_that_moves_leaves_the_old_image_without_one() {
+    async fn moving_tag_leaves_dangling_image() {
         let scratch = tempfile::tempdir().expect("temporary directory");
         let images = open(scratch.path()).await;
         let old = load(&images, docker_save(&[layer("old")], &["app:1"]))

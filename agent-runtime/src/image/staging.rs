@@ -1,7 +1,8 @@
-//! What one load, import or pull has gathered, and the commit that makes it visible.
+//! The staging area of one load, import or pull, and the commit that publishes it.
 //!
-//! Until the commit everything lies in the operation's own directory, which goes with the value: an error, a
-//! cancelled pull or a crash leaves no trace. The commit syncs the file system once, renames, and writes the records.
+//! Until the commit, everything is in the operation's own directory, which is removed on drop. An error, a
+//! cancellation or a crash therefore leaves no trace. The commit syncs the file system once, renames the
+//! files into place and writes the records.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -10,18 +11,18 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use super::digest::{Digest, chain_ids};
-use super::records::{Changes, ImageRecord, LayerRecord, RecordError};
+use super::records::{ImageRecord, LayerRecord, RecordBatch, RecordError};
 use super::reference::Reference;
 use super::store::{ImageStore, Pins};
+use crate::content::crash_point::step;
 use crate::content::disk::{DiskError, DiskResult};
-use crate::content::step::step;
 use crate::content::{BlobWriter, StageDir, StagedBlob, sync_directory};
-use crate::unpack::{Layer, TarError, UnpackError, Unpacked, adopt_implied, unpack_layer};
+use crate::unpack::{Layer, TarError, UnpackError, UnpackSummary, inherit_implied_attributes, unpack_layer};
 
-/// Read at once from a blob: headers are far smaller.
+/// Buffer size for reading a blob, to avoid one read per tar header.
 const READ_BYTES: usize = 128 << 10;
 
-/// Why an image could not be unpacked or made visible.
+/// An error from unpacking or committing an image.
 #[derive(Debug, thiserror::Error)]
 pub enum CommitError {
     /// A file operation failed.
@@ -37,7 +38,7 @@ pub enum CommitError {
         #[source]
         source: UnpackError,
     },
-    /// A layer unpacked to something else than the image's configuration says.
+    /// A layer's content does not match the diff ID in the image's configuration.
     #[error(
         "layer {layer} is not what the image says: its contents have digest {found}, expected {expected}"
     )]
@@ -46,20 +47,20 @@ pub enum CommitError {
         expected: Digest,
         found: Digest,
     },
-    /// A part is neither staged nor in the store.
+    /// A blob or layer is neither staged nor in the store.
     #[error("part {digest} of the image is missing")]
     Missing { digest: Digest },
 }
 
-/// An image that is complete in the staging directory or the store.
+/// An image to commit. All its parts are staged or in the store.
 #[derive(Debug, Clone)]
 pub(crate) struct NewImage {
     pub(crate) manifest: Digest,
     pub(crate) config: Digest,
-    /// Blob and diff id, bottom first.
+    /// The (blob digest, diff ID) of each layer, bottom first.
     pub(crate) layers: Vec<(Digest, Digest)>,
     pub(crate) index: Option<Digest>,
-    /// With tags or digests.
+    /// References to point at the image, with tags or digests.
     pub(crate) names: Vec<Reference>,
 }
 
@@ -71,7 +72,7 @@ pub(crate) struct LayerPlan {
     pub(crate) chain_id: Digest,
 }
 
-/// The layers of an image, bottom first.
+/// Computes the chain IDs of (blob digest, diff ID) pairs, bottom first.
 pub(crate) fn plan_layers(layers: &[(Digest, Digest)]) -> Vec<LayerPlan> {
     let diff_ids: Vec<Digest> = layers.iter().map(|(_, diff_id)| diff_id.clone()).collect();
     let plans = layers
@@ -88,28 +89,28 @@ pub(crate) fn plan_layers(layers: &[(Digest, Digest)]) -> Vec<LayerPlan> {
 #[derive(Debug)]
 struct StagedLayer {
     path: PathBuf,
-    unpacked: Unpacked,
+    unpacked: UnpackSummary,
 }
 
-/// One operation's gatherings; shared by the threads that work for it.
+/// The staged blobs and layers of one operation, shared by its threads.
 #[derive(Debug)]
 pub(crate) struct Staging {
     store: Arc<ImageStore>,
     dir: StageDir,
-    gathered: Mutex<Gathered>,
+    files: Mutex<StagedFiles>,
 }
 
 #[derive(Debug)]
-struct Gathered {
+struct StagedFiles {
     blobs: BTreeMap<Digest, StagedBlob>,
-    /// By chain id.
+    /// Keyed by chain ID.
     layers: BTreeMap<Digest, StagedLayer>,
     pins: Pins,
 }
 
 impl Staging {
     pub(crate) fn begin(store: &Arc<ImageStore>) -> Result<Self, DiskError> {
-        let gathered = Gathered {
+        let files = StagedFiles {
             blobs: BTreeMap::new(),
             layers: BTreeMap::new(),
             pins: store.pin([]),
@@ -117,7 +118,7 @@ impl Staging {
         Ok(Self {
             store: Arc::clone(store),
             dir: store.content.stage()?,
-            gathered: Mutex::new(gathered),
+            files: Mutex::new(files),
         })
     }
 
@@ -126,32 +127,32 @@ impl Staging {
     }
 
     pub(crate) fn add_blob(&self, blob: StagedBlob) {
-        let mut gathered = self.gathered();
-        gathered.pins.add([blob.digest.clone()]);
-        gathered.blobs.entry(blob.digest.clone()).or_insert(blob);
+        let mut files = self.files();
+        files.pins.add([blob.digest.clone()]);
+        files.blobs.entry(blob.digest.clone()).or_insert(blob);
     }
 
-    /// The file of a blob, staged or in the store.
+    /// Returns the path of a blob that is staged or in the store, and pins it.
     pub(crate) fn blob_path(&self, digest: &Digest) -> Option<PathBuf> {
-        let mut gathered = self.gathered();
-        if let Some(staged) = gathered.blobs.get(digest) {
+        let mut files = self.files();
+        if let Some(staged) = files.blobs.get(digest) {
             return Some(staged.path.clone());
         }
-        gathered.pins.add([digest.clone()]);
+        files.pins.add([digest.clone()]);
         self.store
             .content
             .has(digest)
             .then(|| self.store.content.path(digest))
     }
 
-    /// Whether the layer is unpacked already, here or in the store; from now on it is kept.
+    /// Returns whether the layer is already unpacked, here or in the store, and pins it.
     pub(crate) fn has_layer(&self, chain_id: &Digest) -> bool {
-        let mut gathered = self.gathered();
-        gathered.pins.add([chain_id.clone()]);
-        gathered.layers.contains_key(chain_id) || self.store.has_layer(chain_id)
+        let mut files = self.files();
+        files.pins.add([chain_id.clone()]);
+        files.layers.contains_key(chain_id) || self.store.has_layer(chain_id)
     }
 
-    /// Unpacks a layer's blob that is staged or in the store.
+    /// Unpacks a layer from a blob that is staged or in the store.
     pub(crate) fn unpack_blob(&self, plan: &LayerPlan) -> Result<(), CommitError> {
         let Some(path) = self.blob_path(&plan.blob) else {
             return Err(CommitError::Missing {
@@ -162,13 +163,13 @@ impl Staging {
         self.unpack_reader(plan, BufReader::with_capacity(READ_BYTES, file))
     }
 
-    /// Unpacks a layer from a stream, and checks what came out.
+    /// Unpacks a layer from a stream and verifies its diff ID.
     pub(crate) fn unpack_reader(
         &self,
         plan: &LayerPlan,
         reader: impl Read + Send,
     ) -> Result<(), CommitError> {
-        let path = self.dir.fresh();
+        let path = self.dir.unique_path();
         std::fs::create_dir(&path).on("create", &path)?;
         let layer = unpack_layer(reader, &path, self.store.limits).map_err(|source| CommitError::Unpack {
             layer: plan.blob.clone(),
@@ -185,10 +186,10 @@ impl Staging {
         Ok(())
     }
 
-    /// Stores a blob and unpacks it as a layer while it is read, to its end. Neither is added yet: the caller
-    /// decides whether they are what it wanted.
-    pub(crate) fn receive(&self, reader: impl Read + Send) -> Result<Received, ReceiveError> {
-        let path = self.dir.fresh();
+    /// Reads a stream to its end, storing it as a blob and unpacking it at the same time. Neither result is
+    /// added to the staging area: the caller must verify them first.
+    pub(crate) fn receive(&self, reader: impl Read + Send) -> Result<ReceivedLayer, ReceiveError> {
+        let path = self.dir.unique_path();
         std::fs::create_dir(&path).on("create", &path)?;
         let mut tee = Tee {
             reader,
@@ -203,46 +204,46 @@ impl Staging {
         if let Some(error) = tee.failed {
             return Err(ReceiveError::Disk(error));
         }
-        Ok(Received {
+        Ok(ReceivedLayer {
             blob: tee.writer.finish(),
             path,
             layer: layer.map_err(ReceiveError::Unpack)?,
         })
     }
 
-    pub(crate) fn add_layer(&self, chain_id: Digest, path: PathBuf, unpacked: Unpacked) {
-        let mut gathered = self.gathered();
-        gathered.pins.add([chain_id.clone()]);
-        gathered
+    pub(crate) fn add_layer(&self, chain_id: Digest, path: PathBuf, unpacked: UnpackSummary) {
+        let mut files = self.files();
+        files.pins.add([chain_id.clone()]);
+        files
             .layers
             .entry(chain_id)
             .or_insert(StagedLayer { path, unpacked });
     }
 
-    /// Makes the images visible, all or none of them.
+    /// Commits the images atomically.
     pub(crate) fn commit(self, images: &[NewImage]) -> Result<Vec<ImageRecord>, CommitError> {
         let store = Arc::clone(&self.store);
         let result = self.try_commit(images);
-        // Lets go of the pins, so that the collection sees what no image refers to.
+        // Release the pins so that garbage collection can remove the leftovers of a failed commit.
         drop(self);
         if result.is_err()
-            && let Err(error) = store.collect()
+            && let Err(error) = store.collect_garbage()
         {
             tracing::warn!(
                 error = &error as &dyn std::error::Error,
-                "parts of an image that could not be stored stay until the next start"
+                "cannot remove the leftovers of a failed commit; they will be removed at the next start"
             );
         }
         result
     }
 
     fn try_commit(&self, images: &[NewImage]) -> Result<Vec<ImageRecord>, CommitError> {
-        let mut gathered = self.gathered();
+        let mut files = self.files();
         let mut records = Vec::new();
         for image in images {
-            records.push(self.check(image, &gathered)?);
+            records.push(self.build_record(image, &files)?);
         }
-        self.adopt(&records, &gathered)?;
+        self.inherit_implied_dirs(&records, &files)?;
         step("commit.1-begun");
         let root = self.store.dir();
         let handle = File::open(root).on("open", root)?;
@@ -251,15 +252,15 @@ impl Staging {
         step("commit.2-synced");
 
         let _guard = self.store.commit_lock();
-        for blob in std::mem::take(&mut gathered.blobs).into_values() {
+        for blob in std::mem::take(&mut files.blobs).into_values() {
             if images.iter().any(|image| image.needs(&blob.digest)) && !self.store.content.has(&blob.digest) {
                 self.store.content.commit(&blob)?;
             }
         }
         step("commit.3-blobs-visible");
-        for (chain_id, layer) in std::mem::take(&mut gathered.layers) {
+        for (chain_id, layer) in std::mem::take(&mut files.layers) {
             let target = self.store.layer_dir(&chain_id);
-            // Another operation may have been quicker.
+            // A concurrent operation may have committed the same layer.
             if !target.exists() {
                 std::fs::rename(&layer.path, &target).on("create", &target)?;
             }
@@ -267,23 +268,23 @@ impl Staging {
         self.store.content.sync_directory()?;
         sync_directory(&self.store.layers_dir())?;
         step("commit.4-layers-visible");
-        self.record(images, &mut records)?;
+        self.write_records(images, &mut records)?;
         step("commit.5-recorded");
         Ok(records)
     }
 
-    /// The record of an image all of whose parts are here.
-    fn check(&self, image: &NewImage, gathered: &Gathered) -> Result<ImageRecord, CommitError> {
+    /// Checks that all parts of `image` are present and returns its record.
+    fn build_record(&self, image: &NewImage, files: &StagedFiles) -> Result<ImageRecord, CommitError> {
         let missing = |digest: &Digest| CommitError::Missing {
             digest: digest.clone(),
         };
-        let small = [Some(&image.manifest), Some(&image.config), image.index.as_ref()];
-        let blobs = small
+        let documents = [Some(&image.manifest), Some(&image.config), image.index.as_ref()];
+        let blobs = documents
             .into_iter()
             .flatten()
             .chain(image.layers.iter().map(|(blob, _)| blob));
         for digest in blobs {
-            if !gathered.blobs.contains_key(digest) && !self.store.content.has(digest) {
+            if !files.blobs.contains_key(digest) && !self.store.content.has(digest) {
                 return Err(missing(digest));
             }
         }
@@ -295,7 +296,7 @@ impl Staging {
             chain_id,
         } in plan_layers(&image.layers)
         {
-            let bytes = match gathered.layers.get(&chain_id) {
+            let bytes = match files.layers.get(&chain_id) {
                 Some(staged) => staged.unpacked.bytes,
                 None if self.store.has_layer(&chain_id) => sizes.get(&chain_id).copied().unwrap_or(0),
                 None => return Err(missing(&chain_id)),
@@ -315,17 +316,17 @@ impl Staging {
         })
     }
 
-    /// Fills in, bottom first, what staged layers leave to those below them.
-    fn adopt(&self, records: &[ImageRecord], gathered: &Gathered) -> Result<(), DiskError> {
-        let path_of = |chain_id: &Digest| match gathered.layers.get(chain_id) {
+    /// Gives the implied directories of staged layers their attributes from the lower layers, bottom first.
+    fn inherit_implied_dirs(&self, records: &[ImageRecord], files: &StagedFiles) -> Result<(), DiskError> {
+        let path_of = |chain_id: &Digest| match files.layers.get(chain_id) {
             Some(staged) => staged.path.clone(),
             None => self.store.layer_dir(chain_id),
         };
         for record in records {
             let mut lowers: Vec<PathBuf> = Vec::new();
             for layer in &record.layers {
-                if let Some(staged) = gathered.layers.get(&layer.chain_id) {
-                    adopt_implied(&staged.path, &staged.unpacked.implied, &lowers)?;
+                if let Some(staged) = files.layers.get(&layer.chain_id) {
+                    inherit_implied_attributes(&staged.path, &staged.unpacked.implied, &lowers)?;
                 }
                 lowers.insert(0, path_of(&layer.chain_id));
             }
@@ -333,12 +334,12 @@ impl Staging {
         Ok(())
     }
 
-    fn record(&self, images: &[NewImage], records: &mut [ImageRecord]) -> Result<(), RecordError> {
-        let mut changes = Changes::default();
+    fn write_records(&self, images: &[NewImage], records: &mut [ImageRecord]) -> Result<(), RecordError> {
+        let mut changes = RecordBatch::default();
         for (image, record) in images.iter().zip(records) {
-            if let Some(known) = self.store.records.image(&record.manifest)? {
+            if let Some(existing) = self.store.records.image(&record.manifest)? {
                 let new = std::mem::take(&mut record.indexes);
-                record.indexes = known.indexes;
+                record.indexes = existing.indexes;
                 let unknown = new.into_iter().find(|index| !record.indexes.contains(index));
                 record.indexes.extend(unknown);
             }
@@ -346,25 +347,25 @@ impl Staging {
             for name in &image.names {
                 changes.put_name(name, &record.manifest)?;
             }
-            self.store.note_use(&record.manifest);
+            self.store.mark_used(&record.manifest);
         }
         self.store.records.apply(changes)
     }
 
-    fn gathered(&self) -> MutexGuard<'_, Gathered> {
-        self.gathered.lock().unwrap_or_else(PoisonError::into_inner)
+    fn files(&self) -> MutexGuard<'_, StagedFiles> {
+        self.files.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// A blob and the layer that was unpacked from it.
+/// A blob and the layer unpacked from it.
 #[derive(Debug)]
-pub(crate) struct Received {
+pub(crate) struct ReceivedLayer {
     pub(crate) blob: StagedBlob,
     pub(crate) path: PathBuf,
     pub(crate) layer: Layer,
 }
 
-/// Why a layer could not be received.
+/// An error from receiving a layer.
 #[derive(Debug)]
 pub(crate) enum ReceiveError {
     Disk(DiskError),
@@ -377,7 +378,7 @@ impl From<DiskError> for ReceiveError {
     }
 }
 
-/// Writes what is read to a blob.
+/// A reader that copies its data to a blob.
 struct Tee<R> {
     reader: R,
     writer: BlobWriter,

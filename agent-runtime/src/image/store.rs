@@ -1,7 +1,8 @@
-//! The image store's parts under one roof, and the collection of what nothing refers to.
+//! The shared state of the image store, and its garbage collection.
 //!
-//! Records are the truth: a blob or layer directory that no image, lease or running operation names is garbage,
-//! whether a removal or a crash left it. Commits and collections exclude each other.
+//! The records are authoritative: a blob or layer directory that no image, lease or running operation refers
+//! to is garbage, whether a removal or a crash left it. Commits and garbage collection are mutually
+//! exclusive.
 
 use std::collections::{BTreeSet, HashMap};
 use std::path::{Path, PathBuf};
@@ -9,27 +10,27 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use super::digest::Digest;
 use super::records::{ImageRecord, RecordError, Records};
-use crate::content::Content;
+use crate::content::BlobStore;
+use crate::content::crash_point::step;
 use crate::content::disk::{DiskError, DiskResult};
 use crate::content::list_digests;
-use crate::content::step::step;
 use crate::snapshot::lease;
 use crate::snapshot::probe::{ProbeError, probe_once};
 use crate::unpack::UnpackLimits;
 
-/// Everything that images and snapshots share.
+/// The state shared by images and snapshots.
 #[derive(Debug)]
 pub(crate) struct ImageStore {
     dir: PathBuf,
-    pub(crate) content: Content,
+    pub(crate) content: BlobStore,
     pub(crate) records: Records,
     pub(crate) limits: UnpackLimits,
-    /// Blobs and chains that running operations rely on, counted.
+    /// Reference counts of the blobs and layers that running operations use.
     pins: Mutex<HashMap<Digest, usize>>,
     commit: Mutex<()>,
 }
 
-/// Why the store could not be opened or swept.
+/// An error from opening the store or collecting garbage.
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
     #[error(transparent)]
@@ -43,12 +44,12 @@ pub enum StoreError {
 }
 
 impl ImageStore {
-    /// Opens or makes the store in `dir`, and removes what a crash left.
+    /// Opens or creates the store in `dir` and removes leftovers of a crash.
     pub(crate) fn open(dir: &Path, limits: UnpackLimits) -> Result<Self, StoreError> {
         std::fs::create_dir_all(dir).on("create", dir)?;
-        // The records' lock also guards the directories: nothing is swept that another process uses.
+        // Open the records first: their lock also prevents cleaning up directories that another process uses.
         let records = Records::open(&dir.join("meta"))?;
-        let content = Content::open(dir)?;
+        let content = BlobStore::open(dir)?;
         probe_once(dir, &content)?;
         let store = Self {
             dir: dir.to_owned(),
@@ -61,7 +62,7 @@ impl ImageStore {
         for sub in [store.layers_dir(), store.containers_dir(), store.empty_dir()] {
             std::fs::create_dir_all(&sub).on("create", &sub)?;
         }
-        store.collect()?;
+        store.collect_garbage()?;
         Ok(store)
     }
 
@@ -77,7 +78,7 @@ impl ImageStore {
         self.dir.join("containers")
     }
 
-    /// The lower directory of an image without layers.
+    /// Returns the lower directory for an image without layers.
     pub(crate) fn empty_dir(&self) -> PathBuf {
         self.dir.join("empty")
     }
@@ -90,7 +91,7 @@ impl ImageStore {
         self.layer_dir(chain_id).is_dir()
     }
 
-    /// The image that a manifest's or index's digest stands for on this node.
+    /// Returns the image with this manifest or index digest.
     pub(crate) fn image_by_digest(&self, digest: &Digest) -> Result<Option<ImageRecord>, RecordError> {
         if let Some(image) = self.records.image(digest)? {
             return Ok(Some(image));
@@ -102,42 +103,42 @@ impl ImageStore {
             .find(|image| image.indexes.contains(digest)))
     }
 
-    /// Bytes of the files in each layer of a known image, by chain id.
+    /// Returns the unpacked size of each stored layer, by chain ID.
     pub(crate) fn layer_sizes(&self) -> Result<HashMap<Digest, u64>, RecordError> {
         let layers = self.records.images()?.into_iter().flat_map(|image| image.layers);
         Ok(layers.map(|layer| (layer.chain_id, layer.bytes)).collect())
     }
 
-    /// Keeps `digests` from being collected until the guard goes.
+    /// Protects `digests` from garbage collection until the guard is dropped.
     pub(crate) fn pin(self: &Arc<Self>, digests: impl IntoIterator<Item = Digest>) -> Pins {
-        let mut held = Pins {
+        let mut guard = Pins {
             store: Arc::clone(self),
             digests: Vec::new(),
         };
-        held.add(digests);
-        held
+        guard.add(digests);
+        guard
     }
 
-    /// Excludes other commits and collections.
+    /// Takes the lock that serialises commits and garbage collection.
     pub(crate) fn commit_lock(&self) -> MutexGuard<'_, ()> {
         lock(&self.commit)
     }
 
-    /// Removes every blob and layer that nothing refers to.
-    pub(crate) fn collect(&self) -> Result<(), StoreError> {
+    /// Removes all unreferenced blobs and layers.
+    pub(crate) fn collect_garbage(&self) -> Result<(), StoreError> {
         let guard = self.commit_lock();
-        let doomed = self.unreferenced()?;
-        let hidden = !doomed.is_empty();
+        let garbage = self.unreferenced()?;
+        let has_garbage = !garbage.is_empty();
         let stage = self.content.stage()?;
-        // Out of sight first, in one step each: a crash in the middle leaves no half layer under a good name.
-        for path in doomed {
-            let target = stage.fresh();
+        // Rename before deleting, so that a crash cannot leave a partial layer under a valid name.
+        for path in garbage {
+            let target = stage.unique_path();
             match std::fs::rename(&path, &target) {
                 Err(source) if source.kind() == std::io::ErrorKind::NotFound => {}
                 result => result.on("remove", &path)?,
             }
         }
-        if hidden {
+        if has_garbage {
             step("remove.3-hidden");
         }
         drop(guard);
@@ -162,26 +163,26 @@ impl ImageStore {
         let pins = lock(&self.pins);
         let keep =
             |digest: &Digest, set: &BTreeSet<Digest>| set.contains(digest) || pins.contains_key(digest);
-        let mut doomed = Vec::new();
-        for found in self.content.list()? {
-            match found {
+        let mut garbage = Vec::new();
+        for entry in self.content.list()? {
+            match entry {
                 Ok(digest) if keep(&digest, &blobs) => {}
-                Ok(digest) => doomed.push(self.content.path(&digest)),
-                Err(path) => doomed.push(path),
+                Ok(digest) => garbage.push(self.content.path(&digest)),
+                Err(path) => garbage.push(path),
             }
         }
-        for found in list_digests(&self.layers_dir())? {
-            match found {
+        for entry in list_digests(&self.layers_dir())? {
+            match entry {
                 Ok(digest) if keep(&digest, &layers) => {}
-                Ok(digest) => doomed.push(self.layer_dir(&digest)),
-                Err(path) => doomed.push(path),
+                Ok(digest) => garbage.push(self.layer_dir(&digest)),
+                Err(path) => garbage.push(path),
             }
         }
-        Ok(doomed)
+        Ok(garbage)
     }
 }
 
-/// Digests that are kept from collection.
+/// A guard that protects digests from garbage collection.
 #[derive(Debug)]
 pub(crate) struct Pins {
     store: Arc<ImageStore>,
@@ -212,7 +213,7 @@ impl Drop for Pins {
     }
 }
 
-/// The maps behind these locks stay whole whatever panics while one is held.
+/// Locks `mutex`, ignoring poisoning: the protected data stays consistent even after a panic.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

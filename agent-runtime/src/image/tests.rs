@@ -1,4 +1,4 @@
-//! The store end to end: load, list, configuration, containers' directories.
+//! End-to-end tests of the image store: loading, listing, configuration and container snapshots.
 
 use std::path::Path;
 
@@ -34,14 +34,14 @@ fn layers() -> [Vec<u8>; 2] {
     [bottom, top]
 }
 
-/// Names of everything under a directory, sorted.
+/// Returns the sorted relative paths of everything under `dir`.
 pub(crate) fn tree(dir: &Path) -> Vec<String> {
-    let mut found = Vec::new();
+    let mut paths = Vec::new();
     let mut todo = vec![dir.to_owned()];
-    while let Some(here) = todo.pop() {
-        for entry in std::fs::read_dir(&here).expect("list") {
+    while let Some(current) = todo.pop() {
+        for entry in std::fs::read_dir(&current).expect("list") {
             let entry = entry.expect("entry");
-            found.push(
+            paths.push(
                 entry
                     .path()
                     .strip_prefix(dir)
@@ -54,11 +54,11 @@ pub(crate) fn tree(dir: &Path) -> Vec<String> {
             }
         }
     }
-    found.sort();
-    found
+    paths.sort();
+    paths
 }
 
-/// What the store holds besides its database.
+/// Lists the store's files, excluding its database.
 pub(crate) fn stored(dir: &Path) -> Vec<String> {
     tree(&dir.join("runtime"))
         .into_iter()
@@ -67,7 +67,7 @@ pub(crate) fn stored(dir: &Path) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn every_form_of_an_image_loads_to_the_same_layers() {
+async fn all_archive_formats_load_same_layers() {
     let image = oci_image(&layers(), gzip);
     for archive in [
         docker_save(&layers(), &["app:1"]),
@@ -101,7 +101,7 @@ async fn every_form_of_an_image_loads_to_the_same_layers() {
 }
 
 #[tokio::test]
-async fn the_same_archive_has_the_same_digest_on_every_node() {
+async fn same_archive_yields_same_digest() {
     let mut digests = Vec::new();
     for _ in 0..2 {
         let scratch = tempfile::tempdir().expect("temporary directory");
@@ -118,7 +118,7 @@ async fn the_same_archive_has_the_same_digest_on_every_node() {
 }
 
 #[tokio::test]
-async fn a_container_gets_layers_topmost_first_and_an_upper_of_its_own() {
+async fn snapshot_has_layers_topmost_first_and_own_upper() {
     use std::os::unix::fs::{FileTypeExt, MetadataExt};
     let scratch = tempfile::tempdir().expect("temporary directory");
     let images = open(scratch.path()).await;
@@ -134,11 +134,11 @@ async fn a_container_gets_layers_topmost_first_and_an_upper_of_its_own() {
     assert_eq!(std::fs::read(bottom.join("bin/tool")).expect("read"), b"first");
     let whiteout = std::fs::symlink_metadata(top.join("etc/conf")).expect("whiteout");
     assert!(whiteout.file_type().is_char_device() && whiteout.rdev() == 0);
-    // The upper layer implies bin/, and takes its mode from the layer below.
+    // The top layer only implies `bin/`, so it inherits the mode from the layer below.
     assert_eq!(top.join("bin").metadata().expect("bin").mode() & 0o7777, 0o750);
     assert_eq!(rootfs.upper.metadata().expect("upper").mode() & 0o7777, 0o755);
 
-    // One user per upper; the same container again once the lock is free.
+    // The upper directory is locked exclusively, and can be prepared again after the lock is released.
     let second = snapshots.prepare(&loaded[0].digest, &id).await;
     assert!(matches!(second, Err(SnapshotError::InUse { .. })), "{second:?}");
     assert!(matches!(
@@ -156,7 +156,7 @@ async fn a_container_gets_layers_topmost_first_and_an_upper_of_its_own() {
     snapshots.release(&id).await.expect("release");
     snapshots.release(&id).await.expect("release again");
     assert!(snapshots.leases().await.expect("leases").is_empty());
-    snapshots.swept().await;
+    snapshots.wait_for_deletions().await;
     assert!(
         !stored(scratch.path())
             .iter()
@@ -165,16 +165,16 @@ async fn a_container_gets_layers_topmost_first_and_an_upper_of_its_own() {
 }
 
 #[tokio::test]
-async fn bad_ids_and_unknown_images_are_refused() {
+async fn rejects_invalid_ids_and_unknown_images() {
     let scratch = tempfile::tempdir().expect("temporary directory");
     let images = open(scratch.path()).await;
     let snapshots = images.snapshots();
     for id in ["", "../x", &"A".repeat(64), &"a".repeat(63)] {
-        let refused = snapshots.prepare(&Digest::of(b"x"), id).await;
-        assert!(matches!(refused, Err(SnapshotError::ContainerId { .. })), "{id}");
+        let result = snapshots.prepare(&Digest::of(b"x"), id).await;
+        assert!(matches!(result, Err(SnapshotError::ContainerId { .. })), "{id}");
     }
-    let refused = snapshots.prepare(&Digest::of(b"x"), &"a".repeat(64)).await;
-    assert!(matches!(refused, Err(SnapshotError::NoImage { .. })));
+    let result = snapshots.prepare(&Digest::of(b"x"), &"a".repeat(64)).await;
+    assert!(matches!(result, Err(SnapshotError::NoImage { .. })));
     assert!(matches!(
         images.inspect("nothing").await,
         Err(LookupError::NotFound { .. })
@@ -182,7 +182,7 @@ async fn bad_ids_and_unknown_images_are_refused() {
 }
 
 #[tokio::test]
-async fn what_a_crash_left_is_swept_at_open() {
+async fn open_removes_crash_leftovers() {
     let scratch = tempfile::tempdir().expect("temporary directory");
     let images = open(scratch.path()).await;
     load(&images, docker_save(&layers(), &["app:1"]))
@@ -202,16 +202,16 @@ async fn what_a_crash_left_is_swept_at_open() {
 }
 
 #[tokio::test]
-async fn a_second_process_is_refused() {
+async fn second_open_fails_with_locked() {
     let scratch = tempfile::tempdir().expect("temporary directory");
     let _images = open(scratch.path()).await;
     let config = ImagesConfig {
         dir: scratch.path().join("runtime"),
         registries: Default::default(),
     };
-    let refused = Images::open(config).await;
+    let result = Images::open(config).await;
     assert!(
-        matches!(refused, Err(StoreError::Records(RecordError::Locked { .. }))),
-        "{refused:?}"
+        matches!(result, Err(StoreError::Records(RecordError::Locked { .. }))),
+        "{result:?}"
     );
 }

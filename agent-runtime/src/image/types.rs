@@ -1,6 +1,4 @@
-//! What callers of `Images` pass in and get back.
-//!
-//! Values only; how they are shown is the caller's business.
+//! Argument and result types of `Images`.
 
 use std::path::PathBuf;
 
@@ -11,83 +9,83 @@ use super::digest::Digest;
 use super::reference::Reference;
 use crate::registry::RegistrySettings;
 
-/// Where the images live and where they come from.
+/// Configuration of the image store.
 #[derive(Debug, Clone)]
 pub struct ImagesConfig {
     /// `<state>/runtime`: metadata, blobs and snapshots, all on one file system.
     pub dir: PathBuf,
-    /// How registries are reached.
+    /// Settings for reaching registries.
     pub registries: RegistrySettings,
 }
 
-/// What `import` makes of a root file system.
+/// Options for `import`.
 #[derive(Debug, Clone, Default)]
 pub struct ImportSpec {
-    /// The name of the new image; without one it has only its id.
+    /// Name of the new image, if any.
     pub reference: Option<Reference>,
-    /// Dockerfile instructions, as `docker import --change` takes them.
+    /// Dockerfile instructions, as for `docker import --change`.
     pub changes: Vec<String>,
-    /// Kept in the image's history.
+    /// Comment for the image's history.
     pub message: Option<String>,
 }
 
-/// What a reference stands for.
+/// The result of resolving a reference.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Resolved {
+pub struct ResolvedImage {
     /// Digest of a manifest, or of an index from which each node picks its platform.
     pub digest: Digest,
-    /// Whether the image is on this node; otherwise its registry answered.
+    /// Whether the image is on this node. Otherwise the digest came from its registry.
     pub local: bool,
 }
 
-/// What the images of a node take.
+/// Totals of a node's images.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct StoredImages {
-    /// How many there are.
+    /// Number of images.
     pub images: usize,
-    /// Bytes of the files of all their layers, shared ones once.
+    /// Unpacked size of all layers, counting shared layers once.
     pub bytes: u64,
 }
 
-/// One line of `image ls`. Keys as in Docker's API.
+/// One row of `image ls`. The keys match Docker's API.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct ImageSummary {
     /// Digest of the configuration: Docker's image id.
     pub id: Digest,
-    /// Digest of the manifest: what tasks are pinned to.
+    /// Digest of the manifest, to which tasks are pinned.
     pub digest: Digest,
     /// Familiar names, for example `busybox:latest`; empty for a dangling image.
     pub repo_tags: Vec<String>,
-    /// `name@digest`, of the manifest or index as its registry knows it.
+    /// `name@digest` for each manifest or index digest known to a registry.
     pub repo_digests: Vec<String>,
-    /// Unix seconds, 0 where the image does not say.
+    /// Creation time in Unix seconds, or 0 if unknown.
     pub created: i64,
     /// Bytes of all layers, unpacked.
     pub size: u64,
-    /// Containers of this node that use it.
+    /// Number of containers on this node that use the image.
     pub containers: usize,
     /// The image's labels.
     pub labels: std::collections::BTreeMap<String, String>,
-    /// When it was loaded, pulled, named, or used by a container for the last time.
+    /// When the image was last loaded, pulled, tagged or used by a container.
     #[serde(skip)]
     pub last_use: std::time::SystemTime,
-    /// Whether it is only there so that a build need not repeat a step: lists for people leave it out.
+    /// Whether this is an intermediate image of the build cache. User-facing listings omit these.
     #[serde(skip)]
     pub is_step: bool,
 }
 
-/// `image inspect`. Keys as in Docker's API.
+/// The result of `image inspect`. The keys match Docker's API.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct ImageDetails {
     pub id: Digest,
-    /// Digest of the manifest: what tasks are pinned to.
+    /// Digest of the manifest, to which tasks are pinned.
     pub digest: Digest,
     pub repo_tags: Vec<String>,
     pub repo_digests: Vec<String>,
     pub comment: String,
-    /// As the image says it (RFC 3339), or empty.
+    /// Creation time as stored in the image (RFC 3339), or empty.
     pub created: String,
     pub author: String,
     pub config: ImageConfig,
@@ -97,7 +95,7 @@ pub struct ImageDetails {
     pub os: String,
     /// Bytes of all layers, unpacked.
     pub size: u64,
-    /// The same of each layer, bottom first.
+    /// Unpacked size of each layer, bottom first.
     #[serde(skip)]
     pub layer_sizes: Vec<u64>,
     pub graph_driver: ImageGraphDriver,
@@ -105,7 +103,7 @@ pub struct ImageDetails {
     pub root_fs: ImageRootfs,
 }
 
-/// How the layers are kept.
+/// The storage driver and the layers' locations.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct ImageGraphDriver {
@@ -114,7 +112,7 @@ pub struct ImageGraphDriver {
     pub lower_dirs: Vec<PathBuf>,
 }
 
-/// The layers by the digests of their unpacked archives, bottom first.
+/// The diff IDs of the layers, bottom first.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct ImageRootfs {
@@ -123,11 +121,11 @@ pub struct ImageRootfs {
     pub layers: Vec<Digest>,
 }
 
-/// One effect of a removal, in the order in which they happened.
+/// One effect of a removal.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub enum Removed {
-    /// A name is gone.
+pub enum RemovalEvent {
+    /// A name was removed.
     Untagged(String),
-    /// The image is gone, with what only it used.
+    /// The image was deleted, with its unshared layers.
     Deleted(Digest),
 }

@@ -1,7 +1,7 @@
-//! What images take up on disk, and when they were last used.
+//! Disk usage and last-use times of images.
 //!
-//! The time of the last use is the modification time of the image's manifest in the store: it costs no write of its own
-//! when a container starts, comes and goes with the image, and outlives the daemon.
+//! The last use is stored as the modification time of the image's manifest blob. It therefore needs no
+//! database write when a container starts, is removed with the image, and survives daemon restarts.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
@@ -16,60 +16,61 @@ use super::store::ImageStore;
 use super::types::ImageSummary;
 use super::{Images, blocking};
 
-/// What every image of this node takes up.
+/// The disk usage of all images on this node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ImagesUsage {
     pub images: Vec<ImageUsage>,
-    /// Bytes on disk, parts that images share counted once.
+    /// Bytes on disk, counting shared data once.
     pub bytes: u64,
-    /// The part of it that would be free without the images that nothing uses.
+    /// Bytes that removing the unused images would free.
     pub reclaimable: u64,
 }
 
-/// What one image takes up.
+/// The disk usage of one image.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ImageUsage {
     pub summary: ImageSummary,
-    /// Bytes of its layers, packed and unpacked, and of its documents.
+    /// Bytes of its blobs, unpacked layers and documents.
     pub bytes: u64,
-    /// Bytes of them that other images have too.
+    /// The part of `bytes` that other images share.
     pub shared: u64,
-    /// Whether a container was made from it or one will be.
+    /// Whether an existing or pending container uses the image.
     pub in_use: bool,
 }
 
 impl Images {
-    /// What the images take up. `wanted` are the manifests of images that containers will be made from.
+    /// Returns the disk usage. `required` holds the manifest digests of images that pending containers need.
     ///
     /// # Errors
-    /// When the metadata cannot be read.
-    pub async fn usage(&self, wanted: BTreeSet<Digest>) -> Result<ImagesUsage, LookupError> {
+    /// Fails if the metadata cannot be read.
+    pub async fn usage(&self, required: BTreeSet<Digest>) -> Result<ImagesUsage, LookupError> {
         let store = Arc::clone(&self.store);
-        blocking(move || usage(&store, &wanted))
+        blocking(move || usage(&store, &required))
             .await
             .unwrap_or(Err(LookupError::Stopped))
     }
 }
 
 impl ImageStore {
-    /// Without this the image counts as unused for longer than it was, which costs a pull at worst.
-    pub(crate) fn note_use(&self, manifest: &Digest) {
+    /// Updates the image's last-use time. A failure only makes the image look older, which at worst costs
+    /// another pull.
+    pub(crate) fn mark_used(&self, manifest: &Digest) {
         let path = self.content.path(manifest);
-        let noted = File::open(&path).and_then(|file| file.set_modified(SystemTime::now()));
-        if let Err(error) = noted {
-            tracing::debug!(path = %path.display(), error = &error as &dyn std::error::Error, "the use of an image is not noted");
+        let result = File::open(&path).and_then(|file| file.set_modified(SystemTime::now()));
+        if let Err(error) = result {
+            tracing::debug!(path = %path.display(), error = &error as &dyn std::error::Error, "cannot update the last-use time of an image");
         }
     }
 
-    /// When the image was loaded, pulled, named, or used by a container for the last time.
+    /// Returns when the image was last loaded, pulled, tagged or used by a container.
     pub(crate) fn last_use(&self, manifest: &Digest) -> SystemTime {
         let metadata = self.content.path(manifest).metadata();
         let modified = metadata.and_then(|metadata| metadata.modified());
         modified.unwrap_or(SystemTime::UNIX_EPOCH)
     }
 
-    /// The files and directories of these images, each once, with their bytes.
-    pub(super) fn parts<'a>(
+    /// Returns the size of each distinct file and layer directory of `images`.
+    pub(super) fn path_sizes<'a>(
         &self,
         images: impl IntoIterator<Item = &'a ImageRecord>,
     ) -> BTreeMap<PathBuf, u64> {
@@ -78,7 +79,7 @@ impl ImageStore {
             let documents = [&image.manifest, &image.config].into_iter().chain(&image.indexes);
             for digest in documents.chain(image.layers.iter().map(|layer| &layer.blob)) {
                 parts.entry(self.content.path(digest)).or_insert_with_key(|path| {
-                    // One that has gone takes up nothing.
+                    // A missing file counts as empty.
                     path.metadata().map_or(0, |metadata| metadata.len())
                 });
             }
@@ -90,26 +91,26 @@ impl ImageStore {
     }
 }
 
-fn usage(store: &Arc<ImageStore>, wanted: &BTreeSet<Digest>) -> Result<ImagesUsage, LookupError> {
+fn usage(store: &Arc<ImageStore>, required: &BTreeSet<Digest>) -> Result<ImagesUsage, LookupError> {
     let records = store.records.images()?;
     let mut uses: BTreeMap<PathBuf, usize> = BTreeMap::new();
     for record in &records {
-        for path in store.parts([record]).into_keys() {
+        for path in store.path_sizes([record]).into_keys() {
             *uses.entry(path).or_default() += 1;
         }
     }
     let mut images = Vec::new();
     let mut needed = Vec::new();
     for summary in find::list(store)? {
-        // One that came since the records were read is shown the next time.
+        // Skip an image that was added after the records were read.
         let Some(record) = records.iter().find(|record| record.manifest == summary.digest) else {
             continue;
         };
-        let in_use = summary.containers > 0 || wanted.contains(&summary.digest);
+        let in_use = summary.containers > 0 || required.contains(&summary.digest);
         if in_use {
             needed.push(record);
         }
-        let parts = store.parts([record]);
+        let parts = store.path_sizes([record]);
         let shared = parts
             .iter()
             .filter(|(path, _)| uses.get(*path).is_some_and(|uses| *uses > 1));
@@ -120,8 +121,8 @@ fn usage(store: &Arc<ImageStore>, wanted: &BTreeSet<Digest>) -> Result<ImagesUsa
             summary,
         });
     }
-    let bytes: u64 = store.parts(&records).values().sum();
-    let needed: u64 = store.parts(needed).values().sum();
+    let bytes: u64 = store.path_sizes(&records).values().sum();
+    let needed: u64 = store.path_sizes(needed).values().sum();
     Ok(ImagesUsage {
         images,
         bytes,

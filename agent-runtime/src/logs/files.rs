@@ -1,5 +1,5 @@
-//! The files of one log: generation 0 is written, higher ones are older.
-//! Used by the reader only. Nothing is kept open here but what is handed out.
+//! Lists and opens the files of one log for the reader. Generation 0 is being written; higher generations are
+//! older.
 
 use std::fs::{self, File};
 use std::os::unix::fs::MetadataExt;
@@ -7,18 +7,18 @@ use std::path::{Path, PathBuf};
 
 use super::LogError;
 
-/// Far more than anybody keeps; a directory with more entries is not a log's.
+/// Bound on directory entries, far above any realistic `max_files`.
 const MAX_ENTRIES: usize = 4096;
 
-/// A file by what it is, not by what it is called: its name changes when it is rotated.
+/// Identifies a file by device and inode, because rotation changes its name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Identity {
+pub(super) struct FileId {
     device: u64,
     inode: u64,
 }
 
-impl Identity {
-    fn of(metadata: &fs::Metadata) -> Self {
+impl FileId {
+    fn from_metadata(metadata: &fs::Metadata) -> Self {
         Self {
             device: metadata.dev(),
             inode: metadata.ino(),
@@ -26,22 +26,22 @@ impl Identity {
     }
 }
 
-/// A file held open: it can be read to its end whatever becomes of its name.
+/// An open log file, which stays readable after it is renamed or deleted.
 #[derive(Debug)]
-pub(super) struct Open {
+pub(super) struct OpenLogFile {
     pub(super) file: File,
-    pub(super) identity: Identity,
+    pub(super) identity: FileId,
     pub(super) path: PathBuf,
 }
 
-/// The log of one container.
+/// The log files of one container.
 #[derive(Debug, Clone)]
-pub(super) struct Files {
+pub(super) struct LogFiles {
     directory: PathBuf,
     id: String,
 }
 
-impl Files {
+impl LogFiles {
     pub(super) fn new(directory: &Path, id: &str) -> Self {
         Self {
             directory: directory.to_owned(),
@@ -49,15 +49,15 @@ impl Files {
         }
     }
 
-    /// The generations that exist, oldest (highest) first, with what they are.
-    pub(super) fn generations(&self) -> Result<Vec<(u32, Identity)>, LogError> {
+    /// Returns the existing generations with their file IDs, oldest (highest) first.
+    pub(super) fn generations(&self) -> Result<Vec<(u32, FileId)>, LogError> {
         let failed = |source| LogError::Read {
             path: self.directory.clone(),
             source,
         };
         let current = shoal_run_dir::log::file(Path::new(""), &self.id, 0);
         let current = current.to_string_lossy();
-        let mut found = Vec::new();
+        let mut generations = Vec::new();
         for entry in fs::read_dir(&self.directory).map_err(failed)?.take(MAX_ENTRIES) {
             let entry = entry.map_err(failed)?;
             let name = entry.file_name();
@@ -67,17 +67,18 @@ impl Files {
                 Some(suffix) => suffix.strip_prefix('.').and_then(|number| number.parse().ok()),
                 None => None,
             };
-            // A file that was renamed or removed since the directory was read shows in the next reading.
+            // Skip a file that was renamed or removed since the listing. The next listing reflects the
+            // change.
             if let (Some(generation), Ok(metadata)) = (generation, entry.metadata()) {
-                found.push((generation, Identity::of(&metadata)));
+                generations.push((generation, FileId::from_metadata(&metadata)));
             }
         }
-        found.sort_by_key(|(generation, _)| std::cmp::Reverse(*generation));
-        Ok(found)
+        generations.sort_by_key(|(generation, _)| std::cmp::Reverse(*generation));
+        Ok(generations)
     }
 
-    /// Opens a generation; nothing if there is none.
-    pub(super) fn open(&self, generation: u32) -> Result<Option<Open>, LogError> {
+    /// Opens a generation. Returns `None` if it does not exist.
+    pub(super) fn open(&self, generation: u32) -> Result<Option<OpenLogFile>, LogError> {
         let path = shoal_run_dir::log::file(&self.directory, &self.id, generation);
         let failed = |source| LogError::Read {
             path: path.clone(),
@@ -87,7 +88,7 @@ impl Files {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
             other => other.map_err(failed)?,
         };
-        let identity = Identity::of(&file.metadata().map_err(failed)?);
-        Ok(Some(Open { file, identity, path }))
+        let identity = FileId::from_metadata(&file.metadata().map_err(failed)?);
+        Ok(Some(OpenLogFile { file, identity, path }))
     }
 }

@@ -1,6 +1,6 @@
-//! Which lines of a log are wanted, and the last of them.
+//! Filters log lines and keeps the last N matches.
 //!
-//! Lines are judged whole: what was written in parts is put together first. Bounded, whatever is in the log.
+//! Partial records are reassembled so that the filter sees whole lines. Memory use is bounded for any input.
 
 use std::collections::VecDeque;
 use std::time::SystemTime;
@@ -9,24 +9,24 @@ use regex::bytes::Regex;
 
 use super::{LogRecord, LogStream};
 
-/// A longer line is judged in pieces of this size.
-const LONGEST_LINE: usize = 1 << 20;
-/// The last lines that match are found by reading all, and so many bytes of them are kept meanwhile.
-const TAIL_BYTES: usize = 16 << 20;
+/// A longer line is matched in pieces of this size.
+const MAX_LINE_BYTES: usize = 1 << 20;
+/// Maximum bytes of matching lines buffered while scanning the whole log for its tail.
+const MAX_TAIL_BYTES: usize = 16 << 20;
 
-/// Lets everything through by default.
+/// Selects log lines. The default selects all.
 #[derive(Debug, Clone, Default)]
 pub struct LogFilter {
-    /// Found somewhere in the line.
+    /// A pattern that must match somewhere in the line.
     pub pattern: Option<Regex>,
-    /// Only what was written until then; a stream ends with it.
+    /// Ends the stream at the first record written after this time.
     pub until: Option<SystemTime>,
-    /// Only what was written to this one.
+    /// Selects only this output stream.
     pub stream: Option<LogStream>,
 }
 
 impl LogFilter {
-    /// Whether every line is wanted.
+    /// Returns whether the filter selects every line.
     pub(super) fn is_empty(&self) -> bool {
         self.pattern.is_none() && self.until.is_none() && self.stream.is_none()
     }
@@ -34,30 +34,31 @@ impl LogFilter {
 
 type Line = Vec<LogRecord>;
 
-/// Takes records in, gives those of wanted lines out.
+/// Applies a [`LogFilter`] and a tail limit to a sequence of records.
 #[derive(Debug, Default)]
-pub(super) struct Sieve {
+pub(super) struct LineFilter {
     filter: LogFilter,
-    /// Lines that may be the last ones; none once the present end was reached, or if all are wanted.
+    /// The most recent matching lines. `None` if there is no tail limit or the end of the log has been
+    /// reached.
     tail: Option<Tail>,
-    /// Parts of lines that have not ended, of standard output and of standard error.
-    open: [Line; 2],
-    /// The time until which lines are wanted has passed.
-    is_over: bool,
+    /// Records of the unterminated line on stdout and on stderr.
+    partial: [Line; 2],
+    /// Whether a record later than `until` has been seen.
+    is_done: bool,
 }
 
 #[derive(Debug)]
 struct Tail {
-    most: u64,
+    max_lines: u64,
     lines: VecDeque<Line>,
     bytes: usize,
 }
 
-impl Sieve {
-    /// `tail` counts lines that pass.
+impl LineFilter {
+    /// Creates a filter. `tail` counts only matching lines.
     pub(super) fn new(filter: LogFilter, tail: Option<u64>) -> Self {
-        let tail = tail.map(|most| Tail {
-            most,
+        let tail = tail.map(|max_lines| Tail {
+            max_lines,
             lines: VecDeque::new(),
             bytes: 0,
         });
@@ -68,41 +69,41 @@ impl Sieve {
         }
     }
 
-    pub(super) fn is_over(&self) -> bool {
-        self.is_over
+    pub(super) fn is_done(&self) -> bool {
+        self.is_done
     }
 
     pub(super) fn push(&mut self, record: LogRecord, out: &mut impl Extend<LogRecord>) {
         if self.filter.until.is_some_and(|until| record.time > until) {
-            self.is_over = true;
+            self.is_done = true;
         }
-        if self.is_over || self.filter.stream.is_some_and(|stream| record.stream != stream) {
+        if self.is_done || self.filter.stream.is_some_and(|stream| record.stream != stream) {
             return;
         }
         if self.filter.pattern.is_none() && self.tail.is_none() {
             return out.extend([record]);
         }
-        let open = &mut self.open[usize::from(record.stream == LogStream::Stderr)];
-        let ends = !record.is_partial();
-        open.push(record);
-        if ends || length(open) >= LONGEST_LINE {
-            let line = std::mem::take(open);
-            self.line(line, out);
+        let partial = &mut self.partial[usize::from(record.stream == LogStream::Stderr)];
+        let ends_line = !record.is_partial();
+        partial.push(record);
+        if ends_line || length(partial) >= MAX_LINE_BYTES {
+            let line = std::mem::take(partial);
+            self.push_line(line, out);
         }
     }
 
-    /// Everything that is there was read: gives the last lines out. Those that follow pass as they come.
+    /// Flushes the tail once the current end of the log is reached. Later lines pass straight through.
     pub(super) fn reached_end(&mut self, out: &mut impl Extend<LogRecord>) {
         if self.tail.is_some() {
             self.finish(out);
         }
     }
 
-    /// Nothing more comes: a line without an end is one too.
+    /// Flushes everything at the end of input, including unterminated lines.
     pub(super) fn finish(&mut self, out: &mut impl Extend<LogRecord>) {
-        for line in std::mem::take(&mut self.open) {
+        for line in std::mem::take(&mut self.partial) {
             if !line.is_empty() {
-                self.line(line, out);
+                self.push_line(line, out);
             }
         }
         if let Some(tail) = self.tail.take() {
@@ -110,7 +111,7 @@ impl Sieve {
         }
     }
 
-    fn line(&mut self, line: Line, out: &mut impl Extend<LogRecord>) {
+    fn push_line(&mut self, line: Line, out: &mut impl Extend<LogRecord>) {
         if !self.matches(&line) {
             return;
         }
@@ -124,12 +125,12 @@ impl Sieve {
         let Some(pattern) = &self.filter.pattern else {
             return true;
         };
-        let without_end = |text: &[u8]| pattern.is_match(text.strip_suffix(b"\n").unwrap_or(text));
+        let is_match = |text: &[u8]| pattern.is_match(text.strip_suffix(b"\n").unwrap_or(text));
         match line.as_slice() {
-            [whole] => without_end(&whole.text),
+            [whole] => is_match(&whole.text),
             parts => {
                 let texts: Vec<&[u8]> = parts.iter().map(|part| part.text.as_ref()).collect();
-                without_end(&texts.concat())
+                is_match(&texts.concat())
             }
         }
     }
@@ -139,7 +140,7 @@ impl Tail {
     fn push(&mut self, line: Line) {
         self.bytes += length(&line);
         self.lines.push_back(line);
-        while self.lines.len() as u64 > self.most || self.bytes > TAIL_BYTES {
+        while self.lines.len() as u64 > self.max_lines || self.bytes > MAX_TAIL_BYTES {
             let Some(oldest) = self.lines.pop_front() else {
                 break;
             };

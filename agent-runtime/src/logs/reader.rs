@@ -1,64 +1,66 @@
-//! Reads a log from a place onwards, through rotations, in pieces of bounded size. Blocking; no waiting.
+//! Reads a log forwards across rotations, in chunks of bounded size. Uses blocking I/O but never waits for
+//! new data.
 //!
-//! The file that is read is held open, so a rotation takes nothing away that was not read yet. Its successor is
-//! found by what the files are, since rotation changes all names, and not at once.
+//! The current file is held open, so rotation cannot lose its unread records. Its successor is found by
+//! inode, because rotation renames all files and is not atomic.
 
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::time::SystemTime;
 
-use super::files::{Files, Open};
+use super::files::{LogFiles, OpenLogFile};
 use super::{LogError, LogRecord, record, tail};
 
-/// Tries to see the directory twice the same while it is being rotated; each rotation is a few renames.
-const MAX_LOOKS: u32 = 16;
+/// Maximum directory listings while waiting for two identical ones in a row. A rotation is only a few
+/// renames.
+const MAX_LISTINGS: u32 = 16;
 
-/// What one step gave.
+/// The result of one read step.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Progress {
-    /// Records; perhaps none, and there is more.
+    /// A batch of records, possibly empty. More may follow.
     Records(Vec<LogRecord>),
-    /// Files were rotated away unread.
+    /// Files were rotated away before they were read.
     Lost,
-    /// Everything that is there was read.
+    /// The current end of the log was reached.
     AtEnd,
 }
 
-/// A place in a log.
+/// A cursor into a log.
 #[derive(Debug)]
 pub(super) struct Reader {
-    files: Files,
+    files: LogFiles,
     since: Option<SystemTime>,
-    /// The file that is read; none before the first one exists.
-    current: Option<Open>,
-    /// The start of the first record that was not read.
+    /// The file being read. `None` until the first file exists.
+    current: Option<OpenLogFile>,
+    /// Offset of the first unread record.
     offset: u64,
-    /// In a line that is too long to be a record.
+    /// Whether the cursor is inside a line that is too long to be a record.
     skipping: bool,
 }
 
-enum Next {
-    /// The current file is the one that is written.
+enum NextFile {
+    /// The current file is still being written.
     None,
-    /// Its successor.
-    File(Open),
-    /// The oldest that is left; the current one is gone, and maybe others.
-    AfterGap(Open),
+    /// The direct successor.
+    File(OpenLogFile),
+    /// The oldest remaining file. The current file was deleted, and possibly others too.
+    AfterGap(OpenLogFile),
 }
 
 impl Reader {
-    /// Starts at the oldest record, or `lines` lines before the end.
+    /// Opens a reader at the oldest record, or `lines` lines before the end.
     pub(super) fn open(
         directory: &Path,
         id: &str,
         lines: Option<u64>,
         since: Option<SystemTime>,
     ) -> Result<Self, LogError> {
-        let files = Files::new(directory, id);
+        let files = LogFiles::new(directory, id);
         let (current, offset) = match lines {
-            None => (oldest(&files)?, 0),
+            None => (open_oldest(&files)?, 0),
             Some(lines) => {
-                tail::start(&files, lines)?.map_or((None, 0), |(open, offset)| (Some(open), offset))
+                tail::find_start(&files, lines)?.map_or((None, 0), |(open, offset)| (Some(open), offset))
             }
         };
         Ok(Self {
@@ -70,61 +72,62 @@ impl Reader {
         })
     }
 
-    /// Reads one piece.
+    /// Reads one chunk.
     pub(super) fn advance(&mut self) -> Result<Progress, LogError> {
         if self.current.is_none() {
-            self.current = oldest(&self.files)?;
+            self.current = open_oldest(&self.files)?;
             self.offset = 0;
         }
         let Some(current) = &self.current else {
             return Ok(Progress::AtEnd);
         };
-        let mut buffer = vec![0; record::MAX];
+        let mut buffer = vec![0; record::MAX_BYTES];
         let length = read_at(current, &mut buffer, self.offset)?;
-        if let Some(records) = self.take(&buffer[..length]) {
+        if let Some(records) = self.consume_lines(&buffer[..length]) {
             return Ok(Progress::Records(records));
         }
-        self.go_on(&mut buffer)
+        self.handle_eof(&mut buffer)
     }
 
-    /// At the end of a file, as it seemed.
-    fn go_on(&mut self, buffer: &mut [u8]) -> Result<Progress, LogError> {
+    /// Handles an apparent EOF by switching to the next file, if there is one.
+    fn handle_eof(&mut self, buffer: &mut [u8]) -> Result<Progress, LogError> {
         let Some(current) = &self.current else {
             return Ok(Progress::AtEnd);
         };
-        let next = self.next(current)?;
-        if matches!(next, Next::None) {
+        let next = self.next_file(current)?;
+        if matches!(next, NextFile::None) {
             return Ok(Progress::AtEnd);
         }
-        // A file that has a successor is not written any more: only now is its end the end.
+        // Read once more: the EOF is only final now that the file is known to have a successor.
         let length = read_at(current, buffer, self.offset)?;
-        if let Some(records) = self.take(&buffer[..length]) {
+        if let Some(records) = self.consume_lines(&buffer[..length]) {
             return Ok(Progress::Records(records));
         }
         match next {
-            Next::None => Ok(Progress::AtEnd),
-            Next::File(open) => {
-                self.go_to(open);
+            NextFile::None => Ok(Progress::AtEnd),
+            NextFile::File(open) => {
+                self.switch_to(open);
                 Ok(Progress::Records(Vec::new()))
             }
-            Next::AfterGap(open) => {
-                self.go_to(open);
+            NextFile::AfterGap(open) => {
+                self.switch_to(open);
                 Ok(Progress::Lost)
             }
         }
     }
 
-    fn go_to(&mut self, open: Open) {
+    fn switch_to(&mut self, open: OpenLogFile) {
         self.current = Some(open);
         self.offset = 0;
         self.skipping = false;
     }
 
-    /// Takes the whole lines out of what was read; none if there is not one. A line without its end is read again
-    /// next time, from its start: a writer that could not write all of it takes it back.
-    fn take(&mut self, bytes: &[u8]) -> Option<Vec<LogRecord>> {
+    /// Parses the complete lines in `bytes`, or returns `None` if there are none. An unterminated line is
+    /// reread from its start next time, because the writer truncates a record that it could not write
+    /// completely.
+    fn consume_lines(&mut self, bytes: &[u8]) -> Option<Vec<LogRecord>> {
         let Some(end) = bytes.iter().rposition(|byte| *byte == b'\n') else {
-            if bytes.len() < record::MAX {
+            if bytes.len() < record::MAX_BYTES {
                 return None;
             }
             self.skipping = true;
@@ -136,43 +139,44 @@ impl Reader {
         if std::mem::take(&mut self.skipping) {
             lines.next();
         }
-        let wanted = |record: &LogRecord| self.since.is_none_or(|since| record.time >= since);
-        Some(lines.filter_map(record::parse).filter(wanted).collect())
+        let is_recent = |record: &LogRecord| self.since.is_none_or(|since| record.time >= since);
+        Some(lines.filter_map(record::parse).filter(is_recent).collect())
     }
 
-    /// The file after this one.
-    fn next(&self, current: &Open) -> Result<Next, LogError> {
-        let mut before = None;
-        for _ in 0..MAX_LOOKS {
-            let seen = self.files.generations()?;
-            // Half-way through a rotation a file may be listed under two names or none: look until it holds still.
-            if before.as_ref() != Some(&seen) {
-                before = Some(seen);
+    /// Finds the file that follows `current`.
+    fn next_file(&self, current: &OpenLogFile) -> Result<NextFile, LogError> {
+        let mut previous = None;
+        for _ in 0..MAX_LISTINGS {
+            let listing = self.files.generations()?;
+            // During a rotation a file may be listed twice or not at all, so repeat until the listing is
+            // stable.
+            if previous.as_ref() != Some(&listing) {
+                previous = Some(listing);
                 continue;
             }
-            let ours = seen
+            let position = listing
                 .iter()
                 .position(|(_, identity)| *identity == current.identity);
-            let (next, gap) = match ours {
-                Some(at) => (seen.get(at + 1), false),
-                // Of a log of one file, each rotation takes away all that was; that is not worth a word.
-                None => (seen.first(), seen.len() > 1),
+            let (next, gap) = match position {
+                Some(at) => (listing.get(at + 1), false),
+                // A single-file log discards everything on each rotation. Do not report that as a gap.
+                None => (listing.first(), listing.len() > 1),
             };
             let Some((generation, identity)) = next else {
-                return Ok(Next::None);
+                return Ok(NextFile::None);
             };
             match self.files.open(*generation)? {
-                Some(open) if open.identity == *identity && gap => return Ok(Next::AfterGap(open)),
-                Some(open) if open.identity == *identity => return Ok(Next::File(open)),
-                _ => before = None,
+                Some(open) if open.identity == *identity && gap => return Ok(NextFile::AfterGap(open)),
+                Some(open) if open.identity == *identity => return Ok(NextFile::File(open)),
+                _ => previous = None,
             }
         }
-        // It is being rotated faster than it can be listed. The writer's next change wakes us up again.
-        Ok(Next::None)
+        // Rotation is outpacing the listings. The writer's next change wakes the reader again.
+        Ok(NextFile::None)
     }
 }
 
-fn oldest(files: &Files) -> Result<Option<Open>, LogError> {
+fn open_oldest(files: &LogFiles) -> Result<Option<OpenLogFile>, LogError> {
     for (generation, _) in files.generations()? {
         if let Some(open) = files.open(generation)? {
             return Ok(Some(open));
@@ -181,8 +185,8 @@ fn oldest(files: &Files) -> Result<Option<Open>, LogError> {
     Ok(None)
 }
 
-/// Fills the buffer as far as the file goes.
-pub(super) fn read_at(open: &Open, buffer: &mut [u8], offset: u64) -> Result<usize, LogError> {
+/// Fills `buffer` from `offset`, stopping at EOF. Returns the number of bytes read.
+pub(super) fn read_at(open: &OpenLogFile, buffer: &mut [u8], offset: u64) -> Result<usize, LogError> {
     let mut filled = 0;
     while filled < buffer.len() {
         match open.file.read_at(&mut buffer[filled..], offset + filled as u64) {

@@ -1,5 +1,5 @@
-//! One line of a log file, as the shim writes it.
-//! Pure: bytes in, a record or nothing out. Damage is never an error, since a reader can do nothing about it.
+//! Parses one line of a log file written by the shim.
+//! Corrupt lines are skipped rather than reported, since a reader can do nothing about them.
 
 use std::borrow::Cow;
 
@@ -8,11 +8,12 @@ use serde::Deserialize;
 
 use super::{LogRecord, LogStream};
 
-/// A longer line is damage: sixteen kilobytes of text, each byte escaped to six, and the rest of the record.
-pub(super) const MAX: usize = 256 * 1024;
+/// A longer line is corrupt: a record holds at most 16 KiB of text, escaped to at most six bytes per byte,
+/// plus the other fields.
+pub(super) const MAX_BYTES: usize = 256 * 1024;
 
-/// How every record starts; what a torn one leaves in front of it is skipped.
-const START: &[u8] = b"{\"log\":\"";
+/// Prefix of every record, used to skip the remains of a torn record.
+const RECORD_PREFIX: &[u8] = b"{\"log\":\"";
 
 #[derive(Deserialize)]
 struct Line<'a> {
@@ -24,16 +25,18 @@ struct Line<'a> {
     time: Cow<'a, str>,
 }
 
-/// Reads a line without its newline. Damage (a record torn by a power loss, a run of zeroes) is skipped, up to a
-/// whole record that was appended to it.
+/// Parses a line without its newline. Skips leading corruption (a record torn by power loss, or a run of
+/// zeros) if a complete record follows it.
 pub(super) fn parse(line: &[u8]) -> Option<LogRecord> {
-    whole(line).or_else(|| {
-        let start = line.windows(START.len()).rposition(|window| window == START)?;
-        (start > 0).then(|| whole(&line[start..])).flatten()
+    parse_exact(line).or_else(|| {
+        let start = line
+            .windows(RECORD_PREFIX.len())
+            .rposition(|window| window == RECORD_PREFIX)?;
+        (start > 0).then(|| parse_exact(&line[start..])).flatten()
     })
 }
 
-fn whole(line: &[u8]) -> Option<LogRecord> {
+fn parse_exact(line: &[u8]) -> Option<LogRecord> {
     let Line { log, stream, time } = serde_json::from_slice(line).ok()?;
     let stream = match stream.as_ref() {
         "stdout" => LogStream::Stdout,

@@ -1,6 +1,6 @@
-//! A log as it was at one moment, from the files that its shim handed over: rotation changes nothing for their reader.
+//! Replays a log for an attaching client, one record at a time.
 //!
-//! Called when somebody attaches and wants what was before. Reads a record at a time.
+//! Reads from open files passed by the shim, so it sees a snapshot that rotation does not affect.
 
 use std::collections::VecDeque;
 use std::fs::File;
@@ -11,17 +11,17 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader, Take};
 
 use super::{LogRecord, record};
 
-/// One of the files, up to where it ended at that moment.
-type Part = BufReader<Take<tokio::fs::File>>;
+/// One log file, limited to its length at the time of the snapshot.
+type Segment = BufReader<Take<tokio::fs::File>>;
 
-/// The records of these files, the oldest first; of the last one, those in its first `last_size` bytes.
+/// Streams the records of `files`, oldest first. Reads only the first `last_size` bytes of the last file.
 pub(crate) fn replay(
     files: impl Iterator<Item = File>,
     last_size: u64,
 ) -> impl Stream<Item = io::Result<LogRecord>> + Send {
     let files: Vec<File> = files.collect();
     let last = files.len().saturating_sub(1);
-    let parts: VecDeque<Part> = files
+    let segments: VecDeque<Segment> = files
         .into_iter()
         .enumerate()
         .map(|(number, file)| {
@@ -29,19 +29,19 @@ pub(crate) fn replay(
             BufReader::new(tokio::fs::File::from_std(file).take(size))
         })
         .collect();
-    futures::stream::try_unfold(parts, |mut parts| async {
-        Ok(next(&mut parts).await?.map(|record| (record, parts)))
+    futures::stream::try_unfold(segments, |mut segments| async {
+        Ok(next_record(&mut segments).await?.map(|record| (record, segments)))
     })
 }
 
-async fn next(parts: &mut VecDeque<Part>) -> io::Result<Option<LogRecord>> {
+async fn next_record(segments: &mut VecDeque<Segment>) -> io::Result<Option<LogRecord>> {
     let mut line = Vec::new();
-    while let Some(part) = parts.front_mut() {
+    while let Some(segment) = segments.front_mut() {
         line.clear();
-        // What is longer is damage, and passed over in pieces.
-        let bound = u64::try_from(record::MAX).unwrap_or(u64::MAX);
-        if part.take(bound).read_until(b'\n', &mut line).await? == 0 {
-            parts.pop_front();
+        // A longer line is corrupt and is skipped in chunks.
+        let bound = u64::try_from(record::MAX_BYTES).unwrap_or(u64::MAX);
+        if segment.take(bound).read_until(b'\n', &mut line).await? == 0 {
+            segments.pop_front();
             continue;
         }
         let text = line.strip_suffix(b"\n").unwrap_or(&line);

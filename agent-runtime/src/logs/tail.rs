@@ -1,69 +1,71 @@
-//! Finds where the last lines of a log start, reading backwards, so that its length does not matter.
-//! Called once, before a reader starts. Blocking; at most one block and one record are in memory.
+//! Finds the start of a log's last N lines by reading backwards, so the cost does not depend on the log's
+//! length. Called once before a reader starts. Uses blocking I/O and buffers at most one block and one
+//! record.
 
-use super::files::{Files, Open};
+use super::files::{LogFiles, OpenLogFile};
 use super::reader::read_at;
 use super::{LogError, record};
 
-/// The bytes that are read at a time: some hundred lines.
-const BLOCK: u64 = 64 * 1024;
+/// Bytes per read: a few hundred lines.
+const BLOCK_BYTES: u64 = 64 * 1024;
 
-/// The file and the offset from which `lines` lines follow; nothing if there is no file. A line in parts counts
-/// once, by the record that ends it; one that is not ended yet counts too.
-pub(super) fn start(files: &Files, lines: u64) -> Result<Option<(Open, u64)>, LogError> {
+/// Returns the file and offset at which the last `lines` lines start, or `None` if there is no file. A line
+/// split across records counts once, and so does a final unterminated line.
+pub(super) fn find_start(files: &LogFiles, lines: u64) -> Result<Option<(OpenLogFile, u64)>, LogError> {
     let mut newest_first = files.generations()?;
     newest_first.reverse();
     let mut counter = Counter {
-        wanted: lines,
+        limit: lines,
         seen: 0,
-        last: true,
+        at_log_end: true,
     };
-    let mut found = None;
+    let mut position = None;
     for (generation, _) in newest_first {
         let Some(open) = files.open(generation)? else {
             continue;
         };
         let (offset, enough) = scan(&open, &mut counter)?;
-        found = Some((open, offset));
+        position = Some((open, offset));
         if enough {
             break;
         }
     }
-    Ok(found)
+    Ok(position)
 }
 
 /// Counts lines from the end of the log.
 struct Counter {
-    wanted: u64,
+    limit: u64,
     seen: u64,
-    /// Nothing was counted yet: the last record begins a line whether it ends one or not.
-    last: bool,
+    /// True until the first record is counted. The log's last record starts a line even if it is partial.
+    at_log_end: bool,
 }
 
 impl Counter {
-    /// A record, seen from the end. Whether it belongs to what is wanted.
-    fn wants(&mut self, line: &[u8]) -> bool {
+    /// Counts a record, going backwards, and returns whether it belongs to the tail.
+    fn count(&mut self, line: &[u8]) -> bool {
         let Some(record) = record::parse(line) else {
             return true;
         };
-        // The end of a line, seen backwards, begins the next one to count.
-        if std::mem::take(&mut self.last) || !record.is_partial() {
+        // Going backwards, a record that ends a line is the first one seen of that line.
+        if std::mem::take(&mut self.at_log_end) || !record.is_partial() {
             self.seen += 1;
         }
-        self.seen <= self.wanted
+        self.seen <= self.limit
     }
 }
 
-/// Goes back through one file. The offset where it was enough, or its start.
-fn scan(open: &Open, counter: &mut Counter) -> Result<(u64, bool), LogError> {
+/// Scans one file backwards. Returns the tail's offset and `true` if it starts in this file, otherwise `(0,
+/// false)`.
+fn scan(open: &OpenLogFile, counter: &mut Counter) -> Result<(u64, bool), LogError> {
     let metadata = open.file.metadata().map_err(|source| LogError::Read {
         path: open.path.clone(),
         source,
     })?;
     let mut from = metadata.len();
-    let mut line = Backwards::default();
+    let mut line = ReverseLine::default();
     while from > 0 {
-        let size = from.min(BLOCK);
+        let size = from.min(BLOCK_BYTES);
         from -= size;
         let mut bytes = vec![0; usize::try_from(size).unwrap_or(0)];
         let read = read_at(open, &mut bytes, from)?;
@@ -73,9 +75,9 @@ fn scan(open: &Open, counter: &mut Counter) -> Result<(u64, bool), LogError> {
             if let Some(start) = line.finish(counter) {
                 return Ok((start, true));
             }
-            line = Backwards {
+            line = ReverseLine {
                 end: Some(from + at as u64),
-                ..Backwards::default()
+                ..ReverseLine::default()
             };
             rest = &rest[..at];
         }
@@ -85,31 +87,31 @@ fn scan(open: &Open, counter: &mut Counter) -> Result<(u64, bool), LogError> {
     Ok((start.unwrap_or(0), start.is_some()))
 }
 
-/// A line that is put together from its end.
+/// A line that is assembled back to front.
 #[derive(Default)]
-struct Backwards {
-    /// Where its newline is; without one it is not a record yet.
+struct ReverseLine {
+    /// Offset of the line's newline. Without one, the line is not yet a record.
     end: Option<u64>,
     text: Vec<u8>,
     too_long: bool,
 }
 
-impl Backwards {
+impl ReverseLine {
     fn prepend(&mut self, bytes: &[u8]) {
         if self.end.is_none() || self.too_long {
             return;
         }
         self.text.splice(0..0, bytes.iter().copied());
-        if self.text.len() > record::MAX {
+        if self.text.len() > record::MAX_BYTES {
             self.too_long = true;
             self.text = Vec::new();
         }
     }
 
-    /// The line is whole: where what is wanted starts, if this line is not wanted any more.
+    /// Counts the completed line. If it precedes the tail, returns the offset at which the tail starts.
     fn finish(&self, counter: &mut Counter) -> Option<u64> {
         let end = self.end?;
-        let wanted = self.too_long || counter.wants(&self.text);
-        (!wanted).then_some(end + 1)
+        let in_tail = self.too_long || counter.count(&self.text);
+        (!in_tail).then_some(end + 1)
     }
 }

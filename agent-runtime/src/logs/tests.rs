@@ -1,5 +1,4 @@
-//! Tests of the reader: against the shim's format, rotation at every moment, damage, and a writer at work.
-//! Whatever waits here waits for a record, with a deadline.
+//! Tests of the log reader: the shim's format, rotation, corruption and a concurrent writer.
 
 use std::fs::{self, File};
 use std::io::Write;
@@ -7,14 +6,14 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use futures::StreamExt;
 use proptest::prelude::*;
-use shoal_run_dir::log::{self, RecordEnd, Stream as Source};
+use shoal_run_dir::log::{self, RecordSuffix, Stream as Source};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 use super::*;
 
 const ID: &str = "0123456789abcdef0123456789abcdef0123456789abcdef0123456789abcdef";
-/// No test waits this long unless it fails.
+/// Timeout that only a failing test reaches.
 const DEADLINE: Duration = Duration::from_secs(20);
 
 /// Writes a log as the shim does.
@@ -40,15 +39,15 @@ impl Writer {
         Logs::new(self.root.path().to_owned())
     }
 
-    fn name(&self, generation: u32) -> PathBuf {
+    fn path(&self, generation: u32) -> PathBuf {
         log::file(&self.directory, ID, generation)
     }
 
-    fn raw(&self, bytes: &[u8]) {
+    fn append_raw(&self, bytes: &[u8]) {
         let mut file = File::options()
             .create(true)
             .append(true)
-            .open(self.name(0))
+            .open(self.path(0))
             .unwrap();
         file.write_all(bytes).unwrap();
     }
@@ -56,20 +55,20 @@ impl Writer {
     fn record(&mut self, text: &str, source: Source) -> Vec<u8> {
         self.second += 1;
         let mut record = Vec::new();
-        let end = RecordEnd::new(source, self.second * 1_000_000_000);
+        let end = RecordSuffix::new(source, self.second * 1_000_000_000);
         log::append_record(&mut record, text.as_bytes(), &end);
         record
     }
 
     fn write(&mut self, text: &str) {
         let record = self.record(text, Source::Stdout);
-        self.raw(&record);
+        self.append_raw(&record);
     }
 
     fn rotate(&self, files: u32) {
-        let _may_not_exist = fs::remove_file(self.name(files - 1));
+        let _may_not_exist = fs::remove_file(self.path(files - 1));
         for generation in (0..files - 1).rev() {
-            let _may_not_exist = fs::rename(self.name(generation), self.name(generation + 1));
+            let _may_not_exist = fs::rename(self.path(generation), self.path(generation + 1));
         }
     }
 }
@@ -84,7 +83,7 @@ fn query(tail: Option<u64>, since: Option<u64>, follow: bool) -> LogQuery {
     }
 }
 
-async fn texts(logs: &Logs, query: LogQuery) -> Vec<String> {
+async fn read_texts(logs: &Logs, query: LogQuery) -> Vec<String> {
     let stream = logs.read(query, Box::pin(std::future::ready(()))).await.unwrap();
     let all: Vec<_> = timeout(DEADLINE, stream.collect()).await.unwrap();
     all.into_iter().map(text).collect()
@@ -99,11 +98,11 @@ fn text(record: Result<LogRecord, LogError>) -> String {
 }
 
 #[tokio::test]
-async fn records_come_back_as_they_were_written() {
+async fn records_round_trip() {
     let mut writer = Writer::new();
     let odd = "quote \" slash \\ tab \t bell \u{7} é \u{1f41f}\r\n";
     let record = writer.record(odd, Source::Stderr);
-    writer.raw(&record);
+    writer.append_raw(&record);
     let stream = writer
         .logs()
         .read(query(None, None, false), Box::pin(std::future::pending()))
@@ -122,7 +121,7 @@ async fn records_come_back_as_they_were_written() {
 }
 
 #[tokio::test]
-async fn the_tail_is_counted_in_lines_across_files_and_parts() {
+async fn tail_counts_lines_across_files_and_partial_records() {
     let mut writer = Writer::new();
     for text in ["1\n", "2\n", "3 and ", "more\n"] {
         writer.write(text);
@@ -134,7 +133,7 @@ async fn the_tail_is_counted_in_lines_across_files_and_parts() {
     let logs = writer.logs();
     let check = async |lines: u64, expect: &str| {
         assert_eq!(
-            texts(&logs, query(Some(lines), None, false)).await.concat(),
+            read_texts(&logs, query(Some(lines), None, false)).await.concat(),
             expect,
             "{lines}"
         );
@@ -150,7 +149,7 @@ async fn the_tail_is_counted_in_lines_across_files_and_parts() {
 }
 
 #[tokio::test]
-async fn since_leaves_out_what_is_older() {
+async fn since_skips_older_records() {
     let mut writer = Writer::new();
     for number in 1..=4 {
         writer.write(&format!("{number}\n"));
@@ -159,54 +158,64 @@ async fn since_leaves_out_what_is_older() {
         }
     }
     assert_eq!(
-        texts(&writer.logs(), query(None, Some(2), false)).await.concat(),
+        read_texts(&writer.logs(), query(None, Some(2), false))
+            .await
+            .concat(),
         "2\n3\n4\n"
     );
     assert_eq!(
-        texts(&writer.logs(), query(Some(1), Some(2), false))
+        read_texts(&writer.logs(), query(Some(1), Some(2), false))
             .await
             .concat(),
         "4\n"
     );
     assert_eq!(
-        texts(&writer.logs(), query(None, Some(9), false)).await.concat(),
+        read_texts(&writer.logs(), query(None, Some(9), false))
+            .await
+            .concat(),
         ""
     );
 }
 
 #[tokio::test]
-async fn damage_is_skipped_and_nothing_else() {
+async fn skips_only_corrupt_lines() {
     let mut writer = Writer::new();
     writer.write("1\n");
     let torn = writer.record("torn\n", Source::Stdout);
-    // Torn by a power loss, then written on after a restart; zeroes where a block never reached the disk.
-    writer.raw(&torn[..torn.len() / 2]);
+    // Simulate a record torn by power loss and appended to after a restart, and zeros from a block that never
+    // reached the disk.
+    writer.append_raw(&torn[..torn.len() / 2]);
     writer.write("2\n");
-    writer.raw(&[0; 700]);
+    writer.append_raw(&[0; 700]);
     writer.write("3\n");
-    writer.raw(b"not json\n{}\n\n{\"log\":\"x\",\"stream\":\"other\",\"time\":\"2020-01-01T00:00:00Z\"}\n");
-    writer.raw(&vec![b'x'; 3 * record::MAX]);
-    writer.raw(b"\n");
+    writer.append_raw(
+        b"not json\n{}\n\n{\"log\":\"x\",\"stream\":\"other\",\"time\":\"2020-01-01T00:00:00Z\"}\n",
+    );
+    writer.append_raw(&vec![b'x'; 3 * record::MAX_BYTES]);
+    writer.append_raw(b"\n");
     writer.write("4\n");
-    writer.raw(&torn[..torn.len() - 1]);
+    writer.append_raw(&torn[..torn.len() - 1]);
     let logs = writer.logs();
     assert_eq!(
-        texts(&logs, query(None, None, false)).await.concat(),
+        read_texts(&logs, query(None, None, false)).await.concat(),
         "1\n2\n3\n4\n"
     );
-    assert_eq!(texts(&logs, query(Some(2), None, false)).await.concat(), "3\n4\n");
     assert_eq!(
-        texts(&logs, query(Some(9), None, false)).await.concat(),
+        read_texts(&logs, query(Some(2), None, false)).await.concat(),
+        "3\n4\n"
+    );
+    assert_eq!(
+        read_texts(&logs, query(Some(9), None, false)).await.concat(),
         "1\n2\n3\n4\n"
     );
 }
 
 #[tokio::test]
-async fn logs_that_are_not_there_and_logs_that_are_forgotten() {
+async fn handles_empty_and_deleted_logs() {
     let mut writer = Writer::new();
     let logs = writer.logs();
-    assert_eq!(texts(&logs, query(None, None, false)).await.concat(), "");
-    assert_eq!(texts(&logs, query(Some(5), None, false)).await.concat(), "");
+    assert_eq!(read_texts(&logs, query(None, None, false)).await.concat(), "");
+    assert_eq!(read_texts(&logs, query(Some(5), None, false)).await.concat(), "");
     writer.write("1\n");
     let id: ContainerId = ID.parse().unwrap();
     assert_eq!(logs.list().await.unwrap(), std::slice::from_ref(&id));
@@ -219,7 +228,7 @@ async fn logs_that_are_not_there_and_logs_that_are_forgotten() {
     assert!(matches!(gone.err(), Some(LogError::NotFound(_))));
 }
 
-/// A follower and the handle that ends it.
+/// Returns a following stream and the sender that ends it.
 async fn follow(
     logs: Logs,
     tail: Option<u64>,
@@ -229,7 +238,7 @@ async fn follow(
 ) {
     let (end, ended) = oneshot::channel();
     let ended = async move {
-        let _either_way = ended.await;
+        let _ignored = ended.await;
     };
     let stream = logs.read(query(tail, None, true), Box::pin(ended)).await.unwrap();
     (Box::pin(stream), end)
@@ -238,12 +247,12 @@ async fn follow(
 async fn next(stream: &mut (impl Stream<Item = Result<LogRecord, LogError>> + Unpin)) -> Option<String> {
     timeout(DEADLINE, stream.next())
         .await
-        .expect("a record in time")
+        .expect("timed out waiting for a record")
         .map(text)
 }
 
 #[tokio::test]
-async fn a_follower_sees_everything_through_rotations_and_then_the_end() {
+async fn follower_reads_through_rotations_until_end() {
     let mut writer = Writer::new();
     let (mut stream, end) = follow(writer.logs(), None).await;
     for round in 0..40 {
@@ -265,31 +274,31 @@ async fn a_follower_sees_everything_through_rotations_and_then_the_end() {
 }
 
 #[tokio::test]
-async fn a_record_is_seen_once_it_is_whole_and_never_half() {
+async fn follower_never_sees_half_written_record() {
     let mut writer = Writer::new();
     writer.write("old\n");
     let (mut stream, end) = follow(writer.logs(), Some(0)).await;
     let record = writer.record("whole\n", Source::Stdout);
-    writer.raw(&record[..20]);
-    // The shim takes back what it could not write, and writes something else there.
-    let length = fs::metadata(writer.name(0)).unwrap().len();
+    writer.append_raw(&record[..20]);
+    // The shim truncates a partly written record and writes the next one in its place.
+    let length = fs::metadata(writer.path(0)).unwrap().len();
     File::options()
         .write(true)
-        .open(writer.name(0))
+        .open(writer.path(0))
         .unwrap()
         .set_len(length - 20)
         .unwrap();
     writer.write("other\n");
     assert_eq!(next(&mut stream).await.unwrap(), "other\n");
-    writer.raw(&record[..20]);
-    writer.raw(&record[20..]);
+    writer.append_raw(&record[..20]);
+    writer.append_raw(&record[20..]);
     assert_eq!(next(&mut stream).await.unwrap(), "whole\n");
     drop(end);
     assert_eq!(next(&mut stream).await, None);
 }
 
 #[tokio::test]
-async fn a_slow_reader_is_told_of_what_it_lost() {
+async fn slow_reader_gets_lost_error() {
     let mut writer = Writer::new();
     writer.write("read\n");
     let (mut stream, end) = follow(writer.logs(), None).await;
@@ -308,7 +317,7 @@ async fn a_slow_reader_is_told_of_what_it_lost() {
 }
 
 #[tokio::test]
-async fn a_log_of_one_file_can_be_followed() {
+async fn follows_single_file_log() {
     let mut writer = Writer::new();
     let (mut stream, _end) = follow(writer.logs(), None).await;
     for number in 0..10 {
@@ -318,9 +327,9 @@ async fn a_log_of_one_file_can_be_followed() {
     }
 }
 
-/// A writer that rotates at random moments beside a follower, faster than any person.
+/// Follows a log while a concurrent writer rotates it rapidly.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nothing_is_lost_or_doubled_beside_a_busy_writer() {
+async fn concurrent_writer_causes_no_loss_or_duplicates() {
     const RECORDS: u32 = 4000;
     let mut writer = Writer::new();
     let (mut stream, end) = follow(writer.logs(), None).await;
@@ -329,7 +338,7 @@ async fn nothing_is_lost_or_doubled_beside_a_busy_writer() {
         for number in 1..=RECORDS {
             writer.write(&format!("{number}\n"));
             if number % 97 == 0 {
-                // With ten files kept, a reader that is not nine rotations behind loses nothing.
+                // With ten files kept, a reader fewer than nine rotations behind loses nothing.
                 read_up_to.wait_for(|seen| seen + 800 > number).await.unwrap();
                 writer.rotate(10);
             }
@@ -339,7 +348,7 @@ async fn nothing_is_lost_or_doubled_beside_a_busy_writer() {
     });
     for number in 1..=RECORDS {
         assert_eq!(next(&mut stream).await.unwrap(), format!("{number}\n"));
-        let _nobody_waits = seen.send(number);
+        let _ignored = seen.send(number);
     }
     assert_eq!(next(&mut stream).await, None);
     busy.await.unwrap();
@@ -355,7 +364,7 @@ proptest! {
     fn any_text_survives_the_format(text in ".{0,40}\n?", stderr in any::<bool>(), at in 0u64..4_000_000_000_000_000_000) {
         let source = if stderr { Source::Stderr } else { Source::Stdout };
         let mut line = Vec::new();
-        log::append_record(&mut line, text.as_bytes(), &RecordEnd::new(source, at));
+        log::append_record(&mut line, text.as_bytes(), &RecordSuffix::new(source, at));
         prop_assert_eq!(line.pop(), Some(b'\n'));
         prop_assert!(!line.contains(&b'\n'));
         let record = record::parse(&line).unwrap();
@@ -380,7 +389,7 @@ proptest! {
             }
         }
         let record = writer.record("torn\n", Source::Stdout);
-        writer.raw(&record[..torn]);
+        writer.append_raw(&record[..torn]);
         let mut reader = Reader::open(&writer.directory, ID, Some(wanted), None).unwrap();
         let mut found = Vec::new();
         loop {
@@ -397,7 +406,7 @@ proptest! {
 }
 
 #[tokio::test]
-async fn only_lines_that_match_and_the_last_of_them() {
+async fn filters_lines_and_tails_matches() {
     let mut writer = Writer::new();
     let mut records = Vec::new();
     for (text, source) in [
@@ -411,14 +420,14 @@ async fn only_lines_that_match_and_the_last_of_them() {
     ] {
         records.extend(writer.record(text, source));
     }
-    writer.raw(&records);
+    writer.append_raw(&records);
     let logs = writer.logs();
     let read = async |tail, filter| {
         let query = LogQuery {
             filter,
             ..query(tail, None, false)
         };
-        texts(&logs, query).await.concat()
+        read_texts(&logs, query).await.concat()
     };
     let errors = || LogFilter {
         pattern: Some(regex::bytes::Regex::new("error").unwrap()),
@@ -430,12 +439,12 @@ async fn only_lines_that_match_and_the_last_of_them() {
     );
     assert_eq!(read(Some(2), errors()).await, "last error\nerror without end");
     assert_eq!(read(Some(0), errors()).await, "");
-    let of_stderr = LogFilter {
+    let stderr_only = LogFilter {
         stream: Some(LogStream::Stderr),
         ..LogFilter::default()
     };
-    assert_eq!(read(Some(1), of_stderr).await, "error of the other\n");
-    // The last one before a time, and nothing after it.
+    assert_eq!(read(Some(1), stderr_only).await, "error of the other\n");
+    // The last line before `until`, and nothing after it.
     let until = LogFilter {
         until: Some(UNIX_EPOCH + Duration::from_secs(2)),
         ..LogFilter::default()

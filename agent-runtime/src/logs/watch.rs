@@ -1,5 +1,4 @@
-//! Knows when something in a log's directory has changed.
-//! Used by the stream of a follower. Says that there was a change, never which.
+//! Watches a log directory with inotify for a following stream. Reports that something changed, but not what.
 
 use std::io;
 use std::mem::MaybeUninit;
@@ -11,12 +10,12 @@ use rustix::fs::inotify;
 use rustix::io::Errno;
 use tokio::io::unix::AsyncFd;
 
-/// The kernel's queue holds 16,384 events; what is read of them is thrown away.
-const BUFFER: usize = 4096;
+/// Read buffer size. Events are only drained and discarded; the kernel queues up to 16,384.
+const BUFFER_BYTES: usize = 4096;
 
-/// Changes since it was made are not missed: it is made before anything is read.
+/// A directory watch. Create it before the first read, so that no change is missed.
 #[derive(Debug)]
-pub(super) struct Watch {
+pub(super) struct DirWatch {
     events: AsyncFd<Arc<OwnedFd>>,
     /// Dropped after `events`, so it holds the last reference.
     _close: BackgroundClose,
@@ -29,14 +28,14 @@ struct BackgroundClose(Option<Arc<OwnedFd>>);
 impl Drop for BackgroundClose {
     fn drop(&mut self) {
         let descriptor = self.0.take();
-        if let Ok(threads) = tokio::runtime::Handle::try_current() {
-            threads.spawn_blocking(move || drop(descriptor));
+        if let Ok(runtime) = tokio::runtime::Handle::try_current() {
+            runtime.spawn_blocking(move || drop(descriptor));
         }
     }
 }
 
-impl Watch {
-    /// Watches a directory for writes, new names and vanished ones.
+impl DirWatch {
+    /// Watches `directory` for writes, creations, renames and deletions.
     pub(super) fn new(directory: &Path) -> io::Result<Self> {
         let events = inotify::init(inotify::CreateFlags::CLOEXEC | inotify::CreateFlags::NONBLOCK)?;
         let kinds = inotify::WatchFlags::MODIFY
@@ -48,7 +47,7 @@ impl Watch {
         inotify::add_watch(&events, directory, kinds)?;
         #[expect(
             deprecated,
-            reason = "its successor is unsafe for types that may swap descriptors, which this one does not"
+            reason = "the replacement is unsafe because of types that can swap descriptors; this type cannot"
         )]
         let events = AsyncFd::new(Arc::new(events))?;
         Ok(Self {
@@ -57,22 +56,22 @@ impl Watch {
         })
     }
 
-    /// Waits for a change since the last time. Cancel-safe.
+    /// Waits for a change since the previous call. Cancel-safe.
     pub(super) async fn changed(&mut self) -> io::Result<()> {
         loop {
             let mut guard = self.events.readable_mut().await?;
-            let mut any = false;
+            let mut has_events = false;
             loop {
-                let mut buffer = [MaybeUninit::<u8>::uninit(); BUFFER];
+                let mut buffer = [MaybeUninit::<u8>::uninit(); BUFFER_BYTES];
                 match rustix::io::read(guard.get_inner(), &mut buffer) {
-                    Ok(_) => any = true,
+                    Ok(_) => has_events = true,
                     Err(Errno::AGAIN) => break,
                     Err(Errno::INTR) => {}
                     Err(errno) => return Err(errno.into()),
                 }
             }
             guard.clear_ready();
-            if any {
+            if has_events {
                 return Ok(());
             }
         }

@@ -1,5 +1,5 @@
-//! What the process is told: command line, environment, working directory, host name. Docker's rules.
-//! Pure, and used for first processes and for exec alike.
+//! Resolves the command line, environment, working directory and hostname by Docker's rules.
+//! Pure, and shared by main and exec processes.
 
 use std::path::{Component, Path};
 
@@ -8,22 +8,22 @@ use crate::container::spec::{ContainerSpec, Network};
 use crate::image::ImageConfig;
 use crate::runtime::facts::HostFacts;
 
-/// What Docker sets where neither image nor user do.
+/// Docker's `PATH` if neither the image nor the user sets one.
 const DEFAULT_PATH: &str = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
-/// The kernel's bound on a host name.
+/// The kernel's limit on the length of a hostname.
 const MAX_HOSTNAME: usize = 64;
 
-/// Entrypoint and command. An entrypoint given replaces the image's and with it the image's command, unless it
-/// is empty; one of a single empty string clears both.
+/// Combines entrypoint and command. A non-empty entrypoint in the spec replaces the image's entrypoint and
+/// command. An entrypoint of one empty string clears both.
 pub(super) fn args(spec: &ContainerSpec, image: &ImageConfig) -> Result<Vec<String>, SpecError> {
-    let wanted = spec.entrypoint.as_deref();
+    let spec_entrypoint = spec.entrypoint.as_deref();
     let mut command = spec.command.clone().unwrap_or_default();
-    let mut entrypoint = wanted.unwrap_or_default().to_vec();
+    let mut entrypoint = spec_entrypoint.unwrap_or_default().to_vec();
     if entrypoint.is_empty() {
         if command.is_empty() {
             command = image.cmd.clone().unwrap_or_default();
         }
-        if wanted.is_none() {
+        if spec_entrypoint.is_none() {
             entrypoint = image.entrypoint.clone().unwrap_or_default();
         }
     }
@@ -38,12 +38,13 @@ pub(super) fn args(spec: &ContainerSpec, image: &ImageConfig) -> Result<Vec<Stri
         ));
     }
     for argument in &entrypoint {
-        no_nul("command", argument)?;
+        check_no_nul("command", argument)?;
     }
     Ok(entrypoint)
 }
 
-/// The whole environment: Docker's own variables, the image's, the user's, and HOME where nobody set it.
+/// Builds the environment from Docker's defaults, the image and the spec, in that order. Adds `HOME` if it is
+/// still unset.
 pub(super) fn env(
     spec: &ContainerSpec,
     image: &ImageConfig,
@@ -55,9 +56,9 @@ pub(super) fn env(
         all.push("TERM=xterm".to_owned());
     }
     for entry in &image.env {
-        // An entry without a value says nothing that a container's own environment could carry.
+        // Skip image entries without a value.
         if let Some((name, value)) = entry.split_once('=') {
-            no_nul("image env", entry)?;
+            check_no_nul("image env", entry)?;
             set(&mut all, name, value);
         }
     }
@@ -69,7 +70,7 @@ pub(super) fn env(
     Ok(all)
 }
 
-/// HOME is the user's, unless something set it to more than nothing.
+/// Sets `HOME` to `home` unless it already has a non-empty value.
 pub(super) fn set_home(env: &mut Vec<String>, home: &str) {
     if !env
         .iter()
@@ -79,11 +80,11 @@ pub(super) fn set_home(env: &mut Vec<String>, home: &str) {
     }
 }
 
-/// Replaces a variable in its place, or adds it.
+/// Replaces a variable in place, or appends it.
 pub(super) fn set(env: &mut Vec<String>, name: &str, value: &str) {
     let entry = format!("{name}={value}");
-    match env.iter_mut().find(|known| is_named(known, name)) {
-        Some(known) => *known = entry,
+    match env.iter_mut().find(|existing| is_named(existing, name)) {
+        Some(existing) => *existing = entry,
         None => env.push(entry),
     }
 }
@@ -97,26 +98,27 @@ pub(super) fn check_variable(index: usize, name: &str, value: &str) -> Result<()
     if name.is_empty() || name.contains('=') {
         return Err(SpecError::new(
             field,
-            format!("{name:?} is not the name of a variable: expected one without '='"),
+            format!("{name:?} is not a variable name: expected a non-empty name without '='"),
         ));
     }
-    no_nul(&field, name)?;
-    no_nul(&field, value)
+    check_no_nul(&field, name)?;
+    check_no_nul(&field, value)
 }
 
-/// The working directory, cleaned; an image's relative one counts from the root, as Docker takes it.
+/// Returns the normalized working directory. As in Docker, a relative one from the image is resolved against
+/// `/`.
 pub(super) fn workdir(spec: &ContainerSpec, image: &ImageConfig) -> Result<String, SpecError> {
     match spec.workdir.as_deref().filter(|path| !path.is_empty()) {
         Some(path) => absolute("workdir", path),
-        None => Ok(clean(&image.working_dir)),
+        None => Ok(normalize(&image.working_dir)),
     }
 }
 
-/// A user's path: absolute, cleaned, without a NUL.
+/// Normalizes a user-supplied path, which must be absolute and free of NUL.
 pub(super) fn absolute(field: &str, path: &str) -> Result<String, SpecError> {
-    no_nul(field, path)?;
+    check_no_nul(field, path)?;
     if path.starts_with('/') {
-        Ok(clean(path))
+        Ok(normalize(path))
     } else {
         Err(SpecError::new(
             field,
@@ -125,7 +127,7 @@ pub(super) fn absolute(field: &str, path: &str) -> Result<String, SpecError> {
     }
 }
 
-fn clean(path: &str) -> String {
+fn normalize(path: &str) -> String {
     let mut parts: Vec<&str> = Vec::new();
     for part in Path::new(path).components() {
         match part {
@@ -139,15 +141,16 @@ fn clean(path: &str) -> String {
     format!("/{}", parts.join("/"))
 }
 
-/// The host name: what was asked for, else the host's on the host's network, else the short id.
+/// Returns the spec's hostname, defaulting to the host's name on the host network and to the short ID
+/// otherwise.
 pub(super) fn hostname(spec: &ContainerSpec, host: &HostFacts) -> Result<String, SpecError> {
     let name = match (spec.hostname.as_deref(), spec.network) {
         (Some(name), _) if !name.is_empty() => name,
         (_, Network::Host) => host.hostname.as_str(),
         (_, Network::None | Network::Private) => spec.id.short(),
     };
-    let fits = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '.' | '_');
-    if !name.is_empty() && name.len() <= MAX_HOSTNAME && name.chars().all(fits) {
+    let is_valid = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '.' | '_');
+    if !name.is_empty() && name.len() <= MAX_HOSTNAME && name.chars().all(is_valid) {
         Ok(name.to_owned())
     } else {
         Err(SpecError::new(
@@ -159,7 +162,7 @@ pub(super) fn hostname(spec: &ContainerSpec, host: &HostFacts) -> Result<String,
     }
 }
 
-pub(super) fn no_nul(field: &str, text: &str) -> Result<(), SpecError> {
+pub(super) fn check_no_nul(field: &str, text: &str) -> Result<(), SpecError> {
     if text.contains('\0') {
         return Err(SpecError::new(field, "must not contain a NUL character"));
     }

@@ -1,7 +1,7 @@
-//! Devices: the files that a container gets for them, and what its control group allows.
+//! Builds a container's device nodes and device cgroup rules.
 //!
-//! [`host_devices`] looks at the host, as Docker does it: a folder stands for the devices in it, and a privileged
-//! container has all of them. The rest is pure.
+//! Only [`host_devices`] inspects the host. As in Docker, a directory expands to the devices in it, and a
+//! privileged container gets all host devices.
 
 use std::fs;
 use std::io;
@@ -15,103 +15,107 @@ use super::{Inputs, SpecError};
 use crate::container::spec::ContainerSpec;
 
 /// Character devices that every container may use: zero, null, full, urandom, random, tty, console.
-const DEFAULTS: [(i64, i64); 7] = [(1, 5), (1, 3), (1, 7), (1, 9), (1, 8), (5, 0), (5, 1)];
+const DEFAULT_DEVICES: [(i64, i64); 7] = [(1, 5), (1, 3), (1, 7), (1, 9), (1, 8), (5, 0), (5, 1)];
 
-const EVERY_ACCESS: &str = "rwm";
+const FULL_ACCESS: &str = "rwm";
 
-/// Folders of `/dev` that are mounts of their own in a container, or belong to other programs.
-const NOT_DEVICES: [&str; 7] = ["pts", "shm", "fd", "mqueue", ".lxc", ".lxd-mounts", ".udev"];
+/// Directories in `/dev` to skip: they are separate mounts in a container, or belong to other programs.
+const SKIPPED_DIRS: [&str; 7] = ["pts", "shm", "fd", "mqueue", ".lxc", ".lxd-mounts", ".udev"];
 
-/// Folders inside each other; `/dev` has four.
+/// Maximum directory depth. `/dev` typically has four levels.
 const MAX_DEPTH: usize = 16;
 
-/// A device of this host, and where a container has it.
+/// A host device and its path in a container.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HostDevice {
     pub host_path: PathBuf,
-    /// Where it is in the container.
+    /// Path in the container.
     pub path: PathBuf,
     pub is_block: bool,
     pub major: u32,
     pub minor: u32,
-    /// The permissions of its file.
+    /// Permission bits of the device node.
     pub mode: u32,
     pub uid: u32,
     pub gid: u32,
-    /// Some of `r`, `w` and `m`.
+    /// Any combination of `r`, `w` and `m`.
     pub access: String,
 }
 
-/// Looks up the devices of a spec.
+/// Looks up the spec's devices on the host.
 pub fn host_devices(spec: &ContainerSpec) -> Result<Vec<HostDevice>, SpecError> {
-    let mut found = Vec::new();
+    let mut devices = Vec::new();
     if spec.privileged {
         let all = (Path::new("/dev"), Path::new("/dev"));
-        walk(all, EVERY_ACCESS, &mut found, MAX_DEPTH)
+        walk(all, FULL_ACCESS, &mut devices, MAX_DEPTH)
             .map_err(|error| SpecError::new("privileged", format!("reading /dev: {error}")))?;
     }
     for (index, device) in spec.devices.iter().enumerate() {
-        let refuse = |message: String| SpecError::new(format!("devices[{index}]"), message);
-        let named = device.host_path.display();
+        let spec_error = |message: String| SpecError::new(format!("devices[{index}]"), message);
+        let host_path = device.host_path.display();
         let access = match device.permissions.as_str() {
-            _ if spec.privileged => EVERY_ACCESS,
-            "" => EVERY_ACCESS,
-            some if some.chars().all(|letter| EVERY_ACCESS.contains(letter)) => some,
-            other => return Err(refuse(format!("expected some of r, w and m, found {other:?}"))),
+            _ if spec.privileged => FULL_ACCESS,
+            "" => FULL_ACCESS,
+            some if some.chars().all(|letter| FULL_ACCESS.contains(letter)) => some,
+            other => {
+                return Err(spec_error(format!(
+                    "expected a combination of r, w and m, found {other:?}"
+                )));
+            }
         };
         let missing = |error: io::Error| {
-            refuse(format!(
-                "{named}: {error}; a device must be there on every node that runs the service: load its driver, or keep \
-                 the service to nodes that have it"
+            spec_error(format!(
+                "{host_path}: {error}; a device must be there on every node that runs the service: \
+                 load its driver, or constrain the service to nodes that have it"
             ))
         };
         let real = fs::canonicalize(&device.host_path).map_err(missing)?;
-        let before = found.len();
+        let before = devices.len();
         if fs::metadata(&real).map_err(missing)?.is_dir() {
-            walk((&real, &device.path), access, &mut found, MAX_DEPTH).map_err(missing)?;
+            walk((&real, &device.path), access, &mut devices, MAX_DEPTH).map_err(missing)?;
         } else {
-            found.extend(one(&real, &device.path, access).map_err(missing)?);
+            devices.extend(stat_device(&real, &device.path, access).map_err(missing)?);
         }
-        if found.len() == before {
-            return Err(refuse(format!(
-                "{named} is neither a device nor a folder with devices"
+        if devices.len() == before {
+            return Err(spec_error(format!(
+                "{host_path} is neither a device nor a directory with devices"
             )));
         }
     }
-    // What is named is meant rather than what a privileged container has anyway.
-    let mut last_of_path = std::collections::BTreeMap::new();
-    for device in found {
-        last_of_path.insert(device.path.clone(), device);
+    // An explicitly listed device overrides the one that a privileged container gets at the same path.
+    let mut by_path = std::collections::BTreeMap::new();
+    for device in devices {
+        by_path.insert(device.path.clone(), device);
     }
-    Ok(last_of_path.into_values().collect())
+    Ok(by_path.into_values().collect())
 }
 
 fn walk(
-    (folder, target): (&Path, &Path),
+    (dir, target): (&Path, &Path),
     access: &str,
-    found: &mut Vec<HostDevice>,
+    devices: &mut Vec<HostDevice>,
     depth: usize,
 ) -> io::Result<()> {
-    for entry in fs::read_dir(folder)? {
+    for entry in fs::read_dir(dir)? {
         let (path, name) = entry.map(|entry| (entry.path(), entry.file_name()))?;
         let target = target.join(&name);
-        // Devices come and go.
+        // The device may have been removed since the listing.
         let Ok(metadata) = fs::symlink_metadata(&path) else {
             continue;
         };
         if metadata.is_dir() {
-            if depth > 0 && !NOT_DEVICES.iter().any(|other| name == *other) {
-                walk((&path, &target), access, found, depth - 1)?;
+            if depth > 0 && !SKIPPED_DIRS.iter().any(|other| name == *other) {
+                walk((&path, &target), access, devices, depth - 1)?;
             }
         } else if name != "console" {
-            found.extend(one(&path, &target, access).ok().flatten());
+            devices.extend(stat_device(&path, &target, access).ok().flatten());
         }
     }
     Ok(())
 }
 
-/// `None` for what is no device.
-fn one(host_path: &Path, path: &Path, access: &str) -> io::Result<Option<HostDevice>> {
+/// Describes the device at `host_path`. Returns `None` if the file is not a device.
+fn stat_device(host_path: &Path, path: &Path, access: &str) -> io::Result<Option<HostDevice>> {
     let metadata = fs::symlink_metadata(host_path)?;
     let kind = metadata.file_type();
     let device = || HostDevice {
@@ -128,8 +132,9 @@ fn one(host_path: &Path, path: &Path, access: &str) -> io::Result<Option<HostDev
     Ok((kind.is_block_device() || kind.is_char_device()).then(device))
 }
 
-/// The files that are made in the container's `/dev`. Devices elsewhere are mounted: see `mounts`.
-pub(super) fn files(inputs: &Inputs<'_>) -> Option<Vec<oci::LinuxDevice>> {
+/// Returns the device nodes to create in the container's `/dev`. Devices elsewhere are bind-mounted; see
+/// `mounts`.
+pub(super) fn device_nodes(inputs: &Inputs<'_>) -> Option<Vec<oci::LinuxDevice>> {
     let file = |device: &HostDevice| {
         let mut file = oci::LinuxDevice::default();
         file.set_path(device.path.clone())
@@ -149,7 +154,7 @@ pub(super) fn files(inputs: &Inputs<'_>) -> Option<Vec<oci::LinuxDevice>> {
     (!files.is_empty()).then_some(files)
 }
 
-/// What the control group allows: a denial of everything and exceptions, or everything.
+/// Returns the device cgroup rules: deny-all plus exceptions, or allow-all for a privileged container.
 pub(super) fn rules(inputs: &Inputs<'_>) -> Result<Vec<oci::LinuxDeviceCgroup>, SpecError> {
     let rule = |allow: bool,
                 kind: Option<oci::LinuxDeviceType>,
@@ -165,11 +170,11 @@ pub(super) fn rules(inputs: &Inputs<'_>) -> Result<Vec<oci::LinuxDeviceCgroup>, 
     };
     let all = (None, None);
     if inputs.spec.privileged {
-        return Ok(vec![rule(true, Some(oci::LinuxDeviceType::A), all, EVERY_ACCESS)]);
+        return Ok(vec![rule(true, Some(oci::LinuxDeviceType::A), all, FULL_ACCESS)]);
     }
-    let mut rules = vec![rule(false, None, all, EVERY_ACCESS)];
-    let defaults = DEFAULTS.map(|(major, minor)| (Some(major), Some(minor)));
-    rules.extend(defaults.map(|numbers| rule(true, Some(oci::LinuxDeviceType::C), numbers, EVERY_ACCESS)));
+    let mut rules = vec![rule(false, None, all, FULL_ACCESS)];
+    let defaults = DEFAULT_DEVICES.map(|(major, minor)| (Some(major), Some(minor)));
+    rules.extend(defaults.map(|numbers| rule(true, Some(oci::LinuxDeviceType::C), numbers, FULL_ACCESS)));
     rules.extend(inputs.devices.iter().map(|device| {
         let numbers = (Some(device.major.into()), Some(device.minor.into()));
         rule(true, Some(kind(device)), numbers, &device.access)
@@ -195,7 +200,7 @@ fn kind(device: &HostDevice) -> oci::LinuxDeviceType {
 
 type Rule<'a> = (oci::LinuxDeviceType, (Option<i64>, Option<i64>), &'a str);
 
-/// `[acb] MAJOR:MINOR ACCESS`, a number or `*` each.
+/// Parses `[acb] MAJOR:MINOR ACCESS`, where each number may be `*`.
 fn parse_rule(text: &str) -> Option<Rule<'_>> {
     let mut words = text.split_whitespace();
     let kind = match words.next()? {
@@ -210,7 +215,7 @@ fn parse_rule(text: &str) -> Option<Rule<'_>> {
     };
     let (major, minor) = words.next()?.split_once(':')?;
     let numbers = (number(major)?, number(minor)?);
-    let access = words.next().filter(|access| access.len() <= EVERY_ACCESS.len())?;
-    let known = access.chars().all(|letter| EVERY_ACCESS.contains(letter));
-    (known && words.next().is_none()).then_some((kind, numbers, access))
+    let access = words.next().filter(|access| access.len() <= FULL_ACCESS.len())?;
+    let is_valid = access.chars().all(|letter| FULL_ACCESS.contains(letter));
+    (is_valid && words.next().is_none()).then_some((kind, numbers, access))
 }

@@ -1,44 +1,47 @@
-//! A further process of a running container, confined as its first one.
-//! Called by the runtime's `exec` with what the container was made from; never asks the container itself.
+//! Builds an exec process with the same confinement as the container's main process.
+//! Uses only the inputs that the container was created from, and never inspects the running container.
 
 use shoal_run_dir::process::FinalProcess;
 
-use super::{SpecError, capabilities_of, command};
+use super::{SpecError, capability_sets, command};
 use crate::caps::CapabilitySet;
 use crate::container::spec::ContainerSpec;
 use crate::exec::ExecSpec;
 use crate::image::ImageConfig;
 use crate::user::ResolvedUser;
 
-/// Everything that an exec'd process depends on.
+/// All inputs of [`build_exec`].
 #[derive(Debug, Clone, Copy)]
 pub struct ExecInputs<'a> {
     pub exec: &'a ExecSpec,
     pub spec: &'a ContainerSpec,
     pub image: &'a ImageConfig,
-    /// The container's first process, as it was built.
-    pub first: &'a FinalProcess,
-    /// `exec.user` resolved in the container with `spec.groups`; `None` where it names nobody.
+    /// The container's main process, as built at creation.
+    pub main_process: &'a FinalProcess,
+    /// `exec.user` resolved in the container with `spec.groups`. `None` if the exec names no user.
     pub user: Option<&'a ResolvedUser>,
-    /// What this host can give: the capabilities of a privileged exec.
-    pub known: CapabilitySet,
+    /// Capabilities available on this host, which a privileged exec gets.
+    pub available_caps: CapabilitySet,
 }
 
-/// Builds it: the same filter, limits, sets and environment; only what `exec` names differs.
+/// Builds an exec process. It inherits the main process's seccomp filter, limits, capabilities and
+/// environment, except where `exec` overrides them.
 pub fn build_exec(inputs: &ExecInputs<'_>) -> Result<FinalProcess, SpecError> {
-    let ExecInputs { exec, first, .. } = *inputs;
+    let ExecInputs {
+        exec, main_process, ..
+    } = *inputs;
     if exec.args.is_empty() {
         return Err(SpecError::new("args", "expected a program to run, found nothing"));
     }
     for argument in &exec.args {
-        command::no_nul("args", argument)?;
+        command::check_no_nul("args", argument)?;
     }
     let mut process = FinalProcess {
         args: exec.args.clone(),
         env: env(inputs)?,
         init: false,
         terminal: exec.tty.is_some(),
-        ..first.clone()
+        ..main_process.clone()
     };
     if let Some(workdir) = exec.workdir.as_deref().filter(|path| !path.is_empty()) {
         process.cwd = command::absolute("workdir", workdir)?;
@@ -49,10 +52,10 @@ pub fn build_exec(inputs: &ExecInputs<'_>) -> Result<FinalProcess, SpecError> {
         process.groups.clone_from(&user.groups);
     }
     if exec.privileged {
-        process.capabilities = capabilities_of(process.uid, inputs.known);
+        process.capabilities = capability_sets(process.uid, inputs.available_caps);
     } else if inputs.user.is_some() {
-        let granted = CapabilitySet::from_bits(first.capabilities.bounding);
-        process.capabilities = capabilities_of(process.uid, granted);
+        let granted = CapabilitySet::from_bits(main_process.capabilities.bounding);
+        process.capabilities = capability_sets(process.uid, granted);
     }
     Ok(process)
 }
@@ -62,13 +65,13 @@ fn env(inputs: &ExecInputs<'_>) -> Result<Vec<String>, SpecError> {
         exec,
         spec,
         image,
-        first,
+        main_process,
         user,
-        known: _,
+        available_caps: _,
     } = *inputs;
-    let mut all = first.env.clone();
-    // The first process's HOME was derived from its user unless somebody had set it.
-    let said = spec
+    let mut all = main_process.env.clone();
+    // Unless set explicitly, `HOME` was derived from the main process's user.
+    let has_explicit_home = spec
         .env
         .iter()
         .any(|(name, value)| name == "HOME" && !value.is_empty())
@@ -76,12 +79,12 @@ fn env(inputs: &ExecInputs<'_>) -> Result<Vec<String>, SpecError> {
             .env
             .iter()
             .any(|entry| entry.starts_with("HOME=") && entry != "HOME=");
-    if let (Some(user), false) = (user, said) {
+    if let (Some(user), false) = (user, has_explicit_home) {
         command::set(&mut all, "HOME", &user.home);
     }
-    let terminal_said = spec.env.iter().any(|(name, _)| name == "TERM")
+    let has_explicit_term = spec.env.iter().any(|(name, _)| name == "TERM")
         || image.env.iter().any(|entry| entry.starts_with("TERM="));
-    if !terminal_said {
+    if !has_explicit_term {
         all.retain(|entry| !entry.starts_with("TERM="));
         if exec.tty.is_some() {
             command::set(&mut all, "TERM", "xterm");

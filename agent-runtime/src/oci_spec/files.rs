@@ -1,5 +1,4 @@
-//! The contents of the files that every container gets from outside its image: `/etc/hostname`, `/etc/hosts`,
-//! `/etc/resolv.conf`.
+//! Generates a container's `/etc/hostname`, `/etc/hosts` and `/etc/resolv.conf`.
 
 use std::net::IpAddr;
 
@@ -7,18 +6,18 @@ use super::{SpecError, command};
 use crate::container::spec::{ContainerSpec, Network};
 use crate::runtime::facts::HostFacts;
 
-/// What Docker writes into `/etc/hosts` of a container that does not see the host's network.
-const OWN_HOSTS: &str = "127.0.0.1\tlocalhost\n\
+/// Docker's default `/etc/hosts` for a container that is not on the host network.
+const DEFAULT_HOSTS: &str = "127.0.0.1\tlocalhost\n\
     ::1\tlocalhost ip6-localhost ip6-loopback\n\
     fe00::0\tip6-localnet\n\
     ff00::0\tip6-mcastprefix\n\
     ff02::1\tip6-allnodes\n\
     ff02::2\tip6-allrouters\n";
 
-/// Where a private network's names are answered, as Docker's are.
+/// The embedded DNS server of a private network, at the same address as Docker's.
 const RESOLVER: &str = "nameserver 127.0.0.11\n";
 
-/// The host's own files, as read when the container is created; empty where there is none.
+/// The host's files at container creation. A missing file is empty.
 #[derive(Debug, Clone, Default)]
 pub struct HostFiles {
     pub hosts: String,
@@ -33,7 +32,7 @@ pub struct NetworkFiles {
     pub resolv_conf: String,
 }
 
-/// Writes them from the host's and the spec.
+/// Generates the files from the spec and the host's files.
 pub fn network_files(
     spec: &ContainerSpec,
     host: &HostFacts,
@@ -50,56 +49,57 @@ pub fn network_files(
 fn hosts(spec: &ContainerSpec, files: &HostFiles, hostname: &str) -> Result<String, SpecError> {
     let mut text = match spec.network {
         Network::Host => with_newline(&files.hosts),
-        Network::None | Network::Private => OWN_HOSTS.to_owned(),
+        Network::None | Network::Private => DEFAULT_HOSTS.to_owned(),
     };
     for (index, (name, address)) in spec.dns.extra_hosts.iter().enumerate() {
         let field = format!("dns.extra_hosts[{index}]");
-        word(&field, name)?;
-        ip(&field, address)?;
+        check_word(&field, name)?;
+        check_ip(&field, address)?;
         text.push_str(&format!("{address}\t{name}\n"));
     }
     if spec.network != Network::Private && !spec.addresses.is_empty() {
         return Err(SpecError::new(
             "addresses",
-            "only a container on a private network has addresses of its own; leave them out",
+            "only a container on a private network can have addresses; remove them",
         ));
     }
-    let names = own_names(hostname, spec.domainname.as_deref());
+    let names = host_names(hostname, spec.domainname.as_deref());
     for address in &spec.addresses {
         text.push_str(&format!("{address}\t{names}\n"));
     }
     Ok(text)
 }
 
-/// The whole name first, which is what `hostname -f` answers, then the part before its first dot, as Docker writes them.
-fn own_names(hostname: &str, domain: Option<&str>) -> String {
-    let whole = match domain {
+/// Returns the names for `/etc/hosts` in Docker's order: the FQDN, which `hostname -f` prints, then its first
+/// label.
+fn host_names(hostname: &str, domain: Option<&str>) -> String {
+    let fqdn = match domain {
         Some(domain) => format!("{hostname}.{domain}"),
         None => hostname.to_owned(),
     };
-    match whole.split_once('.') {
-        Some((short, _)) => format!("{whole} {short}"),
-        None => whole,
+    match fqdn.split_once('.') {
+        Some((short, _)) => format!("{fqdn} {short}"),
+        None => fqdn,
     }
 }
 
-/// The host's, with what the spec names in the place of the host's lines of that kind.
+/// Returns the host's resolv.conf, with each directive that the spec sets replaced.
 fn resolv_conf(spec: &ContainerSpec, files: &HostFiles) -> Result<String, SpecError> {
     let dns = &spec.dns;
     let mut servers = String::new();
     for (index, server) in dns.servers.iter().enumerate() {
-        ip(&format!("dns.servers[{index}]"), server)?;
+        check_ip(&format!("dns.servers[{index}]"), server)?;
         servers.push_str(&format!("nameserver {server}\n"));
     }
     let mut options = dns.options.clone();
     if spec.network == Network::Private {
         RESOLVER.clone_into(&mut servers);
-        // A name of a network has no dot, and is to be asked for as it is before anything is added to it.
-        let said = |text: &str| text.split_whitespace().any(|word| word.starts_with("ndots:"));
+        // Names on a container network have no dots and must be queried before search domains are appended.
+        let has_ndots = |text: &str| text.split_whitespace().any(|word| word.starts_with("ndots:"));
         if options.is_empty() {
-            options = lines_of(files, "options").map(str::to_owned).collect();
+            options = directive_values(files, "options").map(str::to_owned).collect();
         }
-        if !options.iter().any(|option| said(option)) {
+        if !options.iter().any(|option| has_ndots(option)) {
             options.push("ndots:0".to_owned());
         }
     }
@@ -107,7 +107,7 @@ fn resolv_conf(spec: &ContainerSpec, files: &HostFiles) -> Result<String, SpecEr
         "nameserver" => !servers.is_empty(),
         "search" | "domain" => !dns.search.is_empty(),
         "options" => !options.is_empty(),
-        // What the host's file says of itself is not true of this one.
+        // Drop the host's comment lines: they describe its resolv.conf, not ours.
         other => spec.network == Network::Private && other.starts_with(['#', ';']),
     };
     let mut text: String = with_newline(&files.resolv_conf)
@@ -120,7 +120,7 @@ fn resolv_conf(spec: &ContainerSpec, files: &HostFiles) -> Result<String, SpecEr
         ("options", &options, &dns.options),
     ] {
         for (index, one) in checked.iter().enumerate() {
-            word(&format!("dns.{keyword}[{index}]"), one)?;
+            check_word(&format!("dns.{keyword}[{index}]"), one)?;
         }
         if !words.is_empty() && *words != ["."] {
             text.push_str(&format!("{keyword} {}\n", words.join(" ")));
@@ -129,8 +129,8 @@ fn resolv_conf(spec: &ContainerSpec, files: &HostFiles) -> Result<String, SpecEr
     Ok(text)
 }
 
-/// What the host's file says after a keyword, line by line.
-fn lines_of<'a>(files: &'a HostFiles, keyword: &'a str) -> impl Iterator<Item = &'a str> {
+/// Returns the value of each `keyword` line in the host's resolv.conf.
+fn directive_values<'a>(files: &'a HostFiles, keyword: &'a str) -> impl Iterator<Item = &'a str> {
     let rest = move |line: &'a str| line.trim().strip_prefix(keyword);
     let words = files.resolv_conf.lines().filter_map(rest);
     words
@@ -138,14 +138,14 @@ fn lines_of<'a>(files: &'a HostFiles, keyword: &'a str) -> impl Iterator<Item = 
         .map(str::trim)
 }
 
-fn ip(field: &str, text: &str) -> Result<(), SpecError> {
+fn check_ip(field: &str, text: &str) -> Result<(), SpecError> {
     match text.parse::<IpAddr>() {
         Ok(_address) => Ok(()),
-        Err(_not_one) => Err(SpecError::new(field, format!("{text:?} is not an IP address"))),
+        Err(_invalid) => Err(SpecError::new(field, format!("{text:?} is not an IP address"))),
     }
 }
 
-fn word(field: &str, text: &str) -> Result<(), SpecError> {
+fn check_word(field: &str, text: &str) -> Result<(), SpecError> {
     let bad = |c: char| c.is_whitespace() || c.is_control() || c == '#';
     if text.is_empty() || text.contains(bad) {
         return Err(SpecError::new(

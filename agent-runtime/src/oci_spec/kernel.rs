@@ -1,5 +1,4 @@
-//! What the kernel and the daemon's own confinement allow, read once when the runtime opens.
-//! The only file of this module that looks at the machine.
+//! Probes kernel features and the daemon's own capabilities, once when the runtime opens.
 
 use std::fs;
 use std::path::Path;
@@ -7,24 +6,24 @@ use std::path::Path;
 use crate::caps::CapabilitySet;
 use crate::runtime::facts::{CgroupLayout, CgroupVersion};
 
-/// What the kernel and the daemon's own confinement allow.
+/// Features allowed by the kernel and by the daemon's own confinement.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct KernelFacts {
-    /// Capabilities that this daemon can hand on: its own bounding set.
+    /// Capabilities that the daemon can grant: its own bounding set.
     pub capabilities: CapabilitySet,
     /// Whether swap can be limited.
     pub swap_limit: bool,
 }
 
-/// Groups that are looked into for the file of the swap limit, which the root group does not have.
-const GROUPS_LOOKED_AT: usize = 64;
+/// Maximum child cgroups searched for the swap limit file, which the root cgroup lacks.
+const MAX_PROBED_CGROUPS: usize = 64;
 
 impl KernelFacts {
-    /// Reads them from `/proc` and the control groups.
+    /// Reads the facts from `/proc` and the cgroup file system.
     pub fn probe(layout: &CgroupLayout) -> std::io::Result<Self> {
         let status = fs::read_to_string("/proc/self/status")?;
-        let capabilities = CapabilitySet::bounding_of(&status)
-            .ok_or_else(|| std::io::Error::other("/proc/self/status does not name the bounding set"))?;
+        let capabilities = CapabilitySet::parse_bounding(&status)
+            .ok_or_else(|| std::io::Error::other("no bounding set in /proc/self/status"))?;
         Ok(Self {
             capabilities,
             swap_limit: swap_limit(layout),
@@ -43,14 +42,15 @@ fn swap_limit(layout: &CgroupLayout) -> bool {
     let root = memory.mount_point.as_path();
     match layout.version {
         CgroupVersion::V1 | CgroupVersion::Hybrid => root.join("memory.memsw.limit_in_bytes").exists(),
-        // Where no group has the controller yet, the kernel's ability to swap at all is the best guess.
+        // If no cgroup has the memory controller yet, fall back to whether the kernel supports swap.
         CgroupVersion::V2 => any_group_limits_swap(root).unwrap_or_else(|| Path::new("/proc/swaps").exists()),
     }
 }
 
-/// Whether groups that have the memory controller have a limit for swap; none if there is no such group.
+/// Returns whether cgroups with the memory controller support a swap limit, or `None` if there is no such
+/// cgroup.
 fn any_group_limits_swap(root: &Path) -> Option<bool> {
-    let groups = fs::read_dir(root).ok()?.take(GROUPS_LOOKED_AT).flatten();
+    let groups = fs::read_dir(root).ok()?.take(MAX_PROBED_CGROUPS).flatten();
     groups
         .map(|group| group.path())
         .find(|group| group.join("memory.max").exists())

@@ -1,5 +1,5 @@
-//! The Linux part of the spec: namespaces, masked paths, kernel settings, devices.
-//! Seccomp is left out on purpose: `shoal-spawn` loads the filter itself.
+//! Builds the `linux` section of the OCI spec: namespaces, masked paths, sysctls and devices.
+//! Seccomp is deliberately omitted, because `shoal-spawn` loads the filter itself.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -10,7 +10,7 @@ use crate::caps::CapabilitySet;
 use crate::container::spec::{ContainerSpec, Network};
 use crate::runtime::facts::CgroupVersion;
 
-/// Hidden behind an empty file or directory.
+/// Paths masked by an empty file or directory.
 const MASKED: [&str; 11] = [
     "/proc/asound",
     "/proc/acpi",
@@ -25,7 +25,7 @@ const MASKED: [&str; 11] = [
     "/sys/devices/virtual/powercap",
 ];
 
-/// Visible, not writable.
+/// Paths mounted read-only.
 const READ_ONLY: [&str; 5] = [
     "/proc/bus",
     "/proc/fs",
@@ -34,8 +34,8 @@ const READ_ONLY: [&str; 5] = [
     "/proc/sysrq-trigger",
 ];
 
-/// Settings of the IPC namespace; every container has its own.
-const IPC_SETTINGS: [&str; 8] = [
+/// Sysctls that are scoped to the IPC namespace.
+const IPC_SYSCTLS: [&str; 8] = [
     "kernel.msgmax",
     "kernel.msgmnb",
     "kernel.msgmni",
@@ -46,37 +46,37 @@ const IPC_SETTINGS: [&str; 8] = [
     "kernel.shm_rmid_forced",
 ];
 
-/// The whole of it.
-pub(super) fn all(inputs: &Inputs<'_>) -> Result<oci::Linux, SpecError> {
-    let cgroup = &inputs.places.cgroup;
-    // An empty path would mean the daemon's own group, and the clean-up kills what is in it.
+/// Builds the `linux` section.
+pub(super) fn build(inputs: &Inputs<'_>) -> Result<oci::Linux, SpecError> {
+    let cgroup = &inputs.paths.cgroup;
+    // An empty path would mean the daemon's own cgroup, and cleanup kills every process in the cgroup.
     if !cgroup.is_absolute() || cgroup.components().count() < 3 {
         return Err(SpecError::new(
             "cgroup",
-            format!("{} is not a container's own control group", cgroup.display()),
+            format!("{} is not a per-container control group", cgroup.display()),
         ));
     }
-    let open = inputs.spec.privileged || inputs.spec.system_paths_unconfined;
-    let hidden = |paths: &[&str]| (!open).then(|| owned(paths));
+    let is_unconfined = inputs.spec.privileged || inputs.spec.system_paths_unconfined;
+    let restricted = |paths: &[&str]| (!is_unconfined).then(|| owned(paths));
     let mut linux = oci::Linux::default();
     linux
         .set_uid_mappings(None)
         .set_gid_mappings(None)
         .set_sysctl(Some(sysctls(inputs)?))
-        .set_resources(Some(resources::all(inputs, devices::rules(inputs)?)?))
+        .set_resources(Some(resources::build(inputs, devices::rules(inputs)?)?))
         .set_cgroups_path(Some(cgroup.clone()))
         .set_namespaces(Some(namespaces(inputs)))
-        .set_devices(devices::files(inputs))
+        .set_devices(devices::device_nodes(inputs))
         .set_seccomp(None)
-        // Mounts of the host made later must not appear inside; the spellings with r are not understood.
+        // Later host mounts must not propagate into the container. `libcontainer` does not accept `rprivate`.
         .set_rootfs_propagation(Some("private".to_owned()))
-        .set_masked_paths(hidden(&MASKED))
-        .set_readonly_paths(hidden(&READ_ONLY))
+        .set_masked_paths(restricted(&MASKED))
+        .set_readonly_paths(restricted(&READ_ONLY))
         .set_mount_label(None);
     Ok(linux)
 }
 
-/// Docker's namespaces. The control group one only where v2 carries the controllers, as Docker has it.
+/// Returns the same namespaces as Docker, which uses a cgroup namespace only with cgroup v2.
 fn namespaces(inputs: &Inputs<'_>) -> Vec<oci::LinuxNamespace> {
     use oci::LinuxNamespaceType as Type;
     let mut types = vec![Type::Mount, Type::Uts];
@@ -97,9 +97,9 @@ fn namespaces(inputs: &Inputs<'_>) -> Vec<oci::LinuxNamespace> {
         .map(|kind| {
             let mut namespace = oci::LinuxNamespace::default();
             let joined = match kind {
-                Type::Network => inputs.places.network_namespace.clone(),
-                Type::Pid => inputs.places.pid_namespace.clone(),
-                Type::Ipc => inputs.places.ipc_namespace.clone(),
+                Type::Network => inputs.paths.network_namespace.clone(),
+                Type::Pid => inputs.paths.pid_namespace.clone(),
+                Type::Ipc => inputs.paths.ipc_namespace.clone(),
                 Type::Mount | Type::Uts | Type::User | Type::Cgroup | Type::Time => None,
             };
             namespace.set_typ(kind).set_path(joined);
@@ -108,65 +108,69 @@ fn namespaces(inputs: &Inputs<'_>) -> Vec<oci::LinuxNamespace> {
         .collect()
 }
 
-/// The user's settings, on top of what Docker sets in a network namespace of the container's own.
+/// Returns the user's sysctls on top of Docker's defaults for a new network namespace.
 fn sysctls(inputs: &Inputs<'_>) -> Result<HashMap<String, String>, SpecError> {
     let own_network = inputs.spec.network != Network::Host;
-    let mut all = BTreeMap::new();
-    if own_network && inputs.places.network_namespace.is_none() {
-        // Low ports and ping need no capability where they are nobody else's.
-        all.insert("net.ipv4.ip_unprivileged_port_start".to_owned(), "0".to_owned());
-        all.insert("net.ipv4.ping_group_range".to_owned(), "0 2147483647".to_owned());
+    let mut merged = BTreeMap::new();
+    if own_network && inputs.paths.network_namespace.is_none() {
+        // In a private network namespace, low ports and ping can be allowed without capabilities.
+        merged.insert("net.ipv4.ip_unprivileged_port_start".to_owned(), "0".to_owned());
+        merged.insert("net.ipv4.ping_group_range".to_owned(), "0 2147483647".to_owned());
     }
     for (name, value) in &inputs.spec.sysctls {
         check_sysctl(name, value, inputs.spec)?;
-        all.insert(name.clone(), value.clone());
+        merged.insert(name.clone(), value.clone());
     }
-    Ok(all.into_iter().collect())
+    Ok(merged.into_iter().collect())
 }
 
 fn check_sysctl(name: &str, value: &str, spec: &ContainerSpec) -> Result<(), SpecError> {
     let own_network = spec.network != Network::Host;
-    let refuse = |message: &str| Err(SpecError::new(format!("sysctls[{name}]"), message));
-    let fits = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-' | '/');
-    if !name.chars().all(fits) || name.contains("..") || name.contains("//") {
-        return refuse("not the name of a kernel setting");
+    let reject = |message: &str| Err(SpecError::new(format!("sysctls[{name}]"), message));
+    let is_valid = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-' | '/');
+    if !name.chars().all(is_valid) || name.contains("..") || name.contains("//") {
+        return reject("not a valid sysctl name");
     }
     if value.contains(['\0', '\n']) {
-        return refuse("the value must be one line");
+        return reject("the value must be one line");
     }
     if name.starts_with("net.") {
-        return if own_network && is_of_later_link(name) {
-            refuse(
-                "a link is given to a container that exists already; set it for every link, by \"default\" in its place",
+        return if own_network && names_absent_interface(name) {
+            reject(
+                "interfaces are added after the container is created; use \"default\" instead of the \
+                 interface name to set it for all of them",
             )
         } else if own_network {
             Ok(())
         } else {
-            refuse(
+            reject(
                 "on the host's network this would change the host; use another network, or set it on the host",
             )
         };
     }
-    if name.starts_with("fs.mqueue.") || IPC_SETTINGS.contains(&name) {
+    if name.starts_with("fs.mqueue.") || IPC_SYSCTLS.contains(&name) {
         if spec.host_ipc {
-            return refuse("with the host's IPC this would change the host; set it on the host");
+            return reject("with the host's IPC this would change the host; set it on the host");
         }
         if spec.ipc_of.is_some() {
-            return refuse("its IPC is another container's; set it there");
+            return reject(
+                "the container shares another container's IPC namespace; set it on that container",
+            );
         }
         Ok(())
     } else {
-        refuse("not a setting of a namespace: it would change the whole host")
+        reject("not a namespaced sysctl: it would change the whole host")
     }
 }
 
-/// `net.ipv4.conf.eth0.…`: of a device that a new network namespace has not.
-fn is_of_later_link(name: &str) -> bool {
+/// Returns whether a sysctl such as `net.ipv4.conf.eth0.…` names an interface that a new network namespace
+/// lacks.
+fn names_absent_interface(name: &str) -> bool {
     let mut parts = name.split(['.', '/']).skip(2);
     matches!(parts.next(), Some("conf" | "neigh")) && !matches!(parts.next(), Some("all" | "default" | "lo"))
 }
 
-/// A set in the library's own terms; a test counts that none is lost.
+/// Converts a set to the `oci_spec` type. A test checks that no capability is lost.
 pub(super) fn oci_capabilities(set: CapabilitySet) -> oci::Capabilities {
     set.iter()
         .filter_map(|capability| serde_json::from_value(capability.name().into()).ok())

@@ -1,8 +1,8 @@
-//! What is mounted and in which order: Docker's own mounts, then the user's from the shortest path to the
-//! longest, then the three network files.
+//! Builds a container's mounts in order: Docker's defaults, the user's mounts by path depth, then the three
+//! network files.
 //!
-//! `libcontainer` decides the propagation of mounts for the whole root, and private it is: what shall have another one is
-//! listed beside the mounts, for `shoal-spawn`.
+//! `libcontainer` sets one propagation mode (private) for the whole root. Mounts that need another mode are
+//! also returned as [`Bind`]s for `shoal-spawn` to handle.
 
 use std::path::{Component, Path, PathBuf};
 
@@ -14,9 +14,9 @@ use crate::container::mount::{Mount, MountKind};
 use crate::container::spec::ContainerSpec;
 use crate::runtime::facts::CgroupVersion;
 
-/// Where shared memory is.
+/// Mount point of shared memory.
 const SHM: &str = "/dev/shm";
-/// Docker's default for it: 64 MiB.
+/// Docker's default size of `/dev/shm`: 64 MiB.
 const SHM_SIZE: &str = "size=67108864";
 
 /// Files of `/proc` that may be mounted over, as runc allows for LXCFS.
@@ -32,7 +32,7 @@ const PROC_FILES: [&str; 9] = [
     "/proc/uptime",
 ];
 
-/// The propagation of a bind mount. As with Docker, what is mounted below its source follows it in either spelling.
+/// Propagation options of a bind mount. As in Docker, both spellings also apply to submounts.
 const PROPAGATIONS: [(&str, Propagation); 6] = [
     ("private", Propagation::Private),
     ("rprivate", Propagation::Private),
@@ -42,22 +42,23 @@ const PROPAGATIONS: [(&str, Propagation); 6] = [
     ("rshared", Propagation::Shared),
 ];
 
-/// The option of a bind that leaves out the mounts below its source.
+/// Bind option that excludes submounts.
 const NO_SUBMOUNTS: &str = "bind-recursive=disabled";
 
-/// The option of a read-only bind that leaves the mounts below its source writable.
+/// Option that keeps the submounts of a read-only bind writable.
 const WRITABLE_SUBMOUNTS: &str = "bind-recursive=writable";
 
-/// The option that names a folder of a volume.
+/// Option that selects a directory in a volume.
 const SUBPATH: &str = "volume-subpath=";
 
-/// The option that names a file or folder of an image.
+/// Option that selects a file or directory in an image.
 const IMAGE_SUBPATH: &str = "image-subpath=";
 
-/// Words that change nothing here: SELinux is not labelled, and the rest are hints for other systems.
+/// Options that are accepted but have no effect here: SELinux relabelling is not implemented, and the rest
+/// are hints for other systems.
 const IGNORED: [&str; 7] = ["z", "Z", "nocopy", "consistent", "cached", "delegated", "rbind"];
 
-/// Words that set a flag, and the ones that they undo.
+/// Flag options, each with the option that it cancels.
 const FLAGS: [(&str, &str); 8] = [
     ("exec", "noexec"),
     ("noexec", "exec"),
@@ -72,32 +73,32 @@ const FLAGS: [(&str, &str); 8] = [
 /// Options of a tmpfs that carry a value.
 const TMPFS_VALUES: [&str; 6] = ["size", "mode", "uid", "gid", "nr_inodes", "nr_blocks"];
 
-/// All mounts in their order, and what `libcontainer` does not carry out of them.
-pub(super) fn all(inputs: &Inputs<'_>) -> Result<(Vec<oci::Mount>, Vec<Bind>), SpecError> {
-    let mut wanted = Vec::new();
+/// Returns all mounts in order, and the binds that `shoal-spawn` must complete.
+pub(super) fn build_mounts(inputs: &Inputs<'_>) -> Result<(Vec<oci::Mount>, Vec<Bind>), SpecError> {
+    let mut requested = Vec::new();
     let mut binds = Vec::new();
     for (index, mount) in inputs.spec.mounts.iter().enumerate() {
         let field = format!("mounts[{index}]");
-        let target = target(&field, &mount.target)?;
-        if wanted.iter().any(|(known, _)| *known == target) {
+        let target = check_target(&field, &mount.target)?;
+        if requested.iter().any(|(known, _)| *known == target) {
             return Err(SpecError::new(
                 format!("{field}.target"),
                 format!("{} is mounted twice", target.display()),
             ));
         }
-        binds.extend(beyond_configuration(inputs, mount, &target));
-        wanted.push((target.clone(), one(inputs, &field, mount, target)?));
+        binds.extend(extra_bind(inputs, mount, &target));
+        requested.push((target.clone(), user_mount(inputs, &field, mount, target)?));
     }
-    wanted.extend(devices_elsewhere(inputs));
-    let taken: Vec<PathBuf> = wanted.iter().map(|(target, _)| target.clone()).collect();
-    let covered = |path: &Path| taken.iter().any(|target| path == target);
-    let dev_is_theirs = covered(Path::new("/dev"));
+    requested.extend(devices_outside_dev(inputs));
+    let targets: Vec<PathBuf> = requested.iter().map(|(target, _)| target.clone()).collect();
+    let covered = |path: &Path| targets.iter().any(|target| path == target);
+    let has_custom_dev = covered(Path::new("/dev"));
     let shm = Path::new(SHM);
     if let Some(namespace) = inputs
-        .places
+        .paths
         .shm_namespace
         .clone()
-        .filter(|_| !dev_is_theirs && !covered(shm))
+        .filter(|_| !has_custom_dev && !covered(shm))
     {
         binds.push(Bind {
             target: shm.to_owned(),
@@ -107,38 +108,43 @@ pub(super) fn all(inputs: &Inputs<'_>) -> Result<(Vec<oci::Mount>, Vec<Bind>), S
             layers: Vec::new(),
         });
     }
-    let mut all: Vec<oci::Mount> = defaults(inputs)
+    let mut result: Vec<oci::Mount> = default_mounts(inputs)
         .into_iter()
         .filter(|mount| !covered(mount.destination()))
-        .filter(|mount| !(dev_is_theirs && mount.destination().starts_with("/dev")))
+        .filter(|mount| !(has_custom_dev && mount.destination().starts_with("/dev")))
         .collect();
-    wanted.sort_by_key(|(target, _)| target.components().count());
-    all.extend(wanted.into_iter().map(|(_, mount)| mount));
-    all.extend(
-        network(inputs)
+    requested.sort_by_key(|(target, _)| target.components().count());
+    result.extend(requested.into_iter().map(|(_, mount)| mount));
+    result.extend(
+        network_mounts(inputs)
             .into_iter()
             .filter(|mount| !covered(mount.destination())),
     );
-    Ok((all, binds))
+    Ok((result, binds))
 }
 
-/// `libcontainer` makes device files in `/dev` only.
-fn devices_elsewhere(inputs: &Inputs<'_>) -> Vec<(PathBuf, oci::Mount)> {
+/// Returns bind mounts for devices outside `/dev`, where `libcontainer` cannot create nodes.
+fn devices_outside_dev(inputs: &Inputs<'_>) -> Vec<(PathBuf, oci::Mount)> {
     let devices = inputs.devices.iter();
-    let elsewhere = devices.filter(|device| !device.path.starts_with("/dev"));
-    let mounts = elsewhere.map(|device| {
+    let outside_dev = devices.filter(|device| !device.path.starts_with("/dev"));
+    let mounts = outside_dev.map(|device| {
         let source = device.host_path.clone();
-        let mount = build(device.path.clone(), "bind", source, vec!["rbind".to_owned()]);
+        let mount = oci_mount(device.path.clone(), "bind", source, vec!["rbind".to_owned()]);
         (device.path.clone(), mount)
     });
     mounts.collect()
 }
 
-/// A bind mount that the configuration does not describe in full.
-fn beyond_configuration(inputs: &Inputs<'_>, wanted: &Mount, target: &Path) -> Option<Bind> {
-    let option = |name: &str| wanted.options.iter().find_map(|option| option.strip_prefix(name));
+/// Returns a [`Bind`] if the OCI config cannot fully express the mount.
+fn extra_bind(inputs: &Inputs<'_>, requested: &Mount, target: &Path) -> Option<Bind> {
+    let option = |name: &str| {
+        requested
+            .options
+            .iter()
+            .find_map(|option| option.strip_prefix(name))
+    };
     let subpath = option(SUBPATH);
-    let propagation = match wanted.kind {
+    let propagation = match requested.kind {
         MountKind::Tmpfs => return None,
         MountKind::Image => {
             return Some(Bind {
@@ -146,22 +152,23 @@ fn beyond_configuration(inputs: &Inputs<'_>, wanted: &Mount, target: &Path) -> O
                 subpath: option(IMAGE_SUBPATH).map(PathBuf::from),
                 propagation: None,
                 namespace: None,
-                layers: inputs.places.images.get(&wanted.source)?.clone(),
+                layers: inputs.paths.images.get(&requested.source)?.clone(),
             });
         }
         MountKind::Volume => None,
-        MountKind::Bind => propagation(wanted),
+        MountKind::Bind => propagation(requested),
     };
-    // While a container is made, the control groups are hidden, and device files are made in what is its /dev.
-    let source = Path::new(&wanted.source);
+    // During container setup, the host's cgroups are hidden and device nodes are created in `/dev`, so these
+    // mounts must be made afterwards.
+    let source = Path::new(&requested.source);
     let mut hierarchies = inputs
         .host
         .cgroups
         .hierarchies
         .iter()
         .map(|hierarchy| &hierarchy.mount_point);
-    let has_cgroups = wanted.kind == MountKind::Bind
-        && hierarchies.any(|place| place.starts_with(source) || source.starts_with(place));
+    let has_cgroups = requested.kind == MountKind::Bind
+        && hierarchies.any(|mount_point| mount_point.starts_with(source) || source.starts_with(mount_point));
     let late = has_cgroups || target == Path::new("/dev");
     let propagation = propagation.or(late.then_some(Propagation::Private));
     (subpath.is_some() || propagation.is_some()).then(|| Bind {
@@ -173,15 +180,16 @@ fn beyond_configuration(inputs: &Inputs<'_>, wanted: &Mount, target: &Path) -> O
     })
 }
 
-/// The last word wins; none for private, which every mount is.
-fn propagation(wanted: &Mount) -> Option<Propagation> {
-    let words = wanted.options.iter().rev();
+/// Returns the last propagation option, or `None` for private, which is the default.
+fn propagation(requested: &Mount) -> Option<Propagation> {
+    let words = requested.options.iter().rev();
     let named = words.filter_map(|word| PROPAGATIONS.iter().find(|(known, _)| known == word));
     let last = named.map(|(_, propagation)| *propagation).next();
     last.filter(|propagation| *propagation != Propagation::Private)
 }
 
-/// The sources of bind mounts must exist: nothing is made on the host by naming it.
+/// Checks that all bind sources exist, since they are never created, and that shared binds are on shared
+/// mounts.
 pub fn check_bind_sources(spec: &ContainerSpec) -> Result<(), SpecError> {
     for (index, mount) in spec.mounts.iter().enumerate() {
         if mount.kind != MountKind::Bind {
@@ -191,8 +199,9 @@ pub fn check_bind_sources(spec: &ContainerSpec) -> Result<(), SpecError> {
             return Err(SpecError::new(
                 format!("mounts[{index}].source"),
                 format!(
-                    "{0} is not on a shared mount, so that nothing mounted in the container could be seen outside; run \
-                     \"mount --make-rshared\" for its mount point on this node, or take the propagation away",
+                    "{0} is not on a shared mount, so mounts made in the container cannot propagate to \
+                     the host; run \"mount --make-rshared\" for its mount point on this node, or remove \
+                     the propagation option",
                     mount.source
                 ),
             ));
@@ -210,25 +219,26 @@ pub fn check_bind_sources(spec: &ContainerSpec) -> Result<(), SpecError> {
     Ok(())
 }
 
-/// Asks the table of mounts for the one that a path is on; a path that is not there is refused elsewhere.
+/// Returns whether `path` is on a shared mount. Returns `true` for a missing path, which is reported
+/// separately.
 fn is_shared(path: &str) -> bool {
     use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
-    let Ok(found) = statx(CWD, path, AtFlags::empty(), StatxFlags::MNT_ID) else {
+    let Ok(stat) = statx(CWD, path, AtFlags::empty(), StatxFlags::MNT_ID) else {
         return true;
     };
-    let id = found.stx_mnt_id.to_string();
+    let id = stat.stx_mnt_id.to_string();
     let mounts = std::fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
-    let mut of_path = mounts.lines().filter(|line| line.split(' ').next() == Some(&id));
-    of_path.any(|line| {
+    let mut matching = mounts.lines().filter(|line| line.split(' ').next() == Some(&id));
+    matching.any(|line| {
         line.split(" - ")
             .next()
             .is_some_and(|fields| fields.contains(" shared:"))
     })
 }
 
-fn defaults(inputs: &Inputs<'_>) -> Vec<oci::Mount> {
+fn default_mounts(inputs: &Inputs<'_>) -> Vec<oci::Mount> {
     let base = ["nosuid", "noexec", "nodev"];
-    let mut all = vec![
+    let mut result = vec![
         mount("/proc", "proc", "proc", &base),
         mount(
             "/dev",
@@ -254,10 +264,10 @@ fn defaults(inputs: &Inputs<'_>) -> Vec<oci::Mount> {
             false => mount("/sys", "sysfs", "sysfs", &["nosuid", "noexec", "nodev", "ro"]),
         },
     ];
-    all.push(cgroup(inputs));
-    // In the host's IPC namespace it shows the host's queues.
-    all.push(mount("/dev/mqueue", "mqueue", "mqueue", &base));
-    all.push(match inputs.spec.host_ipc {
+    result.push(cgroup_mount(inputs));
+    // In the host's IPC namespace, this shows the host's queues.
+    result.push(mount("/dev/mqueue", "mqueue", "mqueue", &base));
+    result.push(match inputs.spec.host_ipc {
         true => mount(SHM, "bind", SHM, &["rbind"]),
         false => mount(
             SHM,
@@ -266,13 +276,16 @@ fn defaults(inputs: &Inputs<'_>) -> Vec<oci::Mount> {
             &["nosuid", "noexec", "nodev", "mode=1777", SHM_SIZE],
         ),
     });
-    all
+    result
 }
 
-/// On v2 the container's own tree, through its namespace; by the kernel's name for it, since `libcontainer` would
-/// look at the host's hierarchies, which are hidden from it. On v1 it would mount every hierarchy writable and
-/// show the host's root: instead a tree that `shoal-spawn` has staged, read-only, with the container's part of each.
-fn cgroup(inputs: &Inputs<'_>) -> oci::Mount {
+/// Returns the `/sys/fs/cgroup` mount.
+///
+/// With cgroup v2 this is the container's subtree, seen through its cgroup namespace. The type is `cgroup2`
+/// because for `cgroup`, `libcontainer` would inspect the host's hierarchies, which are hidden from it. With
+/// v1 it would mount every hierarchy writable and expose the host's root, so bind a read-only tree staged by
+/// `shoal-spawn` instead.
+fn cgroup_mount(inputs: &Inputs<'_>) -> oci::Mount {
     const TARGET: &str = "/sys/fs/cgroup";
     if inputs.host.cgroups.version == CgroupVersion::V2 {
         let read_only = if inputs.spec.privileged { "rw" } else { "ro" };
@@ -285,11 +298,11 @@ fn cgroup(inputs: &Inputs<'_>) -> oci::Mount {
     }
     let options = ["rbind", "rro", "nosuid", "noexec", "nodev"];
     let options = options.map(str::to_owned).to_vec();
-    build(TARGET.into(), "bind", inputs.places.cgroup_stage.clone(), options)
+    oci_mount(TARGET.into(), "bind", inputs.paths.cgroup_stage.clone(), options)
 }
 
-fn network(inputs: &Inputs<'_>) -> [oci::Mount; 3] {
-    let places = inputs.places;
+fn network_mounts(inputs: &Inputs<'_>) -> [oci::Mount; 3] {
+    let places = inputs.paths;
     [
         ("/etc/resolv.conf", &places.resolv_conf),
         ("/etc/hostname", &places.hostname),
@@ -300,68 +313,83 @@ fn network(inputs: &Inputs<'_>) -> [oci::Mount; 3] {
         if inputs.spec.read_only_root {
             options.push("rro".to_owned());
         }
-        build(target.into(), "bind", source.clone(), options)
+        oci_mount(target.into(), "bind", source.clone(), options)
     })
 }
 
-fn one(inputs: &Inputs<'_>, field: &str, wanted: &Mount, target: PathBuf) -> Result<oci::Mount, SpecError> {
-    match wanted.kind {
-        MountKind::Tmpfs => Ok(build(
+fn user_mount(
+    inputs: &Inputs<'_>,
+    field: &str,
+    requested: &Mount,
+    target: PathBuf,
+) -> Result<oci::Mount, SpecError> {
+    match requested.kind {
+        MountKind::Tmpfs => Ok(oci_mount(
             target,
             "tmpfs",
             "tmpfs".into(),
-            tmpfs_options(field, wanted)?,
+            tmpfs_options(field, requested)?,
         )),
         MountKind::Bind => {
-            let source = super::command::absolute(&format!("{field}.source"), &wanted.source)?;
-            Ok(build(target, "bind", source.into(), bind_options(field, wanted)?))
+            let source = super::command::absolute(&format!("{field}.source"), &requested.source)?;
+            Ok(oci_mount(
+                target,
+                "bind",
+                source.into(),
+                bind_options(field, requested)?,
+            ))
         }
         MountKind::Volume => {
-            let Some(source) = inputs.places.volumes.get(&wanted.source) else {
+            let Some(source) = inputs.paths.volumes.get(&requested.source) else {
                 return Err(SpecError::new(
                     format!("{field}.source"),
-                    format!("volume {:?} was not made ready", wanted.source),
+                    format!("volume {:?} was not prepared", requested.source),
                 ));
             };
-            Ok(build(
+            Ok(oci_mount(
                 target,
                 "bind",
                 source.clone(),
-                bind_options(field, wanted)?,
+                bind_options(field, requested)?,
             ))
         }
-        MountKind::Image => image(inputs, field, wanted, target),
+        MountKind::Image => image_mount(inputs, field, requested, target),
     }
 }
 
-/// `shoal-spawn` puts the merged layers in the place of the source.
-fn image(inputs: &Inputs<'_>, field: &str, wanted: &Mount, target: PathBuf) -> Result<oci::Mount, SpecError> {
-    let refuse = |name: &str, message: String| Err(SpecError::new(format!("{field}.{name}"), message));
+/// Builds an image mount. `shoal-spawn` replaces its source with the merged layers.
+fn image_mount(
+    inputs: &Inputs<'_>,
+    field: &str,
+    requested: &Mount,
+    target: PathBuf,
+) -> Result<oci::Mount, SpecError> {
+    let reject = |name: &str, message: String| Err(SpecError::new(format!("{field}.{name}"), message));
     if target.starts_with("/dev") {
         let message = format!(
-            "an image cannot be mounted at {}, where devices are made",
+            "an image cannot be mounted at {}, where devices are created",
             target.display()
         );
-        return refuse("target", message);
+        return reject("target", message);
     }
-    if !wanted.read_only {
-        return refuse("read_only", "nothing can be written to an image".to_owned());
+    if !requested.read_only {
+        return reject("read_only", "an image mount must be read-only".to_owned());
     }
-    let layers = inputs.places.images.get(&wanted.source);
+    let layers = inputs.paths.images.get(&requested.source);
     let Some(topmost) = layers.and_then(|layers| layers.first()) else {
-        return refuse("source", format!("image {:?} was not made ready", wanted.source));
+        return reject("source", format!("image {:?} was not prepared", requested.source));
     };
-    Ok(build(
+    Ok(oci_mount(
         target,
         "bind",
         topmost.clone(),
-        bind_options(field, wanted)?,
+        bind_options(field, requested)?,
     ))
 }
 
-/// `rro`: what is mounted below the source is read-only too, as Docker has it since 25.
-fn bind_options(field: &str, wanted: &Mount) -> Result<Vec<String>, SpecError> {
-    let is_known = |option: &str| match wanted.kind {
+/// Builds the options of a bind mount. `rro` makes submounts read-only too, as Docker does since version 25.
+fn bind_options(field: &str, requested: &Mount) -> Result<Vec<String>, SpecError> {
+    let is_known = |option: &str| match requested.kind {
         MountKind::Volume => option.starts_with(SUBPATH),
         MountKind::Image => option.starts_with(IMAGE_SUBPATH),
         MountKind::Bind | MountKind::Tmpfs => {
@@ -369,11 +397,11 @@ fn bind_options(field: &str, wanted: &Mount) -> Result<Vec<String>, SpecError> {
                 || PROPAGATIONS.iter().any(|(word, _)| *word == option)
         }
     };
-    let mut flags = flags_of(field, wanted, &[], is_known)?;
+    let mut flags = merge_options(field, requested, &[], is_known)?;
     flags.retain(|flag| !is_known(flag));
-    let read_only = wanted.read_only || flags.iter().any(|flag| flag == "ro");
+    let read_only = requested.read_only || flags.iter().any(|flag| flag == "ro");
     flags.retain(|flag| flag != "ro" && flag != "rw");
-    let has = |word: &str| wanted.options.iter().any(|option| option == word);
+    let has = |word: &str| requested.options.iter().any(|option| option == word);
     let mut options = vec![if has(NO_SUBMOUNTS) { "bind" } else { "rbind" }.to_owned()];
     options.append(&mut flags);
     if read_only {
@@ -382,7 +410,7 @@ fn bind_options(field: &str, wanted: &Mount) -> Result<Vec<String>, SpecError> {
     Ok(options)
 }
 
-fn tmpfs_options(field: &str, wanted: &Mount) -> Result<Vec<String>, SpecError> {
+fn tmpfs_options(field: &str, requested: &Mount) -> Result<Vec<String>, SpecError> {
     let known = |option: &str| {
         option.split_once('=').is_some_and(|(name, value)| {
             TMPFS_VALUES.contains(&name)
@@ -390,23 +418,24 @@ fn tmpfs_options(field: &str, wanted: &Mount) -> Result<Vec<String>, SpecError> 
                 && value.chars().all(|c| c.is_ascii_alphanumeric() || c == '%')
         })
     };
-    let mut options = flags_of(field, wanted, &["noexec", "nosuid", "nodev"], known)?;
-    if wanted.read_only && !options.iter().any(|option| option == "ro") {
+    let mut options = merge_options(field, requested, &["noexec", "nosuid", "nodev"], known)?;
+    if requested.read_only && !options.iter().any(|option| option == "ro") {
         options.retain(|option| option != "rw");
         options.push("ro".to_owned());
     }
     Ok(options)
 }
 
-/// The user's words over the defaults; the last of each family wins, an unknown one is refused.
-fn flags_of(
+/// Applies the user's options on top of `defaults`. The last of two opposing flags wins, and unknown options
+/// are rejected.
+fn merge_options(
     field: &str,
-    wanted: &Mount,
+    requested: &Mount,
     defaults: &[&str],
     extra: impl Fn(&str) -> bool,
 ) -> Result<Vec<String>, SpecError> {
     let mut options: Vec<String> = defaults.iter().map(|word| (*word).to_owned()).collect();
-    for (index, option) in wanted.options.iter().enumerate() {
+    for (index, option) in requested.options.iter().enumerate() {
         if let Some((word, opposite)) = FLAGS.iter().find(|(word, _)| word == option) {
             options.retain(|known| known != opposite && known != word);
             options.push((*word).to_owned());
@@ -415,15 +444,15 @@ fn flags_of(
         } else if !IGNORED.contains(&option.as_str()) {
             return Err(SpecError::new(
                 format!("{field}.options[{index}]"),
-                format!("{option:?} is not an option of this kind of mount here"),
+                format!("{option:?} is not an option for this type of mount"),
             ));
         }
     }
     Ok(options)
 }
 
-/// Where it goes: cleaned, not the root, not into `/proc`.
-fn target(field: &str, path: &Path) -> Result<PathBuf, SpecError> {
+/// Normalizes a mount target and rejects `/` and most paths in `/proc`.
+fn check_target(field: &str, path: &Path) -> Result<PathBuf, SpecError> {
     let field = format!("{field}.target");
     let Some(text) = path.to_str() else {
         return Err(SpecError::new(field, "the path is not UTF-8"));
@@ -447,10 +476,10 @@ fn target(field: &str, path: &Path) -> Result<PathBuf, SpecError> {
 
 fn mount(target: &str, kind: &str, source: &str, options: &[&str]) -> oci::Mount {
     let options = options.iter().map(|option| (*option).to_owned()).collect();
-    build(target.into(), kind, source.into(), options)
+    oci_mount(target.into(), kind, source.into(), options)
 }
 
-fn build(target: PathBuf, kind: &str, source: PathBuf, options: Vec<String>) -> oci::Mount {
+fn oci_mount(target: PathBuf, kind: &str, source: PathBuf, options: Vec<String>) -> oci::Mount {
     let mut mount = oci::Mount::default();
     mount
         .set_destination(target)

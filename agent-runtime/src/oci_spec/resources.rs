@@ -1,5 +1,5 @@
-//! Limits: memory, cpu, pids, and the resource limits of each process.
-//! A limit that this host cannot keep is refused here, never dropped silently.
+//! Validates and converts memory, CPU and PID limits and per-process rlimits.
+//! A limit that this host cannot enforce is rejected, except for those that Docker also ignores.
 
 use oci_spec::runtime as oci;
 use shoal_run_dir::process::Rlimit;
@@ -8,18 +8,18 @@ use super::{Inputs, KernelFacts, SpecError, block_io};
 use crate::container::limits::Limits;
 use crate::runtime::facts::{CgroupVersion, HostFacts};
 
-/// Docker refuses less; below it a container cannot even start.
+/// Docker's minimum. A container cannot start with less.
 const MIN_MEMORY: u64 = 6 << 20;
-/// Docker's period for a quota, in microseconds.
+/// Docker's CPU quota period, in microseconds.
 const CPU_PERIOD: u64 = 100_000;
-/// A hundredth of a cpu: the kernel's least quota of a millisecond per period.
+/// 0.01 CPU, which is the kernel's minimum quota of 1 ms per period.
 const MIN_CPU_NANOS: u64 = 10_000_000;
 const NANOS_PER_CPU: u64 = 1_000_000_000;
 /// The kernel's bounds of `cpu.shares`.
 const MIN_SHARES: u64 = 2;
 const MAX_SHARES: u64 = 262_144;
 
-/// Docker's names of resource limits and the kernel's numbers.
+/// Docker's rlimit names and their kernel numbers.
 const RLIMITS: [(&str, u32); 16] = [
     ("cpu", 0),
     ("fsize", 1),
@@ -39,31 +39,31 @@ const RLIMITS: [(&str, u32); 16] = [
     ("rttime", 15),
 ];
 
-/// Limits, and what this host can keep of them.
+/// Requested limits, with the host facts needed to validate them.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Bounds<'a> {
+pub(crate) struct LimitInputs<'a> {
     pub(crate) limits: &'a Limits,
     pub(crate) host: &'a HostFacts,
     pub(crate) kernel: KernelFacts,
 }
 
-/// Those of memory, cpus and processes.
-pub(crate) type Checked = (
+/// Validated memory, CPU and PID limits.
+pub(crate) type CheckedLimits = (
     Option<oci::LinuxMemory>,
     Option<oci::LinuxCpu>,
     Option<oci::LinuxPids>,
 );
 
-pub(crate) fn check_limits(bounds: &Bounds<'_>) -> Result<Checked, SpecError> {
-    Ok((memory(bounds)?, cpu(bounds)?, pids(bounds)?))
+pub(crate) fn check_limits(inputs: &LimitInputs<'_>) -> Result<CheckedLimits, SpecError> {
+    Ok((memory(inputs)?, cpu(inputs)?, pids(inputs)?))
 }
 
-/// The control group's part.
-pub(super) fn all(
+/// Builds the cgroup resources.
+pub(super) fn build(
     inputs: &Inputs<'_>,
     devices: Vec<oci::LinuxDeviceCgroup>,
 ) -> Result<oci::LinuxResources, SpecError> {
-    let (memory, cpu, pids) = check_limits(&Bounds {
+    let (memory, cpu, pids) = check_limits(&LimitInputs {
         limits: &inputs.spec.limits,
         host: inputs.host,
         kernel: inputs.kernel,
@@ -74,22 +74,22 @@ pub(super) fn all(
         .set_memory(memory)
         .set_cpu(cpu)
         .set_pids(pids)
-        .set_block_io(block_io::all(inputs)?);
+        .set_block_io(block_io::build(inputs)?);
     Ok(resources)
 }
 
-fn memory(bounds: &Bounds<'_>) -> Result<Option<oci::LinuxMemory>, SpecError> {
-    let limits = bounds.limits;
+fn memory(inputs: &LimitInputs<'_>) -> Result<Option<oci::LinuxMemory>, SpecError> {
+    let limits = inputs.limits;
     let mut memory = oci::LinuxMemory::default();
-    if let Some(limit) = memory_limit(bounds)? {
+    if let Some(limit) = memory_limit(inputs)? {
         memory.set_limit(Some(limit)).set_swap(swap(
-            bounds,
+            inputs,
             limit,
             limits.memory_swap.filter(|swap| *swap != 0),
         )?);
     }
-    // Control groups v2 have neither; Docker leaves them out there, too.
-    if bounds.host.cgroups.version != CgroupVersion::V2 && bounds.host.cgroups.has("memory") {
+    // Cgroup v2 has neither setting, and Docker omits them there too.
+    if inputs.host.cgroups.version != CgroupVersion::V2 && inputs.host.cgroups.has("memory") {
         memory
             .set_swappiness(limits.memory_swappiness.map(u64::from))
             .set_disable_oom_killer(limits.oom_kill_disable.then_some(true));
@@ -97,8 +97,8 @@ fn memory(bounds: &Bounds<'_>) -> Result<Option<oci::LinuxMemory>, SpecError> {
     Ok((memory != oci::LinuxMemory::default()).then_some(memory))
 }
 
-fn memory_limit(bounds: &Bounds<'_>) -> Result<Option<i64>, SpecError> {
-    let limits = bounds.limits;
+fn memory_limit(inputs: &LimitInputs<'_>) -> Result<Option<i64>, SpecError> {
+    let limits = inputs.limits;
     let Some(limit) = limits.memory.filter(|limit| *limit != 0) else {
         return match limits.memory_swap {
             Some(swap) if swap > 0 => Err(SpecError::new(
@@ -114,15 +114,16 @@ fn memory_limit(bounds: &Bounds<'_>) -> Result<Option<i64>, SpecError> {
             format!("expected at least {MIN_MEMORY} bytes (6 MiB), found {limit}"),
         ));
     }
-    need_controller(bounds.host, "limits.memory", "memory")?;
+    require_controller(inputs.host, "limits.memory", "memory")?;
     let limit = i64::try_from(limit)
         .map_err(|_too_large| SpecError::new("limits.memory", "expected less than 8 EiB"))?;
     Ok(Some(limit))
 }
 
-/// Memory and swap together: as asked; twice the memory where nothing was; unlimited where the kernel cannot.
-fn swap(bounds: &Bounds<'_>, limit: i64, wanted: Option<i64>) -> Result<Option<i64>, SpecError> {
-    match wanted {
+/// Returns the limit on memory plus swap: as requested, twice the memory by default, or `None` if the kernel
+/// cannot limit swap.
+fn swap(inputs: &LimitInputs<'_>, limit: i64, requested: Option<i64>) -> Result<Option<i64>, SpecError> {
+    match requested {
         Some(swap) if swap < -1 => Err(SpecError::new(
             "limits.memory_swap",
             format!("expected -1 (unlimited) or a number of bytes, found {swap}"),
@@ -130,25 +131,26 @@ fn swap(bounds: &Bounds<'_>, limit: i64, wanted: Option<i64>) -> Result<Option<i
         Some(swap) if swap >= 0 && swap < limit => Err(SpecError::new(
             "limits.memory_swap",
             format!(
-                "it counts memory and swap together: expected at least limits.memory ({limit}), found {swap}"
+                "this limits memory and swap together: expected at least limits.memory ({limit}), \
+                 found {swap}"
             ),
         )),
-        _ if !bounds.kernel.swap_limit => Ok(None),
+        _ if !inputs.kernel.swap_limit => Ok(None),
         Some(swap) => Ok(Some(swap)),
         None => Ok(Some(limit.saturating_mul(2))),
     }
 }
 
-fn cpu(bounds: &Bounds<'_>) -> Result<Option<oci::LinuxCpu>, SpecError> {
-    let limits = bounds.limits;
+fn cpu(inputs: &LimitInputs<'_>) -> Result<Option<oci::LinuxCpu>, SpecError> {
+    let limits = inputs.limits;
     let mut cpu = oci::LinuxCpu::default();
     if let Some(nanos) = limits.cpu_nanos.filter(|nanos| *nanos != 0) {
-        cpu.set_quota(Some(quota(bounds, nanos)?))
+        cpu.set_quota(Some(quota(inputs, nanos)?))
             .set_period(Some(CPU_PERIOD));
     }
-    // Docker takes 0 for nothing said, and what is out of range for the nearest that the kernel has.
+    // As in Docker, 0 means unset and other values are clamped to the kernel's range.
     if let Some(shares) = limits.cpu_shares.filter(|shares| *shares != 0) {
-        need_controller(bounds.host, "limits.cpu_shares", "cpu")?;
+        require_controller(inputs.host, "limits.cpu_shares", "cpu")?;
         cpu.set_shares(Some(shares.clamp(MIN_SHARES, MAX_SHARES)));
     }
     if let Some(cpus) = limits.cpuset.as_deref().filter(|cpus| !cpus.is_empty()) {
@@ -158,13 +160,13 @@ fn cpu(bounds: &Bounds<'_>) -> Result<Option<oci::LinuxCpu>, SpecError> {
                 format!("expected numbers and ranges of cpus such as 0-2,4, found {cpus:?}"),
             ));
         }
-        need_controller(bounds.host, "limits.cpuset", "cpuset")?;
+        require_controller(inputs.host, "limits.cpuset", "cpuset")?;
         cpu.set_cpus(Some(cpus.to_owned()));
     }
     Ok((cpu != oci::LinuxCpu::default()).then_some(cpu))
 }
 
-/// Whether this host has them is for the kernel to say.
+/// Checks the syntax only. The kernel checks that the CPUs exist.
 fn is_cpu_list(text: &str) -> bool {
     text.split(',').all(|part| {
         let (first, last) = part.split_once('-').unwrap_or((part, part));
@@ -175,29 +177,29 @@ fn is_cpu_list(text: &str) -> bool {
     })
 }
 
-/// Cpu time within a period.
-fn quota(bounds: &Bounds<'_>, nanos: u64) -> Result<i64, SpecError> {
-    let most = u64::from(bounds.host.cpus).saturating_mul(NANOS_PER_CPU);
-    if !(MIN_CPU_NANOS..=most).contains(&nanos) {
+/// Returns the CPU quota in microseconds per period.
+fn quota(inputs: &LimitInputs<'_>, nanos: u64) -> Result<i64, SpecError> {
+    let max_nanos = u64::from(inputs.host.cpus).saturating_mul(NANOS_PER_CPU);
+    if !(MIN_CPU_NANOS..=max_nanos).contains(&nanos) {
         return Err(SpecError::new(
             "limits.cpu_nanos",
             format!(
-                "expected from {MIN_CPU_NANOS} to {most} (this host has {} cpus), found {nanos}",
-                bounds.host.cpus
+                "expected from {MIN_CPU_NANOS} to {max_nanos} (this host has {} cpus), found {nanos}",
+                inputs.host.cpus
             ),
         ));
     }
-    need_controller(bounds.host, "limits.cpu_nanos", "cpu")?;
-    // At most cpus x the period: far within the type.
+    require_controller(inputs.host, "limits.cpu_nanos", "cpu")?;
+    // At most the CPU count times the period, which easily fits.
     i64::try_from(nanos / (NANOS_PER_CPU / CPU_PERIOD))
         .map_err(|_too_large| SpecError::new("limits.cpu_nanos", "too large"))
 }
 
-fn pids(bounds: &Bounds<'_>) -> Result<Option<oci::LinuxPids>, SpecError> {
-    let Some(limit) = bounds.limits.pids.filter(|limit| *limit != 0) else {
+fn pids(inputs: &LimitInputs<'_>) -> Result<Option<oci::LinuxPids>, SpecError> {
+    let Some(limit) = inputs.limits.pids.filter(|limit| *limit != 0) else {
         return Ok(None);
     };
-    need_controller(bounds.host, "limits.pids", "pids")?;
+    require_controller(inputs.host, "limits.pids", "pids")?;
     let limit = i64::try_from(limit)
         .map_err(|_too_large| SpecError::new("limits.pids", format!("{limit} is too large")))?;
     let mut pids = oci::LinuxPids::default();
@@ -205,49 +207,50 @@ fn pids(bounds: &Bounds<'_>) -> Result<Option<oci::LinuxPids>, SpecError> {
     Ok(Some(pids))
 }
 
-pub(super) fn need_controller(host: &HostFacts, field: &str, controller: &str) -> Result<(), SpecError> {
+pub(super) fn require_controller(host: &HostFacts, field: &str, controller: &str) -> Result<(), SpecError> {
     if host.cgroups.has(controller) {
         return Ok(());
     }
     Err(SpecError::new(
         field,
         format!(
-            "this host has no {controller} controller mounted, so the limit cannot be kept; mount it or drop the limit"
+            "this host has no {controller} controller mounted, so the limit cannot be enforced; mount \
+             the controller or remove the limit"
         ),
     ))
 }
 
-/// The limits of each process, by the kernel's numbers.
+/// Converts ulimits to rlimits with the kernel's resource numbers.
 pub(super) fn rlimits(limits: &Limits) -> Result<Vec<Rlimit>, SpecError> {
-    let mut all: Vec<Rlimit> = Vec::new();
-    for (index, wanted) in limits.ulimits.iter().enumerate() {
+    let mut rlimits: Vec<Rlimit> = Vec::new();
+    for (index, ulimit) in limits.ulimits.iter().enumerate() {
         let field = format!("limits.ulimits[{index}]");
-        let Some((_, resource)) = RLIMITS.iter().find(|(name, _)| *name == wanted.name) else {
+        let Some((_, resource)) = RLIMITS.iter().find(|(name, _)| *name == ulimit.name) else {
             return Err(SpecError::new(
                 field,
                 format!(
                     "{:?} is not a limit; expected one such as nofile, nproc or core",
-                    wanted.name
+                    ulimit.name
                 ),
             ));
         };
-        if wanted.soft > wanted.hard {
+        if ulimit.soft > ulimit.hard {
             return Err(SpecError::new(
                 field,
                 format!(
                     "the soft limit {} is above the hard limit {}",
-                    wanted.soft, wanted.hard
+                    ulimit.soft, ulimit.hard
                 ),
             ));
         }
-        if all.iter().any(|known| known.resource == *resource) {
-            return Err(SpecError::new(field, format!("{} is limited twice", wanted.name)));
+        if rlimits.iter().any(|existing| existing.resource == *resource) {
+            return Err(SpecError::new(field, format!("{} is limited twice", ulimit.name)));
         }
-        all.push(Rlimit {
+        rlimits.push(Rlimit {
             resource: *resource,
-            soft: wanted.soft,
-            hard: wanted.hard,
+            soft: ulimit.soft,
+            hard: ulimit.hard,
         });
     }
-    Ok(all)
+    Ok(rlimits)
 }

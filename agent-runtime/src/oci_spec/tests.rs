@@ -1,10 +1,10 @@
-//! Tests of the spec builder: Docker's answers, every refusal, and that nothing of the library's defaults leaks in.
-//! Docker's side was read from the configuration of its running containers.
+//! Tests of the OCI spec builder: parity with Docker, validation errors, and that no library defaults leak
+//! in. Docker's values were taken from the config of its running containers.
 
 mod exec;
 mod files;
-mod powers;
-mod refusals;
+mod privileges;
+mod validation;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -20,17 +20,17 @@ use crate::runtime::facts::{CgroupHierarchy, CgroupLayout, CgroupVersion};
 
 const ID: &str = "0123456789abcdef0123456789abcdef0123456789abcdef0123456789abcdef";
 
-struct World {
+struct Fixture {
     spec: ContainerSpec,
     image: ImageConfig,
     user: ResolvedUser,
     host: HostFacts,
     kernel: KernelFacts,
-    places: Places,
+    places: SpecPaths,
     devices: Vec<HostDevice>,
 }
 
-impl World {
+impl Fixture {
     fn new() -> Self {
         let image = PinnedImage {
             reference: "app:1".to_owned(),
@@ -67,7 +67,7 @@ impl World {
                 capabilities: CapabilitySet::from_bits(0x1ff_feff_ffff),
                 swap_limit: true,
             },
-            places: Places {
+            places: SpecPaths {
                 root: "/run/c/rootfs".into(),
                 cgroup: format!("/shoal-01234567/{ID}").into(),
                 hostname: "/run/c/hostname".into(),
@@ -87,24 +87,24 @@ impl World {
     }
 
     fn with(change: impl FnOnce(&mut Self)) -> Self {
-        let mut world = Self::new();
-        change(&mut world);
-        world
+        let mut fixture = Self::new();
+        change(&mut fixture);
+        fixture
     }
 
-    fn build(&self) -> Result<Built, SpecError> {
+    fn build(&self) -> Result<BuiltSpec, SpecError> {
         build(&Inputs {
             spec: &self.spec,
             image: &self.image,
             user: &self.user,
             host: &self.host,
             kernel: self.kernel,
-            places: &self.places,
+            paths: &self.places,
             devices: &self.devices,
         })
     }
 
-    fn built(&self) -> Built {
+    fn built(&self) -> BuiltSpec {
         self.build().unwrap()
     }
 }
@@ -123,8 +123,8 @@ fn mount(kind: MountKind, source: &str, target: &str, read_only: bool, options: 
     }
 }
 
-/// (target, type, options) of every mount.
-fn mounts(built: &Built) -> Vec<(String, String, String)> {
+/// Returns the (target, type, options) of every mount.
+fn mounts(built: &BuiltSpec) -> Vec<(String, String, String)> {
     let all = built.config.mounts().as_ref().unwrap();
     all.iter()
         .map(|mount| {
@@ -137,15 +137,15 @@ fn mounts(built: &Built) -> Vec<(String, String, String)> {
         .collect()
 }
 
-fn check_refused(change: impl FnOnce(&mut World), field: &str, reason: &str) {
-    let error = World::with(change).build().unwrap_err();
+fn check_rejected(change: impl FnOnce(&mut Fixture), field: &str, reason: &str) {
+    let error = Fixture::with(change).build().unwrap_err();
     assert_eq!(error.field, field, "{error}");
     assert!(error.message.contains(reason), "{error}");
 }
 
 #[test]
-fn a_plain_container_is_dockers() {
-    let built = World::new().built();
+fn default_container_matches_docker() {
+    let built = Fixture::new().built();
     let linux = built.config.linux().as_ref().unwrap();
     let namespaces: Vec<_> = linux
         .namespaces()
@@ -185,8 +185,8 @@ fn a_plain_container_is_dockers() {
 }
 
 #[test]
-fn what_libcontainer_starts_carries_none_of_the_librarys_defaults() {
-    let built = World::new().built();
+fn setup_process_has_no_library_defaults() {
+    let built = Fixture::new().built();
     let json = serde_json::to_value(built.config.process()).unwrap();
     let mut keys: Vec<_> = json.as_object().unwrap().keys().cloned().collect();
     keys.sort();
@@ -202,7 +202,7 @@ fn what_libcontainer_starts_carries_none_of_the_librarys_defaults() {
 }
 
 #[test]
-fn default_mounts_are_dockers_in_its_order() {
+fn default_mounts_match_docker() {
     let expect = |cgroup: (&str, &str)| {
         [
             ("/proc", "proc", "nosuid,noexec,nodev"),
@@ -224,10 +224,10 @@ fn default_mounts_are_dockers_in_its_order() {
         .to_vec()
     };
     assert_eq!(
-        mounts(&World::new().built()),
+        mounts(&Fixture::new().built()),
         expect(("cgroup2", "ro,nosuid,noexec,nodev"))
     );
-    let old = World::with(|world| world.host.cgroups.version = CgroupVersion::V1).built();
+    let old = Fixture::with(|fixture| fixture.host.cgroups.version = CgroupVersion::V1).built();
     assert_eq!(mounts(&old), expect(("bind", "rbind,rro,nosuid,noexec,nodev")));
     let namespaces = old
         .config
@@ -241,10 +241,10 @@ fn default_mounts_are_dockers_in_its_order() {
 }
 
 #[test]
-fn the_users_mounts_come_by_depth_and_replace_defaults() {
-    let built = World::with(|world| {
-        world.spec.read_only_root = true;
-        world.spec.mounts = vec![
+fn user_mounts_are_sorted_by_depth_and_replace_defaults() {
+    let built = Fixture::with(|fixture| {
+        fixture.spec.read_only_root = true;
+        fixture.spec.mounts = vec![
             mount(MountKind::Bind, "/srv/www/", "/a/b/c", true, "z rprivate"),
             mount(MountKind::Tmpfs, "", "/t", false, "size=1m mode=1777 exec"),
             mount(MountKind::Volume, "data", "/var//lib/", false, "nosuid"),
@@ -281,8 +281,9 @@ fn the_users_mounts_come_by_depth_and_replace_defaults() {
     assert!(
         sources.contains(&PathBuf::from("/srv/www")) && sources.contains(&PathBuf::from("/v/data/_data"))
     );
-    let dev =
-        World::with(|world| world.spec.mounts = vec![mount(MountKind::Bind, "/dev", "/dev", false, "")]);
+    let dev = Fixture::with(|fixture| {
+        fixture.spec.mounts = vec![mount(MountKind::Bind, "/dev", "/dev", false, "")]
+    });
     assert!(
         !mounts(&dev.built())
             .iter()
@@ -291,17 +292,17 @@ fn the_users_mounts_come_by_depth_and_replace_defaults() {
 }
 
 #[test]
-fn entrypoint_and_command_combine_as_under_docker() {
+fn entrypoint_and_command_combine_like_docker() {
     let check =
         |image: (&[&str], &[&str]), entrypoint: Option<&[&str]>, command: Option<&[&str]>, expect: &str| {
             let list = |list: &[&str]| list.iter().map(|one| (*one).to_owned()).collect::<Vec<_>>();
-            let world = World::with(|world| {
-                world.image.entrypoint = Some(list(image.0)).filter(|list| !list.is_empty());
-                world.image.cmd = Some(list(image.1)).filter(|list| !list.is_empty());
-                world.spec.entrypoint = entrypoint.map(list);
-                world.spec.command = command.map(list);
+            let fixture = Fixture::with(|fixture| {
+                fixture.image.entrypoint = Some(list(image.0)).filter(|list| !list.is_empty());
+                fixture.image.cmd = Some(list(image.1)).filter(|list| !list.is_empty());
+                fixture.spec.entrypoint = entrypoint.map(list);
+                fixture.spec.command = command.map(list);
             });
-            match world.build() {
+            match fixture.build() {
                 Ok(built) => assert_eq!(built.process.args.join(" "), expect),
                 Err(error) => assert_eq!(error.field, expect),
             }
@@ -320,32 +321,32 @@ fn entrypoint_and_command_combine_as_under_docker() {
 }
 
 #[test]
-fn the_environment_merges_and_home_is_derived_last() {
-    let built = World::with(|world| {
-        world.spec.tty = true;
-        world.image.env = words("PATH=/bin A=1 B=2 NOVALUE HOME=");
-        world.spec.env = vec![("B".into(), "two=2".into()), ("C".into(), String::new())];
+fn merges_environment_and_derives_home_last() {
+    let built = Fixture::with(|fixture| {
+        fixture.spec.tty = true;
+        fixture.image.env = words("PATH=/bin A=1 B=2 NOVALUE HOME=");
+        fixture.spec.env = vec![("B".into(), "two=2".into()), ("C".into(), String::new())];
     })
     .built();
     assert_eq!(
         built.process.env,
         words("PATH=/bin HOSTNAME=box TERM=xterm A=1 B=two=2 HOME=/root C=")
     );
-    let said = World::with(|world| world.spec.env = vec![("HOME".into(), "/here".into())]).built();
-    assert!(said.process.env.contains(&"HOME=/here".to_owned()));
+    let explicit = Fixture::with(|fixture| fixture.spec.env = vec![("HOME".into(), "/here".into())]).built();
+    assert!(explicit.process.env.contains(&"HOME=/here".to_owned()));
 }
 
 #[test]
 fn users_other_than_root_hold_no_capabilities() {
-    let built = World::with(|world| {
-        world.user = ResolvedUser {
+    let built = Fixture::with(|fixture| {
+        fixture.user = ResolvedUser {
             uid: 1000,
             gid: 7,
             groups: vec![7, 8],
             home: "/home/app".into(),
         };
-        world.spec.cap_add = words("NET_ADMIN");
-        world.spec.no_new_privileges = true;
+        fixture.spec.cap_add = words("NET_ADMIN");
+        fixture.spec.no_new_privileges = true;
     })
     .built();
     let process = built.process;
@@ -362,24 +363,27 @@ fn users_other_than_root_hold_no_capabilities() {
 }
 
 #[test]
-fn host_names_and_networks() {
-    let name = |change: fn(&mut World)| World::with(change).built().config.hostname().clone().unwrap();
+fn hostname_depends_on_network() {
+    let name = |change: fn(&mut Fixture)| Fixture::with(change).built().config.hostname().clone().unwrap();
     assert_eq!(name(|_| ()), "box");
-    assert_eq!(name(|world| world.spec.network = Network::None), "0123456789ab");
-    assert_eq!(name(|world| world.spec.hostname = Some("me".into())), "me");
     assert_eq!(
-        name(|world| world.spec.network = Network::Private),
+        name(|fixture| fixture.spec.network = Network::None),
+        "0123456789ab"
+    );
+    assert_eq!(name(|fixture| fixture.spec.hostname = Some("me".into())), "me");
+    assert_eq!(
+        name(|fixture| fixture.spec.network = Network::Private),
         "0123456789ab"
     );
     for network in [Network::None, Network::Private] {
-        check_own_network(network);
+        check_isolated_network(network);
     }
 }
 
-fn check_own_network(network: Network) {
-    let none = World::with(|world| {
-        world.spec.network = network;
-        world.spec.sysctls = BTreeMap::from([("net.ipv4.ping_group_range".to_owned(), "1 0".to_owned())]);
+fn check_isolated_network(network: Network) {
+    let none = Fixture::with(|fixture| {
+        fixture.spec.network = network;
+        fixture.spec.sysctls = BTreeMap::from([("net.ipv4.ping_group_range".to_owned(), "1 0".to_owned())]);
     })
     .built();
     let linux = none.config.linux().as_ref().unwrap();
@@ -398,16 +402,16 @@ fn check_own_network(network: Network) {
 
 #[test]
 fn limits_become_resources() {
-    let built = World::with(|world| {
-        world.spec.limits.memory = Some(64 << 20);
-        world.spec.limits.cpu_nanos = Some(500_000_000);
-        world.spec.limits.pids = Some(50);
-        world.spec.limits.ulimits = vec![Ulimit {
+    let built = Fixture::with(|fixture| {
+        fixture.spec.limits.memory = Some(64 << 20);
+        fixture.spec.limits.cpu_nanos = Some(500_000_000);
+        fixture.spec.limits.pids = Some(50);
+        fixture.spec.limits.ulimits = vec![Ulimit {
             name: "nofile".into(),
             soft: 1000,
             hard: 2000,
         }];
-        world.spec.oom_score_adj = Some(-5);
+        fixture.spec.oom_score_adj = Some(-5);
     })
     .built();
     let resources = built
@@ -435,11 +439,11 @@ fn limits_become_resources() {
         }]
     );
     assert_eq!(built.process.oom_score_adj, -5);
-    let swap = |wanted: Option<i64>, can: bool| {
-        let built = World::with(|world| {
-            world.spec.limits.memory = Some(64 << 20);
-            world.spec.limits.memory_swap = wanted;
-            world.kernel.swap_limit = can;
+    let swap = |requested: Option<i64>, has_swap_limit: bool| {
+        let built = Fixture::with(|fixture| {
+            fixture.spec.limits.memory = Some(64 << 20);
+            fixture.spec.limits.memory_swap = requested;
+            fixture.kernel.swap_limit = has_swap_limit;
         })
         .built();
         let resources = built
@@ -460,12 +464,12 @@ fn limits_become_resources() {
 }
 
 #[test]
-fn swappiness_and_the_out_of_memory_killer_are_settings_of_v1() {
+fn swappiness_and_oom_kill_disable_need_cgroup_v1() {
     let memory = |version: CgroupVersion| {
-        let built = World::with(|world| {
-            world.host.cgroups.version = version;
-            world.spec.limits.memory_swappiness = Some(0);
-            world.spec.limits.oom_kill_disable = true;
+        let built = Fixture::with(|fixture| {
+            fixture.host.cgroups.version = version;
+            fixture.spec.limits.memory_swappiness = Some(0);
+            fixture.spec.limits.oom_kill_disable = true;
         })
         .built();
         let linux = built.config.linux().clone().unwrap();
@@ -478,13 +482,13 @@ fn swappiness_and_the_out_of_memory_killer_are_settings_of_v1() {
 
 #[test]
 fn bind_sources_must_exist() {
-    let world = World::with(|world| {
-        world.spec.mounts = vec![
+    let fixture = Fixture::with(|fixture| {
+        fixture.spec.mounts = vec![
             mount(MountKind::Bind, "/", "/host", true, ""),
             mount(MountKind::Bind, "/no/such/place", "/x", true, ""),
         ];
     });
-    let error = check_bind_sources(&world.spec).unwrap_err();
+    let error = check_bind_sources(&fixture.spec).unwrap_err();
     assert_eq!(error.field, "mounts[1].source");
     assert!(error.message.contains("/no/such/place"), "{error}");
 }
@@ -498,14 +502,14 @@ proptest! {
         number in any::<u64>(),
         kind in prop::sample::select(vec![MountKind::Bind, MountKind::Tmpfs]),
     ) {
-        let world = World::with(|world| {
-            world.spec.mounts = vec![mount(kind, &path, &path, false, &option)];
-            world.spec.env = vec![(text.clone(), text.clone())];
-            world.spec.workdir = Some(path.clone());
-            world.spec.limits.memory = Some(number);
-            world.spec.sysctls = BTreeMap::from([(format!("fs.mqueue.{path}"), text.clone())]);
+        let fixture = Fixture::with(|fixture| {
+            fixture.spec.mounts = vec![mount(kind, &path, &path, false, &option)];
+            fixture.spec.env = vec![(text.clone(), text.clone())];
+            fixture.spec.workdir = Some(path.clone());
+            fixture.spec.limits.memory = Some(number);
+            fixture.spec.sysctls = BTreeMap::from([(format!("fs.mqueue.{path}"), text.clone())]);
         });
-        if let Ok(built) = world.build() {
+        if let Ok(built) = fixture.build() {
             for (target, _, options) in mounts(&built) {
                 prop_assert!(target.starts_with('/') && !target.contains("..") && target != "/");
                 prop_assert!(!options.contains('\0'));
@@ -514,6 +518,6 @@ proptest! {
             prop_assert!(built.process.env.iter().all(|entry| !entry.contains('\0')));
         }
         let files = HostFiles { hosts: text.clone(), resolv_conf: text };
-        prop_assert!(network_files(&world.spec, &world.host, &files).is_ok());
+        prop_assert!(network_files(&fixture.spec, &fixture.host, &files).is_ok());
     }
 }

@@ -1,6 +1,4 @@
-//! What a failed request to a registry means for a user, and whether and when it is tried again.
-//!
-//! Pure: the caller waits and tries again.
+//! Registry errors, their user-facing messages, and the retry policy.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,34 +6,34 @@ use std::time::Duration;
 use reqwest::StatusCode;
 use serde::Deserialize;
 
-use super::auth::{Access, Demand};
+use super::auth::{Access, AuthContext};
 use super::credential::Credential;
 use super::origin::SourceError;
 use super::transport::next_chunk;
 use crate::image::{Digest, ImageEvent, Progress, Reference};
 
-/// Failures in a row, without a byte in between, after which a request is given up.
+/// Maximum number of consecutive failures without progress before a request is abandoned.
 const MAX_FAILURES: u32 = 5;
 
-/// The pause after the first failure; it doubles with each further one.
-const FIRST_PAUSE: Duration = Duration::from_millis(200);
+/// Backoff after the first failure. It doubles with each further one.
+const INITIAL_BACKOFF: Duration = Duration::from_millis(200);
 
-/// The longest pause.
-const MAX_PAUSE: Duration = Duration::from_secs(5);
+/// Maximum backoff.
+const MAX_BACKOFF: Duration = Duration::from_secs(5);
 
-/// A registry that wants to be left alone for longer is given up: somebody waits for the image.
+/// Maximum `Retry-After` that is honoured. A longer one fails the request, since a caller is waiting.
 const MAX_RETRY_AFTER: Duration = Duration::from_secs(300);
 
-/// Characters of a registry's explanation that are shown.
+/// Maximum number of characters of a registry's error message to show.
 const MAX_MESSAGE_CHARS: usize = 300;
 
-/// Bytes that are read of it.
+/// Maximum number of bytes of an error response to read.
 const MAX_BODY_BYTES: usize = 64 << 10;
 
-/// Why a registry did not answer as hoped.
+/// An error from a registry request.
 #[derive(Debug, thiserror::Error)]
 pub enum RegistryError {
-    /// No connection, or it broke too often.
+    /// The connection failed, or broke too often.
     #[error(
         "registry {registry} cannot be reached; if it speaks plain HTTP, name it as an insecure registry in the \
          settings"
@@ -45,7 +43,7 @@ pub enum RegistryError {
         #[source]
         source: Arc<dyn std::error::Error + Send + Sync>,
     },
-    /// No connection through a proxy.
+    /// The connection through a proxy failed.
     #[error(
         "registry {registry} cannot be reached through the proxy {proxy}; to connect directly, add {host} to NO_PROXY in \
          the daemon's environment"
@@ -57,10 +55,10 @@ pub enum RegistryError {
         #[source]
         source: std::io::Error,
     },
-    /// There is no such image.
+    /// The image does not exist.
     #[error("registry {registry} has no {name}")]
     NotFound { registry: String, name: String },
-    /// It needs a login, or does not want to tell whether it exists.
+    /// Anonymous access was denied. The image may also not exist.
     #[error(
         "registry {registry} refuses {name}{message}: it does not exist, or needs a login (\"shoal login{server}\"; \
          for a service, then update it with --with-registry-auth)"
@@ -68,12 +66,12 @@ pub enum RegistryError {
     Denied {
         registry: String,
         name: String,
-        /// What to log in to, with a space before it; nothing for Docker Hub.
+        /// The argument for `shoal login`, with a leading space. Empty for Docker Hub.
         server: String,
-        /// The registry's explanation in brackets, if it gave one.
+        /// The registry's message in parentheses, or empty.
         message: String,
     },
-    /// The login that was used is wrong, has expired, or has no right to the image.
+    /// The credential is wrong or expired, or has no access to the image.
     #[error(
         "registry {registry} refuses {name} to user {user:?}{message}: the login is wrong or has expired, or has no \
          right to it; log in again (\"shoal login{server}\"; for a service, then update it with --with-registry-auth)"
@@ -100,10 +98,10 @@ pub enum RegistryError {
         server: String,
         message: String,
     },
-    /// What a user wants to log in with is wrong.
+    /// The registry rejected the credential of a login attempt.
     #[error("registry {registry} does not accept this user name and password{message}")]
     WrongLogin { registry: String, message: String },
-    /// Another status.
+    /// Any other HTTP error status.
     #[error("registry {registry} answers {status} for {name}: {message}")]
     Status {
         registry: String,
@@ -118,7 +116,7 @@ pub enum RegistryError {
         name: String,
         limit: u64,
     },
-    /// The answer contradicts itself or the question.
+    /// The response does not match the requested or the announced digest.
     #[error("registry {registry} sends {found} for {name}, expected {expected}")]
     WrongDigest {
         registry: String,
@@ -126,65 +124,65 @@ pub enum RegistryError {
         expected: String,
         found: String,
     },
-    /// It cannot be spoken to in the way it asks for.
+    /// The registry's behaviour is invalid or unsupported.
     #[error("registry {registry} cannot be used: {problem}")]
     Unusable { registry: String, problem: String },
-    /// A certificate or key that this node has for the registry is broken.
+    /// A certificate or key file configured for the registry is invalid.
     #[error("{file} cannot be used for registry {registry}: {problem}")]
     CertificateFile {
         registry: String,
         file: String,
         problem: String,
     },
-    /// The node or the registry does not accept the other's certificate.
+    /// The node rejected the registry's certificate, or vice versa.
     #[error("registry {registry} {problem}")]
     Certificate {
         registry: String,
-        /// What is wrong, with the files that were used, and what to do.
+        /// The problem, the files used and the remedy.
         problem: String,
         #[source]
         source: Arc<dyn std::error::Error + Send + Sync>,
     },
-    /// The registry failed after its mirrors.
+    /// All mirrors failed, and then the registry did.
     #[error("{mirrors}; its registry was asked instead")]
     AfterMirrors {
-        /// What became of each mirror.
+        /// The error of each mirror.
         mirrors: String,
         #[source]
         source: Box<RegistryError>,
     },
-    /// Another node, asked instead of the registry, did not give it.
+    /// Fetching from another node failed.
     #[error(transparent)]
     Node(#[from] SourceError),
-    /// The client could not be made.
+    /// The HTTP client could not be built.
     #[error("the registry client cannot be set up")]
     Setup(#[source] reqwest::Error),
-    /// Its certificates could not be used together.
+    /// The TLS configuration could not be built.
     #[error("the registry client cannot be set up")]
     Tls(#[source] rustls::Error),
 }
 
-/// Why one attempt failed, and whether and when another may do better.
+/// A failed request, and whether and when to retry it.
 #[derive(Debug)]
-pub(super) struct Attempt {
+pub(super) struct AttemptError {
     pub(super) error: RegistryError,
-    pub(super) again: bool,
-    /// How long the registry wants to be left alone.
-    pub(super) after: Duration,
+    pub(super) retryable: bool,
+    /// The delay that the registry requested.
+    pub(super) retry_after: Duration,
 }
 
-impl Attempt {
-    /// One that will fail in the same way again.
-    pub(super) fn last(error: RegistryError) -> Self {
+impl AttemptError {
+    /// Creates a failure that is not retried.
+    pub(super) fn permanent(error: RegistryError) -> Self {
         Self {
             error,
-            again: false,
-            after: Duration::ZERO,
+            retryable: false,
+            retry_after: Duration::ZERO,
         }
     }
 
     pub(super) fn unusable(reference: &Reference, problem: String) -> Self {
-        Self::last(RegistryError::Unusable {
+        Self::permanent(RegistryError::Unusable {
             registry: reference.registry().to_owned(),
             problem,
         })
@@ -194,54 +192,57 @@ impl Attempt {
 pub(super) fn unreachable(
     reference: &Reference,
     source: impl std::error::Error + Send + Sync + 'static,
-) -> Attempt {
+) -> AttemptError {
     let error = RegistryError::Unreachable {
         registry: reference.registry().to_owned(),
         source: Arc::new(source),
     };
-    Attempt {
-        again: true,
-        ..Attempt::last(error)
+    AttemptError {
+        retryable: true,
+        ..AttemptError::permanent(error)
     }
 }
 
-/// An answer that is none: its status, and how the registry explains it.
+/// An HTTP error response: its status, message and `Retry-After`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(super) struct Refusal {
+pub(super) struct ErrorResponse {
     status: u16,
     message: String,
-    after: Duration,
+    retry_after: Duration,
 }
 
-impl Refusal {
-    /// Without the explanation, which is in the body.
-    pub(super) fn of(response: &reqwest::Response) -> Self {
+impl ErrorResponse {
+    /// Reads the status and headers, but not the message in the body.
+    pub(super) fn from_headers(response: &reqwest::Response) -> Self {
         let after = response.headers().get(reqwest::header::RETRY_AFTER);
         let after = after.and_then(|value| value.to_str().ok());
         Self {
             status: response.status().as_u16(),
             message: String::new(),
-            after: after.map_or(Duration::ZERO, |text| retry_after(text, jiff::Timestamp::now())),
+            retry_after: after.map_or(Duration::ZERO, |text| {
+                parse_retry_after(text, jiff::Timestamp::now())
+            }),
         }
     }
 
     pub(super) async fn read(mut response: reqwest::Response) -> Self {
-        let refusal = Self::of(&response);
+        let head = Self::from_headers(&response);
         let mut body = Vec::new();
-        // A body that breaks off explains as much as has come.
+        // If the body is truncated, use the part that arrived.
         while body.len() < MAX_BODY_BYTES
             && let Ok(Some(chunk)) = next_chunk(&mut response).await
         {
             body.extend_from_slice(&chunk);
         }
         Self {
-            message: explanation(&body),
-            ..refusal
+            message: error_message(&body),
+            ..head
         }
     }
 
-    /// Names the client certificates where a web server in front of the registry answers that one is missing or wrong.
-    pub(super) fn about_certificates(mut self, client_files: &[String]) -> Self {
+    /// Adds the client certificate files to the message of a 400 response, which is how front-end web servers
+    /// reject a missing or wrong certificate.
+    pub(super) fn with_certificate_hint(mut self, client_files: &[String]) -> Self {
         if self.status == StatusCode::BAD_REQUEST.as_u16() && !client_files.is_empty() {
             let files = client_files.join(" or ");
             self.message = format!("{} (with the client certificate {files})", self.message);
@@ -249,10 +250,10 @@ impl Refusal {
         self
     }
 
-    /// What it means for `name`, which was asked for.
-    pub(super) fn attempt(self, reference: &Reference, name: &str) -> Attempt {
+    /// Converts the response to an error about `name`, the requested object.
+    pub(super) fn into_error(self, reference: &Reference, name: &str) -> AttemptError {
         let (registry, name) = (reference.registry().to_owned(), name.to_owned());
-        let again = self.status == StatusCode::TOO_MANY_REQUESTS.as_u16()
+        let retryable = self.status == StatusCode::TOO_MANY_REQUESTS.as_u16()
             || self.status == StatusCode::REQUEST_TIMEOUT.as_u16()
             || self.status >= 500;
         let error = match self.status {
@@ -260,10 +261,10 @@ impl Refusal {
             status => {
                 let mut message = self.message;
                 if message.is_empty() {
-                    message = "it does not say why".to_owned();
+                    message = "no reason given".to_owned();
                 }
-                if self.after > Duration::ZERO {
-                    message = format!("{message} (not to be asked again for {} s)", self.after.as_secs());
+                if self.retry_after > Duration::ZERO {
+                    message = format!("{message} (retry after {} s)", self.retry_after.as_secs());
                 }
                 RegistryError::Status {
                     registry,
@@ -273,15 +274,15 @@ impl Refusal {
                 }
             }
         };
-        Attempt {
+        AttemptError {
             error,
-            again,
-            after: self.after,
+            retryable,
+            retry_after: self.retry_after,
         }
     }
 
     /// Returns the error for access that is denied to this user, or to an anonymous one.
-    pub(super) fn denied(self, demand: &Demand<'_>, credential: Option<&Credential>) -> Attempt {
+    pub(super) fn denied(self, demand: &AuthContext<'_>, credential: Option<&Credential>) -> AttemptError {
         let reference = demand.reference;
         let (registry, name) = (reference.registry().to_owned(), reference.familiar());
         let message = match self.message.as_str() {
@@ -294,13 +295,13 @@ impl Refusal {
                 "it refers to {other}, which demands authorization{message}; a login is sent only to the registry and its \
                  token server"
             );
-            return Attempt::unusable(reference, problem);
+            return AttemptError::unusable(reference, problem);
         }
         let server = match registry.as_str() {
             "docker.io" => String::new(),
             other => format!(" {other}"),
         };
-        Attempt::last(match credential {
+        AttemptError::permanent(match credential {
             _ if demand.access == Access::Push => RegistryError::PushDenied {
                 registry,
                 repository: reference.repository().to_owned(),
@@ -327,8 +328,8 @@ impl Refusal {
     }
 }
 
-/// `Retry-After`: seconds, or a time (RFC 9110, section 10.2.3). Nonsense is nothing.
-fn retry_after(text: &str, now: jiff::Timestamp) -> Duration {
+/// Parses `Retry-After`, which is seconds or a date (RFC 9110, section 10.2.3). An invalid value yields zero.
+fn parse_retry_after(text: &str, now: jiff::Timestamp) -> Duration {
     if let Ok(seconds) = text.trim().parse() {
         return Duration::from_secs(seconds);
     }
@@ -351,21 +352,22 @@ struct ErrorEntry {
     message: String,
 }
 
-/// The words of an answer's body: of the distribution specification's errors, else the beginning of a plain text.
-fn explanation(body: &[u8]) -> String {
+/// Extracts the message from an error body: the distribution spec's JSON errors, an HTML title, or the start
+/// of plain text.
+fn error_message(body: &[u8]) -> String {
     let text = match serde_json::from_slice::<ErrorBody>(body) {
         Ok(body) => {
-            let words = body
+            let messages = body
                 .errors
                 .into_iter()
                 .map(|error| match error.message.is_empty() {
                     true => error.code,
                     false => error.message,
                 });
-            words.collect::<Vec<_>>().join("; ")
+            messages.collect::<Vec<_>>().join("; ")
         }
-        // Pages of proxies are for browsers; what they are called may say enough.
-        Err(_) if body.trim_ascii_start().starts_with(b"<") => title(&String::from_utf8_lossy(body)),
+        // Proxies send HTML pages, of which the title is the useful part.
+        Err(_) if body.trim_ascii_start().starts_with(b"<") => html_title(&String::from_utf8_lossy(body)),
         Err(_) => String::from_utf8_lossy(body).into_owned(),
     };
     let shown: String = text
@@ -375,22 +377,22 @@ fn explanation(body: &[u8]) -> String {
     shown.trim().chars().take(MAX_MESSAGE_CHARS).collect()
 }
 
-fn title(page: &str) -> String {
+fn html_title(page: &str) -> String {
     let titled = page
         .split_once("<title>")
         .and_then(|(_, rest)| rest.split_once("</title>"));
     titled.map(|(title, _)| title.to_owned()).unwrap_or_default()
 }
 
-/// Waits before the next attempt, or gives up with the error.
-pub(super) async fn pause(
-    attempt: Attempt,
+/// Sleeps before the next retry, or returns the error if the request should not be retried.
+pub(super) async fn backoff(
+    attempt: AttemptError,
     failures: &mut u32,
     digest: Option<&Digest>,
     progress: &Progress,
 ) -> Result<(), RegistryError> {
     *failures += 1;
-    if !attempt.again || *failures >= MAX_FAILURES || attempt.after > MAX_RETRY_AFTER {
+    if !attempt.retryable || *failures >= MAX_FAILURES || attempt.retry_after > MAX_RETRY_AFTER {
         return Err(attempt.error);
     }
     let event = ImageEvent::Retrying {
@@ -402,10 +404,10 @@ pub(super) async fn pause(
     tracing::debug!(
         error = &attempt.error as &dyn std::error::Error,
         failures = *failures,
-        "a request to a registry is tried again"
+        "retrying a registry request"
     );
-    let pause = MAX_PAUSE.min(FIRST_PAUSE * 2_u32.pow(*failures - 1));
-    tokio::time::sleep(pause.max(attempt.after)).await;
+    let delay = MAX_BACKOFF.min(INITIAL_BACKOFF * 2_u32.pow(*failures - 1));
+    tokio::time::sleep(delay.max(attempt.retry_after)).await;
     Ok(())
 }
 
@@ -414,7 +416,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_registrys_own_words_are_shown() {
+    fn extracts_error_message() {
         for (body, expect) in [
             (&b""[..], ""),
             (b"upstream busy\n", "upstream busy"),
@@ -429,12 +431,12 @@ mod tests {
                 "slow  down; DENIED",
             ),
         ] {
-            assert_eq!(explanation(body), expect);
+            assert_eq!(error_message(body), expect);
         }
     }
 
     #[test]
-    fn the_time_to_ask_again_is_read_in_both_forms() {
+    fn parses_both_retry_after_forms() {
         let now: jiff::Timestamp = "2015-10-21T07:27:00Z".parse().expect("time");
         for (text, seconds) in [
             ("60", 60),
@@ -443,7 +445,11 @@ mod tests {
             ("soon", 0),
             ("-3", 0),
         ] {
-            assert_eq!(retry_after(text, now), Duration::from_secs(seconds), "{text}");
+            assert_eq!(
+                parse_retry_after(text, now),
+                Duration::from_secs(seconds),
+                "{text}"
+            );
         }
     }
 }

@@ -1,7 +1,7 @@
-//! Answers a registry's demand for authorization, and keeps what was granted while it is valid.
+//! Handles a registry's authentication challenge (HTTP 401) and caches the resulting tokens.
 //!
-//! Called by `request` when a request is refused with 401. The user's credential goes to the registry that the image
-//! names and to the token server that this registry names, and to nobody whom either redirects to.
+//! The user's credential is sent only to the image's registry and to the token server that this registry
+//! names, never to a redirect target of either.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -11,48 +11,48 @@ use reqwest::header::HeaderValue;
 use reqwest::{Method, Response, Url};
 use serde::Deserialize;
 
-use super::attempt::{Attempt, Refusal, unreachable};
+use super::attempt::{AttemptError, ErrorResponse, unreachable};
 use super::challenge::Challenge;
 use super::connections::{Connection, Connections};
 use super::credential::Credential;
 use super::transport::{IDLE_TIMEOUT, MAX_REDIRECTS, read_body, redirect_target, send, shares_login};
 use crate::image::Reference;
 
-/// How long a token lives that does not say it (Docker's token specification).
-const DEFAULT_LIFE: Duration = Duration::from_secs(60);
+/// Default and minimum token lifetime, from Docker's token specification.
+const DEFAULT_TOKEN_LIFETIME: Duration = Duration::from_secs(60);
 
-/// A token is not used in its last seconds: it would expire on the way.
-const MARGIN: Duration = Duration::from_secs(5);
+/// A token is not used this close to its expiry, because it could expire in flight.
+const EXPIRY_MARGIN: Duration = Duration::from_secs(5);
 
-/// Tokens kept; all are forgotten when there are more.
+/// Maximum number of cached tokens. The cache is cleared when it is full.
 const MAX_TOKENS: usize = 1000;
 
-/// Bytes of a token server's answer.
-const MAX_ANSWER_BYTES: u64 = 1 << 20;
+/// Maximum size of a token server's response.
+const MAX_RESPONSE_BYTES: u64 = 1 << 20;
 
-/// Host and port of a server with its scheme, and the repository for which it granted something.
-type Place = (String, String);
+/// Key of the token cache: the server's origin and the repository.
+type TokenKey = (String, String);
 
 /// The rights that a request needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Access {
-    /// None: the request only checks a login.
+    /// No repository access: the request only checks a login.
     Login,
     Pull,
     Push,
 }
 
-/// A server's demand for authorization.
-pub(super) struct Demand<'a> {
+/// The request that received an authentication challenge.
+pub(super) struct AuthContext<'a> {
     pub(super) reference: &'a Reference,
     pub(super) access: Access,
-    /// The URL that was refused.
+    /// The URL that returned 401.
     pub(super) url: &'a Url,
     /// False for a server that the registry redirected to or named for an upload.
     pub(super) is_registry: bool,
 }
 
-impl Demand<'_> {
+impl AuthContext<'_> {
     /// Returns the scopes to request, separated by spaces.
     ///
     /// A push asks for both rights from its first request on, though that is a read: some registries create a repository
@@ -72,47 +72,47 @@ impl Demand<'_> {
     }
 }
 
-/// What servers granted to one user, or to an anonymous one. Cheap to clone.
+/// The cached `Authorization` headers of one user, or of the anonymous client. Cheap to clone.
 #[derive(Clone, Default)]
-pub(super) struct Grants {
+pub(super) struct TokenCache {
     credential: Option<Arc<Credential>>,
-    known: Arc<Mutex<HashMap<Place, (HeaderValue, Instant)>>>,
+    tokens: Arc<Mutex<HashMap<TokenKey, (HeaderValue, Instant)>>>,
 }
 
 #[derive(Deserialize)]
-struct TokenAnswer {
+struct TokenResponse {
     token: Option<String>,
     access_token: Option<String>,
     expires_in: Option<u64>,
 }
 
-impl Grants {
-    pub(super) fn of(credential: Credential) -> Self {
+impl TokenCache {
+    pub(super) fn with_credential(credential: Credential) -> Self {
         Self {
             credential: Some(Arc::new(credential)),
-            known: Arc::default(),
+            tokens: Arc::default(),
         }
     }
 
-    /// The header for a server, if it granted one that is still valid.
+    /// Returns the cached `Authorization` header for `url`, if it is still valid.
     pub(super) fn header(&self, url: &Url, reference: &Reference) -> Option<HeaderValue> {
-        let known = self.known();
-        let (header, until) = known.get(&place(url, reference))?;
+        let tokens = self.lock_tokens();
+        let (header, until) = tokens.get(&token_key(url, reference))?;
         (Instant::now() < *until).then(|| header.clone())
     }
 
-    /// Obtains the header that a response 401 demands, in place of any earlier one.
+    /// Obtains and caches the `Authorization` header that the 401 `response` requires.
     pub(super) async fn obtain(
         &self,
         (connections, registry): (&Connections, &Connection),
-        demand: &Demand<'_>,
-        refused: Response,
-    ) -> Result<(), Attempt> {
+        context: &AuthContext<'_>,
+        response: Response,
+    ) -> Result<(), AttemptError> {
         let credential = self.credential();
-        let challenge = Challenge::of(refused.headers());
-        let refusal = Refusal::read(refused).await;
-        let denied = || refusal.clone().denied(demand, credential);
-        let (header, life) = match challenge {
+        let challenge = Challenge::from_headers(response.headers());
+        let rejection = ErrorResponse::read(response).await;
+        let denied = || rejection.clone().denied(context, credential);
+        let (header, lifetime) = match challenge {
             None => return Err(denied()),
             Some(Challenge::Basic) => {
                 let Some(credential) = credential.filter(|known| !known.password.is_empty()) else {
@@ -127,16 +127,16 @@ impl Grants {
             }) => {
                 let registry_token = credential.map(|known| &known.registry_token);
                 match registry_token.filter(|token| !token.is_empty()) {
-                    Some(token) => (format!("Bearer {token}"), DEFAULT_LIFE),
+                    Some(token) => (format!("Bearer {token}"), DEFAULT_TOKEN_LIFETIME),
                     None => {
                         let request = TokenRequest {
-                            demand,
+                            context,
                             realm: &realm,
                             service: service.as_deref().unwrap_or_default(),
-                            scope: &demand.scopes(scope.as_deref()),
+                            scope: &context.scopes(scope.as_deref()),
                             credential,
                         };
-                        request.ask(connections, registry).await?
+                        request.fetch_token(connections, registry).await?
                     }
                 }
             }
@@ -145,12 +145,12 @@ impl Grants {
             return Err(denied());
         };
         header.set_sensitive(true);
-        let mut known = self.known();
+        let mut known = self.lock_tokens();
         if known.len() >= MAX_TOKENS {
             known.clear();
         }
-        let until = Instant::now() + life.saturating_sub(MARGIN);
-        known.insert(place(demand.url, demand.reference), (header, until));
+        let until = Instant::now() + lifetime.saturating_sub(EXPIRY_MARGIN);
+        known.insert(token_key(context.url, context.reference), (header, until));
         Ok(())
     }
 
@@ -158,13 +158,13 @@ impl Grants {
         self.credential.as_deref()
     }
 
-    /// Every change under the lock is one insertion or removal.
-    fn known(&self) -> MutexGuard<'_, HashMap<Place, (HeaderValue, Instant)>> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+    /// Ignoring a poisoned lock is safe: each update is a single insertion or removal.
+    fn lock_tokens(&self) -> MutexGuard<'_, HashMap<TokenKey, (HeaderValue, Instant)>> {
+        self.tokens.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-fn place(url: &Url, reference: &Reference) -> Place {
+fn token_key(url: &Url, reference: &Reference) -> TokenKey {
     (
         url.origin().ascii_serialization(),
         reference.repository().to_owned(),
@@ -179,7 +179,7 @@ fn basic(credential: &Credential) -> String {
 
 /// One request to a token server (<https://distribution.github.io/distribution/spec/auth/token/>).
 struct TokenRequest<'a> {
-    demand: &'a Demand<'a>,
+    context: &'a AuthContext<'a>,
     realm: &'a str,
     service: &'a str,
     scope: &'a str,
@@ -187,47 +187,51 @@ struct TokenRequest<'a> {
 }
 
 impl TokenRequest<'_> {
-    /// The header for the token, and how long it lives.
-    async fn ask(
+    /// Requests a token. Returns the `Authorization` header value and its lifetime.
+    async fn fetch_token(
         &self,
         connections: &Connections,
         registry: &Connection,
-    ) -> Result<(String, Duration), Attempt> {
-        let reference = self.demand.reference;
-        let unusable = |problem: String| Attempt::unusable(reference, problem);
+    ) -> Result<(String, Duration), AttemptError> {
+        let reference = self.context.reference;
+        let unusable = |problem: String| AttemptError::unusable(reference, problem);
         let realm = Url::parse(self.realm)
-            .map_err(|error| unusable(format!("the address of its token server is not usable: {error}")))?;
-        if self.credential.is_some() && self.demand.url.scheme() == "https" && realm.scheme() != "https" {
+            .map_err(|error| unusable(format!("the URL of its token server is invalid: {error}")))?;
+        if self.credential.is_some() && self.context.url.scheme() == "https" && realm.scheme() != "https" {
             return Err(unusable(
-                "its token server speaks plain HTTP, over which no login is sent".to_owned(),
+                "its token server uses plain HTTP, over which no login is sent".to_owned(),
             ));
         }
         let response = self.send(connections, registry, &realm).await?;
         let status = response.status();
         if matches!(status.as_u16(), 400 | 401 | 403) {
-            return Err(Refusal::read(response).await.denied(self.demand, self.credential));
+            return Err(ErrorResponse::read(response)
+                .await
+                .denied(self.context, self.credential));
         }
         if !status.is_success() {
-            return Err(Refusal::read(response).await.attempt(reference, "its token"));
+            return Err(ErrorResponse::read(response)
+                .await
+                .into_error(reference, "its token"));
         }
-        let body = read_body(response, MAX_ANSWER_BYTES).await;
+        let body = read_body(response, MAX_RESPONSE_BYTES).await;
         let too_large = || {
             unusable(format!(
-                "its token server sends more than {MAX_ANSWER_BYTES} bytes"
+                "its token server sends more than {MAX_RESPONSE_BYTES} bytes"
             ))
         };
         let bytes = body
             .map_err(|source| unreachable(reference, source))?
             .ok_or_else(too_large)?;
-        let answer: Option<TokenAnswer> = serde_json::from_slice(&bytes).ok();
-        // The answer may hold a token, so no error quotes it.
+        let parsed: Option<TokenResponse> = serde_json::from_slice(&bytes).ok();
+        // The response may contain a token, so errors must not quote it.
         let no_token = || unusable("its token server sends no token".to_owned());
-        let answer = answer.ok_or_else(no_token)?;
+        let parsed = parsed.ok_or_else(no_token)?;
         let present = |token: Option<String>| token.filter(|token| !token.is_empty());
-        let token = present(answer.token).or_else(|| present(answer.access_token));
-        let life = answer.expires_in.map(Duration::from_secs);
-        let life = life.unwrap_or_default().max(DEFAULT_LIFE);
-        Ok((format!("Bearer {}", token.ok_or_else(no_token)?), life))
+        let token = present(parsed.token).or_else(|| present(parsed.access_token));
+        let lifetime = parsed.expires_in.map(Duration::from_secs);
+        let lifetime = lifetime.unwrap_or_default().max(DEFAULT_TOKEN_LIFETIME);
+        Ok((format!("Bearer {}", token.ok_or_else(no_token)?), lifetime))
     }
 
     /// Sends the request and follows redirects. The login is sent to the realm's server only.
@@ -236,8 +240,8 @@ impl TokenRequest<'_> {
         connections: &Connections,
         registry: &Connection,
         realm: &Url,
-    ) -> Result<Response, Attempt> {
-        let reference = self.demand.reference;
+    ) -> Result<Response, AttemptError> {
+        let reference = self.context.reference;
         let form = self.refresh_form(realm);
         let (method, mut url) = match form {
             Some(_) => (Method::POST, realm.clone()),
@@ -245,9 +249,9 @@ impl TokenRequest<'_> {
         };
         for _ in 0..=MAX_REDIRECTS {
             let connection = connections
-                .to_other(&url, registry)
+                .for_other_server(&url, registry)
                 .await
-                .map_err(Attempt::last)?;
+                .map_err(AttemptError::permanent)?;
             let request = connection.http.request(method.clone(), url.clone());
             let request = match (self.credential.filter(|_| shares_login(realm, &url)), &form) {
                 (Some(_), Some(form)) => request
@@ -257,19 +261,19 @@ impl TokenRequest<'_> {
                 (None, Some(_)) => {
                     let other = url.origin().ascii_serialization();
                     let problem = format!("its token server redirects to {other}, to which no login is sent");
-                    return Err(Attempt::unusable(reference, problem));
+                    return Err(AttemptError::unusable(reference, problem));
                 }
                 (None, None) => request,
             };
             let sent = send(request, IDLE_TIMEOUT).await;
-            let response = sent.map_err(|source| connection.failed(reference, &url, source))?;
+            let response = sent.map_err(|source| connection.request_error(reference, &url, source))?;
             match redirect_target(&method, &url, &response) {
                 Some(target) => url = target,
                 None => return Ok(response),
             }
         }
         let problem = format!("its token server redirects more than {MAX_REDIRECTS} times");
-        Err(Attempt::unusable(reference, problem))
+        Err(AttemptError::unusable(reference, problem))
     }
 
     /// Returns the OAuth 2 form for a login that has an identity token.

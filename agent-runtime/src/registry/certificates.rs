@@ -1,7 +1,6 @@
-//! The certificates that a node has for one registry, in a folder as Docker and containerd read it.
+//! Reads the TLS certificates of one registry from a directory in Docker's `certs.d` layout.
 //!
-//! `*.crt` are certificates of CAs, `NAME.cert` with `NAME.key` is what the node shows the registry. Read by `connections`
-//! whenever the folder has changed.
+//! `*.crt` files are CA certificates. `NAME.cert` with `NAME.key` is a client certificate.
 
 use std::fs::{self, File};
 use std::io::Read;
@@ -16,39 +15,39 @@ use rustls::sign::CertifiedKey;
 use x509_parser::certificate::X509Certificate;
 use x509_parser::prelude::FromDer;
 
-/// Bytes of a file. A bundle of every CA that browsers know has a quarter of it.
+/// Maximum file size, about four times that of a full browser CA bundle.
 const MAX_FILE_BYTES: u64 = 1 << 20;
 
-/// What a registry's folder has.
+/// The certificates configured for a registry.
 #[derive(Debug, Default)]
 pub(super) struct Certificates {
-    /// Of CAs, those that count today.
+    /// The CA certificates that are currently valid.
     pub(super) roots: Vec<CertificateDer<'static>>,
-    /// With their keys.
+    /// Client certificates with their keys.
     pub(super) clients: Vec<Arc<CertifiedKey>>,
-    /// The files of CAs, for errors: each with what is wrong with it.
+    /// CA file names for error messages, each with its validity problem, if any.
     pub(super) root_files: Vec<String>,
     pub(super) client_files: Vec<String>,
 }
 
-/// A file cannot be used.
+/// A certificate or key file that cannot be used.
 #[derive(Debug, Clone)]
-pub(super) struct FileProblem {
+pub(super) struct CertFileError {
     pub(super) file: PathBuf,
     pub(super) problem: String,
 }
 
-/// What tells a folder from the same one after a change: the names, sizes and times of its files.
-pub(super) type Stamp = Vec<(PathBuf, Option<(u64, SystemTime)>)>;
+/// The names, sizes and modification times of a directory's files, used to detect changes.
+pub(super) type DirStamp = Vec<(PathBuf, Option<(u64, SystemTime)>)>;
 
-/// The state of a folder; `None` if there is none.
-pub(super) fn stamp(folder: &Path) -> Option<Stamp> {
-    let entries = fs::read_dir(folder).ok()?;
-    let mut files: Stamp = entries
+/// Returns the stamp of `dir`, or `None` if it cannot be listed.
+pub(super) fn dir_stamp(dir: &Path) -> Option<DirStamp> {
+    let entries = fs::read_dir(dir).ok()?;
+    let mut files: DirStamp = entries
         .filter_map(|entry| Some(entry.ok()?.path()))
         .map(|path| {
-            let found = fs::metadata(&path).ok();
-            let state = found.and_then(|found| Some((found.len(), found.modified().ok()?)));
+            let metadata = fs::metadata(&path).ok();
+            let state = metadata.and_then(|metadata| Some((metadata.len(), metadata.modified().ok()?)));
             (path, state)
         })
         .collect();
@@ -57,8 +56,8 @@ pub(super) fn stamp(folder: &Path) -> Option<Stamp> {
 }
 
 impl Certificates {
-    /// Reads the files of a folder, in the order of their names.
-    pub(super) fn read(files: &Stamp, provider: &CryptoProvider) -> Result<Self, FileProblem> {
+    /// Reads the listed files in name order.
+    pub(super) fn read(files: &DirStamp, provider: &CryptoProvider) -> Result<Self, CertFileError> {
         let mut all = Self::default();
         for (path, _) in files {
             match path.extension().and_then(|extension| extension.to_str()) {
@@ -66,7 +65,7 @@ impl Certificates {
                 Some("cert") => all.add_client(path, provider)?,
                 Some("key") if !path.with_extension("cert").exists() => {
                     let problem = "expected its certificate beside it, as .cert (.crt is for CAs)";
-                    return Err(problem_of(path, problem));
+                    return Err(file_error(path, problem));
                 }
                 _ => {}
             }
@@ -74,29 +73,29 @@ impl Certificates {
         Ok(all)
     }
 
-    fn add_roots(&mut self, path: &Path) -> Result<(), FileProblem> {
-        let (found, note) = certificates(path)?;
-        // TLS libraries do not look at a root's dates; Docker does.
+    fn add_roots(&mut self, path: &Path) -> Result<(), CertFileError> {
+        let (certs, note) = read_certificates(path)?;
+        // TLS libraries ignore a root's validity period, but Docker checks it.
         self.roots
-            .extend(found.into_iter().filter(|one| flaw(one).is_none()));
+            .extend(certs.into_iter().filter(|cert| validity_problem(cert).is_none()));
         self.root_files.push(format!("{}{note}", path.display()));
         Ok(())
     }
 
-    fn add_client(&mut self, path: &Path, provider: &CryptoProvider) -> Result<(), FileProblem> {
+    fn add_client(&mut self, path: &Path, provider: &CryptoProvider) -> Result<(), CertFileError> {
         let key_path = path.with_extension("key");
         if !key_path.exists() {
             let problem = "expected its key beside it, as .key (certificates of CAs are called .crt)";
-            return Err(problem_of(path, problem));
+            return Err(file_error(path, problem));
         }
-        let (chain, note) = certificates(path)?;
+        let (chain, note) = read_certificates(path)?;
         let key = PrivateKeyDer::from_pem_slice(&read(&key_path)?).map_err(|_unreadable| {
             let problem = "expected a private key in PEM format that needs no password";
-            problem_of(&key_path, problem)
+            file_error(&key_path, problem)
         })?;
         let pair = CertifiedKey::from_der(chain, key, provider).map_err(|error| {
-            let problem = format!("it does not fit the certificate in {}: {error}", path.display());
-            problem_of(&key_path, problem)
+            let problem = format!("it does not match the certificate in {}: {error}", path.display());
+            file_error(&key_path, problem)
         })?;
         self.clients.push(Arc::new(pair));
         self.client_files.push(format!("{}{note}", path.display()));
@@ -104,23 +103,25 @@ impl Certificates {
     }
 }
 
-/// The certificates of a file, and what is to be said of its first in brackets.
-fn certificates(path: &Path) -> Result<(Vec<CertificateDer<'static>>, String), FileProblem> {
+/// Returns the certificates in a file, and a parenthesised note if the first one is not currently valid.
+fn read_certificates(path: &Path) -> Result<(Vec<CertificateDer<'static>>, String), CertFileError> {
     let bytes = read(path)?;
-    let found: Result<Vec<CertificateDer<'static>>, _> = CertificateDer::pem_slice_iter(&bytes).collect();
-    let found = found.unwrap_or_default();
-    let is_readable = |one: &CertificateDer<'_>| X509Certificate::from_der(one).is_ok();
-    match found.first() {
-        Some(first) if found.iter().all(is_readable) => {
-            let note = flaw(first).map(|flaw| format!(" ({flaw})")).unwrap_or_default();
-            Ok((found, note))
+    let certs: Result<Vec<CertificateDer<'static>>, _> = CertificateDer::pem_slice_iter(&bytes).collect();
+    let certs = certs.unwrap_or_default();
+    let is_readable = |cert: &CertificateDer<'_>| X509Certificate::from_der(cert).is_ok();
+    match certs.first() {
+        Some(first) if certs.iter().all(is_readable) => {
+            let note = validity_problem(first)
+                .map(|problem| format!(" ({problem})"))
+                .unwrap_or_default();
+            Ok((certs, note))
         }
-        _ => Err(problem_of(path, "expected certificates in PEM format")),
+        _ => Err(file_error(path, "expected certificates in PEM format")),
     }
 }
 
-/// Why a certificate does not count today.
-pub(super) fn flaw(certificate: &CertificateDer<'_>) -> Option<String> {
+/// Returns the problem if a certificate has expired or is not yet valid.
+pub(super) fn validity_problem(certificate: &CertificateDer<'_>) -> Option<String> {
     let (_, read) = X509Certificate::from_der(certificate).ok()?;
     let (validity, now) = (read.validity(), jiff::Timestamp::now().as_second());
     let day = |seconds: i64| {
@@ -137,14 +138,14 @@ pub(super) fn flaw(certificate: &CertificateDer<'_>) -> Option<String> {
     }
 }
 
-fn read(path: &Path) -> Result<Vec<u8>, FileProblem> {
+fn read(path: &Path) -> Result<Vec<u8>, CertFileError> {
     let mut bytes = Vec::new();
-    let file = File::open(path).map_err(|error| problem_of(path, error.to_string()))?;
+    let file = File::open(path).map_err(|error| file_error(path, error.to_string()))?;
     let mut limited = file.take(MAX_FILE_BYTES + 1);
     let read = limited.read_to_end(&mut bytes);
-    read.map_err(|error| problem_of(path, error.to_string()))?;
+    read.map_err(|error| file_error(path, error.to_string()))?;
     if bytes.len() as u64 > MAX_FILE_BYTES {
-        return Err(problem_of(
+        return Err(file_error(
             path,
             format!("it is larger than {MAX_FILE_BYTES} bytes"),
         ));
@@ -159,8 +160,8 @@ fn read(path: &Path) -> Result<Vec<u8>, FileProblem> {
     Ok(bytes)
 }
 
-fn problem_of(file: &Path, problem: impl Into<String>) -> FileProblem {
-    FileProblem {
+fn file_error(file: &Path, problem: impl Into<String>) -> CertFileError {
+    CertFileError {
         file: file.to_owned(),
         problem: problem.into(),
     }

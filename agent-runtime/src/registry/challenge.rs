@@ -1,38 +1,37 @@
-//! What a registry demands with its answer 401: the header `WWW-Authenticate` (RFC 9110, section 11.6.1).
-//!
-//! Pure; called by `auth`.
+//! Parses the `WWW-Authenticate` header of a 401 response (RFC 9110, section 11.6.1).
 
 use reqwest::header::{HeaderMap, WWW_AUTHENTICATE};
 
-/// One way to be let in.
+/// An authentication challenge.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Challenge {
-    /// A token from the server at `realm`.
+    /// Requires a token from the server at `realm`.
     Bearer {
         realm: String,
         service: Option<String>,
         scope: Option<String>,
     },
-    /// A name and a password.
+    /// Requires a user name and password.
     Basic,
 }
 
 impl Challenge {
-    /// The preferred way of an answer: a token, which does not carry the password to the registry itself.
-    pub(super) fn of(headers: &HeaderMap) -> Option<Self> {
+    /// Returns the preferred challenge. Bearer wins because it does not send the password to the registry
+    /// itself.
+    pub(super) fn from_headers(headers: &HeaderMap) -> Option<Self> {
         let texts = headers
             .get_all(WWW_AUTHENTICATE)
             .iter()
             .filter_map(|value| value.to_str().ok());
-        let mut found: Vec<Self> = texts.flat_map(parse).collect();
-        found.sort_by_key(|challenge| *challenge == Self::Basic);
-        found.into_iter().next()
+        let mut challenges: Vec<Self> = texts.flat_map(parse).collect();
+        challenges.sort_by_key(|challenge| *challenge == Self::Basic);
+        challenges.into_iter().next()
     }
 }
 
 fn parse(text: &str) -> Vec<Challenge> {
     let challenges = http_auth::parse_challenges(text).unwrap_or_default();
-    let known = challenges.iter().filter_map(|challenge| {
+    let supported = challenges.iter().filter_map(|challenge| {
         let param = |name: &str| {
             let mut params = challenge.params.iter();
             let value = params
@@ -53,7 +52,7 @@ fn parse(text: &str) -> Vec<Challenge> {
             scope: param("scope"),
         })
     });
-    known.collect()
+    supported.collect()
 }
 
 #[cfg(test)]
@@ -61,7 +60,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_token_is_preferred_to_a_password() {
+    fn prefers_bearer_to_basic() {
         let bearer = |scope: Option<&str>| Challenge::Bearer {
             realm: "https://a/t".to_owned(),
             service: Some("s".to_owned()),
@@ -89,7 +88,7 @@ mod tests {
             for header in headers {
                 map.append(WWW_AUTHENTICATE, header.parse().expect("header"));
             }
-            assert_eq!(Challenge::of(&map), expect, "{headers:?}");
+            assert_eq!(Challenge::from_headers(&map), expect, "{headers:?}");
         }
     }
 }

@@ -1,6 +1,6 @@
-//! Talking to registries: manifests and blobs by the distribution specification's requests.
+//! Fetches manifests and blobs from registries, following the OCI distribution specification.
 //!
-//! Requests that may succeed later are retried a few times, with growing pauses. Mirrors are asked first (`mirrors`).
+//! Transient failures are retried with exponential backoff. Mirrors are tried first (see `mirrors`).
 
 use std::io;
 use std::sync::Arc;
@@ -9,56 +9,56 @@ use std::time::Duration;
 use futures::{FutureExt, StreamExt};
 use reqwest::{Method, Response, StatusCode, Url};
 
-use super::attempt::{Attempt, RegistryError, pause, unreachable};
-use super::auth::{Access, Grants};
+use super::attempt::{AttemptError, RegistryError, backoff, unreachable};
+use super::auth::{Access, TokenCache};
 use super::connections::Connections;
 use super::credential::Credential;
 use super::mirrors::{MirrorFailures, Mirrors};
 use super::origin::BlobBytes;
-use super::request::Request;
+use super::request::RegistryRequest;
 use super::scheme::Schemes;
 use super::settings::{Mirror, RegistrySettings};
 use super::transport::{DOWNLOAD_TIMEOUT, MAX_REDIRECTS, next_chunk, read_body, redirect_target, send};
 use crate::image::manifest::{DOCKER_INDEX, DOCKER_MANIFEST, MAX_DOCUMENT_BYTES, OCI_INDEX, OCI_MANIFEST};
 use crate::image::{Digest, Progress, Reference};
 
-/// Whoever resolves a reference waits for a busy registry no longer than this.
-const MAX_RESOLVE_PAUSE: Duration = Duration::from_secs(5);
+/// Maximum `Retry-After` that is honoured when resolving a reference or checking a login.
+const MAX_RESOLVE_RETRY_AFTER: Duration = Duration::from_secs(5);
 
-/// A manifest or index as the registry sent it.
+/// A raw manifest or index with its digest.
 #[derive(Debug)]
-pub(super) struct Fetched {
+pub(super) struct RawManifest {
     pub(super) bytes: Vec<u8>,
     pub(super) digest: Digest,
 }
 
-/// A client for every registry. Cheap to clone.
+/// A client for any registry. Cheap to clone.
 #[derive(Clone)]
-pub(crate) struct Registry {
+pub(crate) struct RegistryClient {
     pub(super) connections: Connections,
     pub(super) schemes: Schemes,
-    pub(super) grants: Grants,
+    pub(super) tokens: TokenCache,
     /// Anonymous tokens for the servers that registries redirect to.
-    pub(super) other_grants: Grants,
+    pub(super) redirect_tokens: TokenCache,
     pub(super) mirrors: Mirrors,
-    /// Set where this client speaks to a mirror.
+    /// The mirror that this client targets, if any.
     pub(super) mirror: Option<Mirror>,
 }
 
-impl std::fmt::Debug for Registry {
+impl std::fmt::Debug for RegistryClient {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Registry").finish_non_exhaustive()
     }
 }
 
-impl Registry {
+impl RegistryClient {
     pub(crate) fn new(settings: Arc<RegistrySettings>) -> Self {
         Self {
             mirrors: Mirrors::new(&settings.mirrors),
             connections: Connections::new(settings),
             schemes: Schemes::default(),
-            grants: Grants::default(),
-            other_grants: Grants::default(),
+            tokens: TokenCache::default(),
+            redirect_tokens: TokenCache::default(),
             mirror: None,
         }
     }
@@ -67,9 +67,9 @@ impl Registry {
         self.connections.settings()
     }
 
-    /// Requests a file from a web server, with the proxies and signature algorithms that registries get.
+    /// Requests a file from a web server, with the same proxies and signature algorithms as for registries.
     pub(crate) async fn get_file(&self, mut url: Url) -> io::Result<Response> {
-        let http = self.connections.to_web().map_err(io::Error::other)?;
+        let http = self.connections.web_client().map_err(io::Error::other)?;
         for _ in 0..=MAX_REDIRECTS {
             let response = send(http.get(url.clone()), DOWNLOAD_TIMEOUT).await?;
             match redirect_target(&Method::GET, &url, &response) {
@@ -80,39 +80,39 @@ impl Registry {
         Err(io::Error::other(format!("more than {MAX_REDIRECTS} redirects")))
     }
 
-    /// The same client for a user who is logged in. Tokens of others are not used.
+    /// Returns a client that uses `credential`, with its own token cache.
     pub(crate) fn with_credential(&self, credential: &Credential) -> Self {
         Self {
-            grants: Grants::of(credential.clone()),
+            tokens: TokenCache::with_credential(credential.clone()),
             ..self.clone()
         }
     }
 
-    /// The same client as it speaks to a mirror.
-    pub(super) fn of_mirror(&self, mirror: &Mirror) -> Self {
+    /// Returns an anonymous client that targets `mirror`.
+    pub(super) fn for_mirror(&self, mirror: &Mirror) -> Self {
         Self {
-            grants: self.mirrors.grants.clone(),
+            tokens: self.mirrors.tokens.clone(),
             mirror: Some(mirror.clone()),
             ..self.clone()
         }
     }
 
-    /// Whether the registry takes the login that this client was made with.
+    /// Checks that `registry` accepts this client's credential.
     pub(crate) async fn check_login(&self, registry: &str) -> Result<(), RegistryError> {
-        let named: Result<Reference, _> = format!("{registry}/login").parse();
-        let reference = named.map_err(|_refused| RegistryError::Unusable {
+        let parsed: Result<Reference, _> = format!("{registry}/login").parse();
+        let reference = parsed.map_err(|_invalid| RegistryError::Unusable {
             registry: registry.to_owned(),
-            problem: "expected a host and perhaps a port, as in registry.example:5000".to_owned(),
+            problem: "expected a host and an optional port, as in registry.example:5000".to_owned(),
         })?;
-        let request = Request {
+        let request = RegistryRequest {
             access: Access::Login,
-            ..Request::get(&reference, String::new(), "a login".to_owned())
+            ..RegistryRequest::get(&reference, String::new(), "a login".to_owned())
         };
         let mut failures = 0;
         loop {
             let attempt = match self.request(&request).await {
                 Ok(_) => return Ok(()),
-                Err(attempt) if attempt.after > MAX_RESOLVE_PAUSE => return Err(attempt.error),
+                Err(attempt) if attempt.retry_after > MAX_RESOLVE_RETRY_AFTER => return Err(attempt.error),
                 Err(attempt) => attempt,
             };
             if let RegistryError::Login {
@@ -121,13 +121,13 @@ impl Registry {
             {
                 return Err(RegistryError::WrongLogin { registry, message });
             }
-            pause(attempt, &mut failures, None, &Progress::none()).await?;
+            backoff(attempt, &mut failures, None, &Progress::none()).await?;
         }
     }
 
-    /// The digest that a mirror or the registry has for a reference.
+    /// Resolves a reference to a digest at a mirror or the registry.
     pub(crate) async fn resolve(&self, reference: &Reference) -> Result<Digest, RegistryError> {
-        let of_mirrors = match self.resolve_at_mirrors(reference).await {
+        let mirror_failures = match self.resolve_at_mirrors(reference).await {
             Ok(digest) => return Ok(digest),
             Err(failures) => failures,
         };
@@ -137,43 +137,43 @@ impl Registry {
                 Ok(digest) => return Ok(digest),
                 Err(attempt) => attempt,
             };
-            let given_up = match attempt.after > MAX_RESOLVE_PAUSE {
+            let retry = match attempt.retry_after > MAX_RESOLVE_RETRY_AFTER {
                 true => Err(attempt.error),
-                false => pause(attempt, &mut failures, None, &progress).await,
+                false => backoff(attempt, &mut failures, None, &progress).await,
             };
-            if let Err(error) = given_up {
-                return Err(of_mirrors.before(error));
+            if let Err(error) = retry {
+                return Err(mirror_failures.with_registry_error(error));
             }
         }
     }
 
-    /// The same in one attempt each, for who has another answer.
+    /// Like `resolve`, without retries, for callers that have a fallback.
     pub(crate) async fn resolve_once(&self, reference: &Reference) -> Result<Digest, RegistryError> {
-        let of_mirrors = match self.resolve_at_mirrors(reference).await {
+        let mirror_failures = match self.resolve_at_mirrors(reference).await {
             Ok(digest) => return Ok(digest),
             Err(failures) => failures,
         };
-        let asked = self.try_resolve(reference).await;
-        asked.map_err(|attempt| of_mirrors.before(attempt.error))
+        let result = self.try_resolve(reference).await;
+        result.map_err(|attempt| mirror_failures.with_registry_error(attempt.error))
     }
 
     async fn resolve_at_mirrors(&self, reference: &Reference) -> Result<Digest, MirrorFailures> {
-        self.manifest_of_mirrors(reference, &Progress::none(), |mirror, name| {
+        self.try_mirrors(reference, &Progress::none(), |mirror, name| {
             mirror.try_resolve(name).boxed()
         })
         .await
     }
 
-    /// A manifest or index, verified against its digest.
+    /// Fetches a manifest or index and verifies its digest.
     pub(super) async fn manifest(
         &self,
         reference: &Reference,
         progress: &Progress,
-    ) -> Result<Fetched, RegistryError> {
-        let asked = self.manifest_of_mirrors(reference, progress, |mirror, name| {
+    ) -> Result<RawManifest, RegistryError> {
+        let result = self.try_mirrors(reference, progress, |mirror, name| {
             mirror.try_manifest(name).boxed()
         });
-        let of_mirrors = match asked.await {
+        let mirror_failures = match result.await {
             Ok(fetched) => return Ok(fetched),
             Err(failures) => failures,
         };
@@ -183,64 +183,66 @@ impl Registry {
                 Ok(fetched) => return Ok(fetched),
                 Err(attempt) => attempt,
             };
-            if let Err(error) = pause(attempt, &mut failures, None, progress).await {
-                return Err(of_mirrors.before(error));
+            if let Err(error) = backoff(attempt, &mut failures, None, progress).await {
+                return Err(mirror_failures.with_registry_error(error));
             }
         }
     }
 
-    /// A blob from an offset on; the offset at which the stream really begins comes with it.
+    /// Streams a blob from `offset`. Also returns the actual start offset, which is 0 if the server ignores
+    /// the range.
     pub(super) async fn blob(
         &self,
         reference: &Reference,
         digest: &Digest,
         offset: u64,
-    ) -> Result<(u64, BlobBytes), Attempt> {
-        match self.blob_of_mirrors(reference, digest, offset).await {
+    ) -> Result<(u64, BlobBytes), AttemptError> {
+        match self.blob_from_mirrors(reference, digest, offset).await {
             Some(opened) => Ok(opened),
             None => self.try_blob(reference, digest, offset).await,
         }
     }
 
-    /// The same, of the server alone that this client speaks to.
+    /// Like `blob`, without trying mirrors.
     pub(super) async fn try_blob(
         &self,
         reference: &Reference,
         digest: &Digest,
         offset: u64,
-    ) -> Result<(u64, BlobBytes), Attempt> {
+    ) -> Result<(u64, BlobBytes), AttemptError> {
         let path = format!("{}/blobs/{digest}", reference.repository());
-        let request = Request {
+        let request = RegistryRequest {
             offset: Some(offset),
-            ..Request::get(reference, path, digest.to_string())
+            ..RegistryRequest::get(reference, path, digest.to_string())
         };
         let response = self.request(&request).await?;
-        let begins = match response.status() {
+        let start = match response.status() {
             StatusCode::PARTIAL_CONTENT => offset,
             _ => 0,
         };
-        let pieces = futures::stream::try_unfold(response, |mut response| async move {
-            let piece = next_chunk(&mut response).await?;
-            Ok(piece.map(|piece| (piece, response)))
+        let chunks = futures::stream::try_unfold(response, |mut response| async move {
+            let chunk = next_chunk(&mut response).await?;
+            Ok(chunk.map(|chunk| (chunk, response)))
         });
-        Ok((begins, pieces.boxed()))
+        Ok((start, chunks.boxed()))
     }
 
-    async fn try_resolve(&self, reference: &Reference) -> Result<Digest, Attempt> {
-        let asked = self.request(&manifest_request(Method::HEAD, reference)).await;
-        match asked.ok().as_ref().and_then(header_digest) {
+    async fn try_resolve(&self, reference: &Reference) -> Result<Digest, AttemptError> {
+        let result = self.request(&manifest_request(Method::HEAD, reference)).await;
+        match result.ok().as_ref().and_then(header_digest) {
             Some(digest) => Ok(digest),
-            // Neither HEAD nor the header is supported by all, and only GET is refused with an explanation.
+            // Fall back to GET: not all registries support HEAD or the digest header, and only a GET error
+            // has a message.
             None => Ok(self.try_manifest(reference).await?.digest),
         }
     }
 
-    async fn try_manifest(&self, reference: &Reference) -> Result<Fetched, Attempt> {
+    async fn try_manifest(&self, reference: &Reference) -> Result<RawManifest, AttemptError> {
         let response = self.request(&manifest_request(Method::GET, reference)).await?;
         let (registry, name) = (reference.registry().to_owned(), reference.familiar());
         let limit = MAX_DOCUMENT_BYTES;
         let too_large = || {
-            Attempt::last(RegistryError::TooLarge {
+            AttemptError::permanent(RegistryError::TooLarge {
                 registry: registry.clone(),
                 name: name.clone(),
                 limit,
@@ -255,28 +257,28 @@ impl Registry {
         match expected {
             Some(expected) if expected != digest => {
                 let (expected, found) = (expected.to_string(), digest.to_string());
-                Err(Attempt::last(RegistryError::WrongDigest {
+                Err(AttemptError::permanent(RegistryError::WrongDigest {
                     registry,
                     name,
                     expected,
                     found,
                 }))
             }
-            _ => Ok(Fetched { bytes, digest }),
+            _ => Ok(RawManifest { bytes, digest }),
         }
     }
 }
 
-fn manifest_request(method: Method, reference: &Reference) -> Request<'_> {
+fn manifest_request(method: Method, reference: &Reference) -> RegistryRequest<'_> {
     let target = match (reference.digest(), reference.tag()) {
         (Some(digest), _) => digest.to_string(),
         (None, tag) => tag.unwrap_or("latest").to_owned(),
     };
     let path = format!("{}/manifests/{target}", reference.repository());
-    Request {
+    RegistryRequest {
         method,
         accept: &[OCI_INDEX, OCI_MANIFEST, DOCKER_INDEX, DOCKER_MANIFEST],
-        ..Request::get(reference, path, reference.familiar())
+        ..RegistryRequest::get(reference, path, reference.familiar())
     }
 }
 

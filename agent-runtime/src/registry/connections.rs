@@ -1,7 +1,7 @@
-//! HTTP clients for registries: one for those with a certificate that this machine knows anyhow, one for insecure ones, and
-//! one for each that has certificates of its own (`certificates`).
+//! Builds and caches the HTTP clients for registries: one that trusts the system's CAs, one for insecure
+//! registries, and one for each registry with its own certificates (see `certificates`).
 //!
-//! A folder of certificates is looked at before each request, and read again when something in it has changed.
+//! The certificate directory is checked before each request and reloaded when it has changed.
 
 use std::collections::HashMap;
 use std::error::Error;
@@ -15,58 +15,58 @@ use reqwest::{Client, Proxy, Url, redirect};
 use rustls::AlertDescription as Alert;
 use rustls::crypto::CryptoProvider;
 
-use super::attempt::{Attempt, RegistryError, unreachable};
-use super::certificates::{Certificates, FileProblem, Stamp, stamp};
+use super::attempt::{AttemptError, RegistryError, unreachable};
+use super::certificates::{CertFileError, Certificates, DirStamp, dir_stamp};
 use super::proxy::without_login;
-use super::settings::{InsecureRegistry, RegistrySettings, host_of, is_loopback, name_of};
+use super::settings::{InsecureRegistry, RegistrySettings, host_and_port, is_loopback, strip_port};
 use super::{signatures, trust};
 use crate::image::Reference;
 
-/// A connection that takes longer is given up.
+/// Timeout for connecting to a registry.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The same for a mirror: its registry can be asked instead.
+/// Timeout for connecting to a mirror. Shorter because the registry is a fallback.
 const MIRROR_CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Time after which the kernel closes a connection whose peer accepts no data. The default of `reqwest`, 30 s, is too short
 /// for a registry that waits for its storage during an upload.
 const TCP_USER_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Clients kept; all are forgotten when there are more.
+/// Maximum number of cached clients. The cache is cleared when it is full.
 const MAX_CLIENTS: usize = 100;
 
-/// Where Docker Hub answers.
+/// The API host of Docker Hub.
 pub(super) const HUB_HOST: &str = "registry-1.docker.io";
 
-/// What one client was made for.
+/// The settings that distinguish cached clients.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-struct Purpose {
-    folder: Option<PathBuf>,
-    is_lenient: bool,
+struct ClientKey {
+    certs_dir: Option<PathBuf>,
+    is_insecure: bool,
     is_mirror: bool,
 }
 
-/// A client, and the state of the folder that it was made from.
-type KnownClient = (Stamp, Client, Arc<Certificates>);
+/// A cached client, with the stamp and contents of its certificate directory.
+type CachedClient = (DirStamp, Client, Arc<Certificates>);
 
-/// A way to one host.
+/// The HTTP client and TLS settings for one host.
 #[derive(Clone, Debug)]
 pub(super) struct Connection {
     pub(super) http: Client,
-    /// It accepts any certificate, and plain HTTP.
-    pub(super) is_lenient: bool,
+    /// Whether any certificate, and plain HTTP, is accepted.
+    pub(super) is_insecure: bool,
     certificates: Arc<Certificates>,
-    /// Where certificates for the host are, or belong.
-    folder: PathBuf,
+    /// The host's certificate directory, which may not exist.
+    certs_dir: PathBuf,
     settings: Arc<RegistrySettings>,
 }
 
-/// Cheap to clone.
+/// A cache of HTTP clients. Cheap to clone.
 #[derive(Clone)]
 pub(super) struct Connections {
     settings: Arc<RegistrySettings>,
     provider: Arc<CryptoProvider>,
-    known: Arc<Mutex<HashMap<Purpose, KnownClient>>>,
+    clients: Arc<Mutex<HashMap<ClientKey, CachedClient>>>,
 }
 
 impl Connections {
@@ -77,7 +77,7 @@ impl Connections {
         Self {
             settings,
             provider,
-            known: Arc::default(),
+            clients: Arc::default(),
         }
     }
 
@@ -86,88 +86,93 @@ impl Connections {
     }
 
     /// Returns the connection to a registry or mirror, by `host[:port]`.
-    pub(super) async fn to(&self, host: &str, is_mirror: bool) -> Result<Connection, RegistryError> {
-        let (purpose, folder, files) = self.purpose(host).await;
-        self.open(host, Purpose { is_mirror, ..purpose }, folder, files)
+    pub(super) async fn for_registry(
+        &self,
+        host: &str,
+        is_mirror: bool,
+    ) -> Result<Connection, RegistryError> {
+        let (key, certs_dir, files) = self.client_key(host).await;
+        self.open(host, ClientKey { is_mirror, ..key }, certs_dir, files)
     }
 
     /// Returns the connection to a server that a registry refers to. As in Docker, the registry's TLS settings apply, unless
     /// the server has its own.
-    pub(super) async fn to_other(
+    pub(super) async fn for_other_server(
         &self,
         url: &Url,
         registry: &Connection,
     ) -> Result<Connection, RegistryError> {
-        let host = host_of(url);
-        let (purpose, folder, files) = self.purpose(&host).await;
-        if purpose == Purpose::default() {
+        let host = host_and_port(url);
+        let (key, certs_dir, files) = self.client_key(&host).await;
+        if key == ClientKey::default() {
             return Ok(registry.clone());
         }
-        self.open(&host, purpose, folder, files)
+        self.open(&host, key, certs_dir, files)
     }
 
     /// Returns a client that trusts the system's CAs only.
-    pub(super) fn to_web(&self) -> Result<Client, RegistryError> {
+    pub(super) fn web_client(&self) -> Result<Client, RegistryError> {
         Ok(self
-            .open("", Purpose::default(), PathBuf::new(), Stamp::new())?
+            .open("", ClientKey::default(), PathBuf::new(), DirStamp::new())?
             .http)
     }
 
-    /// Returns the kind of client that a host needs, its folder of certificates, and that folder's state.
-    async fn purpose(&self, host: &str) -> (Purpose, PathBuf, Stamp) {
-        let is_named_insecure = self.is_named_insecure(host).await;
-        let (folder, files) = self.folder(host);
-        let purpose = Purpose {
-            folder: files.is_some().then(|| folder.clone()),
-            // Certificates that were provided for a loopback registry are checked.
-            is_lenient: is_named_insecure || (is_loopback(host) && files.as_ref().is_none_or(Vec::is_empty)),
+    /// Returns the client key for `host`, its certificate directory and that directory's stamp.
+    async fn client_key(&self, host: &str) -> (ClientKey, PathBuf, DirStamp) {
+        let is_configured_insecure = self.is_configured_insecure(host).await;
+        let (certs_dir, files) = self.find_certs_dir(host);
+        let key = ClientKey {
+            certs_dir: files.is_some().then(|| certs_dir.clone()),
+            // A loopback registry is verified if certificates were provided for it.
+            is_insecure: is_configured_insecure
+                || (is_loopback(host) && files.as_ref().is_none_or(Vec::is_empty)),
             is_mirror: false,
         };
-        (purpose, folder, files.unwrap_or_default())
+        (key, certs_dir, files.unwrap_or_default())
     }
 
     fn open(
         &self,
         host: &str,
-        purpose: Purpose,
-        folder: PathBuf,
-        files: Stamp,
+        key: ClientKey,
+        certs_dir: PathBuf,
+        files: DirStamp,
     ) -> Result<Connection, RegistryError> {
-        let file_problem = |problem: FileProblem| RegistryError::CertificateFile {
+        let file_problem = |problem: CertFileError| RegistryError::CertificateFile {
             registry: host.to_owned(),
             file: problem.file.display().to_string(),
             problem: problem.problem,
         };
-        let is_lenient = purpose.is_lenient;
-        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
-        let (http, certificates) = match known.get(&purpose) {
+        let is_insecure = key.is_insecure;
+        let mut clients = self.clients.lock().unwrap_or_else(PoisonError::into_inner);
+        let (http, certificates) = match clients.get(&key) {
             Some((stamp, http, certificates)) if *stamp == files => (http.clone(), Arc::clone(certificates)),
             _ => {
                 let certificates = Certificates::read(&files, &self.provider).map_err(file_problem)?;
                 let certificates = Arc::new(certificates);
-                let http = self.client(&purpose, &certificates)?;
-                if known.len() >= MAX_CLIENTS {
-                    known.clear();
+                let http = self.client(&key, &certificates)?;
+                if clients.len() >= MAX_CLIENTS {
+                    clients.clear();
                 }
-                known.insert(purpose, (files, http.clone(), Arc::clone(&certificates)));
+                clients.insert(key, (files, http.clone(), Arc::clone(&certificates)));
                 (http, certificates)
             }
         };
         Ok(Connection {
             http,
-            is_lenient,
+            is_insecure,
             certificates,
-            folder,
+            certs_dir,
             settings: Arc::clone(&self.settings),
         })
     }
 
-    fn client(&self, purpose: &Purpose, certificates: &Certificates) -> Result<Client, RegistryError> {
-        let connect_timeout = match purpose.is_mirror {
+    fn client(&self, key: &ClientKey, certificates: &Certificates) -> Result<Client, RegistryError> {
+        let connect_timeout = match key.is_mirror {
             true => MIRROR_CONNECT_TIMEOUT,
             false => CONNECT_TIMEOUT,
         };
-        let tls = trust::config(certificates, purpose.is_lenient, Arc::clone(&self.provider));
+        let tls = trust::config(certificates, key.is_insecure, Arc::clone(&self.provider));
         let proxies = self.settings.proxies.clone();
         let builder = Client::builder()
             .connect_timeout(connect_timeout)
@@ -179,38 +184,41 @@ impl Connections {
         builder.build().map_err(RegistryError::Setup)
     }
 
-    /// The first folder for the host, with its files; else the place where one belongs.
-    fn folder(&self, host: &str) -> (PathBuf, Option<Stamp>) {
+    /// Returns the first existing certificate directory for `host` with its stamp, or else the recommended
+    /// path.
+    fn find_certs_dir(&self, host: &str) -> (PathBuf, Option<DirStamp>) {
         let name = match host {
             HUB_HOST => "docker.io",
             other => other,
         };
         let dirs = &self.settings.certs_dirs;
-        let advised = dirs.first().map(|dir| dir.join(name)).unwrap_or_default();
-        // A token server's host is the registry's word: it leads to no other folder.
+        let recommended = dirs.first().map(|dir| dir.join(name)).unwrap_or_default();
+        // The registry chooses the token server's host name, so it must not be able to escape the directory.
         if name.starts_with('.') || name.contains('/') {
-            return (advised, None);
+            return (recommended, None);
         }
         let found = dirs.iter().map(|dir| dir.join(name));
-        let mut found = found.filter_map(|folder| stamp(&folder).map(|files| (folder, Some(files))));
-        found.next().unwrap_or((advised, None))
+        let mut found =
+            found.filter_map(|certs_dir| dir_stamp(&certs_dir).map(|files| (certs_dir, Some(files))));
+        found.next().unwrap_or((recommended, None))
     }
 
-    /// By its name, or by an address that it has.
-    async fn is_named_insecure(&self, host: &str) -> bool {
+    /// Returns whether the settings list `host` as insecure, by name or by one of its addresses.
+    async fn is_configured_insecure(&self, host: &str) -> bool {
         let insecure = &self.settings.insecure;
-        let is_host = |one: &InsecureRegistry| matches!(one, InsecureRegistry::Named(name) if name == host);
+        let is_host =
+            |entry: &InsecureRegistry| matches!(entry, InsecureRegistry::Named(name) if name == host);
         if insecure.iter().any(is_host) {
             return true;
         }
         let has_ranges = insecure
             .iter()
-            .any(|one| matches!(one, InsecureRegistry::Range { .. }));
+            .any(|entry| matches!(entry, InsecureRegistry::Range { .. }));
         if !has_ranges {
             return false;
         }
-        let is_in_range = |address: IpAddr| insecure.iter().any(|one| one.has(address));
-        let name = name_of(host);
+        let is_in_range = |address: IpAddr| insecure.iter().any(|entry| entry.contains(address));
+        let name = strip_port(host);
         match name.parse() {
             Ok(address) => is_in_range(address),
             Err(_) => tokio::net::lookup_host((name, 0))
@@ -221,47 +229,49 @@ impl Connections {
 }
 
 impl Connection {
-    /// What a request that got no answer means.
-    pub(super) fn failed(&self, reference: &Reference, url: &Url, error: io::Error) -> Attempt {
+    /// Converts the error of a request that got no response.
+    pub(super) fn request_error(&self, reference: &Reference, url: &Url, error: io::Error) -> AttemptError {
         let problem = match tls_error(&error) {
-            Some(rustls::Error::InvalidCertificate(_)) => self.untrusted(),
-            Some(rustls::Error::AlertReceived(alert)) if is_about_certificates(*alert) => self.refused(),
+            Some(rustls::Error::InvalidCertificate(_)) => self.untrusted_message(),
+            Some(rustls::Error::AlertReceived(alert)) if is_certificate_alert(*alert) => {
+                self.rejected_client_message()
+            }
             _ => return self.unreachable(reference, url, error),
         };
-        Attempt::last(RegistryError::Certificate {
+        AttemptError::permanent(RegistryError::Certificate {
             registry: reference.registry().to_owned(),
             problem,
             source: Arc::new(error),
         })
     }
 
-    /// The client certificates, for an answer that is about them.
+    /// Returns the client certificate files, for error messages.
     pub(super) fn client_files(&self) -> &[String] {
         &self.certificates.client_files
     }
 
-    fn unreachable(&self, reference: &Reference, url: &Url, source: io::Error) -> Attempt {
+    fn unreachable(&self, reference: &Reference, url: &Url, source: io::Error) -> AttemptError {
         let Some(proxy) = self.settings.proxies.select(url) else {
             return unreachable(reference, source);
         };
         let error = RegistryError::Proxy {
             registry: reference.registry().to_owned(),
             proxy: without_login(proxy),
-            host: host_of(url),
+            host: host_and_port(url),
             source,
         };
-        Attempt {
-            again: true,
-            ..Attempt::last(error)
+        AttemptError {
+            retryable: true,
+            ..AttemptError::permanent(error)
         }
     }
 
-    fn untrusted(&self) -> String {
-        let folder = self.folder.display();
+    fn untrusted_message(&self) -> String {
+        let certs_dir = self.certs_dir.display();
         match self.certificates.root_files.as_slice() {
             [] => format!(
-                "has a certificate that this node does not trust: put the one of its CA into {folder}/ca.crt, or name it \
-                 as an insecure registry in the settings"
+                "has a certificate that this node does not trust: put its CA certificate into \
+                 {certs_dir}/ca.crt, or name it as an insecure registry in the settings"
             ),
             files => format!(
                 "has a certificate that is not accepted with {}",
@@ -270,17 +280,20 @@ impl Connection {
         }
     }
 
-    fn refused(&self) -> String {
-        let folder = self.folder.display();
+    fn rejected_client_message(&self) -> String {
+        let certs_dir = self.certs_dir.display();
         match self.certificates.client_files.as_slice() {
-            [] => format!("wants a client certificate: put it into {folder}, as client.cert and client.key"),
+            [] => {
+                format!("wants a client certificate: put it into {certs_dir}, as client.cert and client.key")
+            }
             files => format!("does not accept the client certificate {}", files.join(" or ")),
         }
     }
 }
 
-/// What a server sends that does not accept its client's certificate, or got none (RFC 8446, section 6.2).
-fn is_about_certificates(alert: Alert) -> bool {
+/// Returns whether `alert` means that the client certificate is missing or was rejected (RFC 8446, section
+/// 6.2).
+fn is_certificate_alert(alert: Alert) -> bool {
     let all = [
         Alert::BadCertificate,
         Alert::UnsupportedCertificate,
@@ -294,16 +307,17 @@ fn is_about_certificates(alert: Alert) -> bool {
     all.contains(&alert)
 }
 
-/// The fault of TLS behind an error. An `io::Error` is not the source of what it wraps, but holds it.
+/// Finds the TLS error in an error's chain. `io::Error::source` skips the wrapped error, so `get_ref` is used
+/// for those.
 pub(super) fn tls_error(error: &io::Error) -> Option<&rustls::Error> {
     let mut next: Option<&(dyn Error + 'static)> = Some(error);
     while let Some(error) = next {
         if let Some(found) = error.downcast_ref() {
             return Some(found);
         }
-        let held = error.downcast_ref::<io::Error>().and_then(io::Error::get_ref);
-        next = match held {
-            Some(held) => Some(held),
+        let inner = error.downcast_ref::<io::Error>().and_then(io::Error::get_ref);
+        next = match inner {
+            Some(inner) => Some(inner),
             None => error.source(),
         };
     }
@@ -315,7 +329,7 @@ mod tests {
     use super::is_loopback;
 
     #[test]
-    fn only_loopback_addresses_are_loopback() {
+    fn recognises_loopback_hosts() {
         for host in [
             "localhost",
             "localhost:5000",

@@ -1,6 +1,6 @@
-//! What a user logs in to a registry with.
+//! Registry credentials.
 //!
-//! Passed in by callers for each pull, kept in memory for as long as that takes, and printed nowhere.
+//! They are passed in for each pull, held in memory only for its duration, and never printed.
 
 use std::fmt;
 
@@ -12,16 +12,17 @@ use serde::Deserialize;
 pub struct Credential {
     pub username: String,
     pub password: String,
-    /// Given by the registry's token server in place of a password; empty if there is none.
+    /// A refresh token from the token server, used instead of the password. Empty if absent.
     #[serde(rename = "identitytoken")]
     pub identity_token: String,
-    /// Sent to the registry as it is; empty if there is none.
+    /// A bearer token sent directly to the registry. Empty if absent.
     #[serde(rename = "registrytoken")]
     pub registry_token: String,
 }
 
 impl Credential {
-    /// From a client's bytes. What cannot be read is an empty login, which the registry refuses: an error would quote it.
+    /// Parses a client's JSON. Invalid input yields an empty credential, which the registry rejects, because
+    /// a parse error could quote secrets.
     #[must_use]
     pub fn from_json(bytes: &[u8]) -> Self {
         serde_json::from_slice(bytes).unwrap_or_default()

@@ -1,5 +1,5 @@
-//! Fetching one blob: resumed where a connection broke, bounded by its stated size, verified, and unpacked by a
-//! blocking thread while it arrives.
+//! Downloads one blob: resumes after broken connections, enforces its declared size and verifies its digest.
+//! A blocking thread unpacks it as it arrives.
 
 use std::io::{self, Read};
 use std::sync::Arc;
@@ -9,81 +9,84 @@ use futures::StreamExt;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
-use super::attempt::{Attempt, pause};
+use super::attempt::{AttemptError, backoff};
 use super::{Pull, PullError, RegistryError};
 use crate::content::StagedBlob;
 use crate::image::manifest::Descriptor;
-use crate::image::staging::{LayerPlan, ReceiveError, Received, Staging};
+use crate::image::staging::{LayerPlan, ReceiveError, ReceivedLayer, Staging};
 use crate::image::{ImageEvent, blocking};
 
-/// Pieces, of some 16 KiB each, that wait between the network and the thread that unpacks.
-const WAITING_PIECES: usize = 64;
+/// Number of chunks, about 16 KiB each, queued between the network and the unpacking thread.
+const QUEUED_CHUNKS: usize = 64;
 
-/// How often progress is told: every second on a line of two megabits.
-const STEP_BYTES: u64 = 256 << 10;
+/// Bytes between progress events: one per second at 2 Mbit/s.
+const PROGRESS_INTERVAL_BYTES: u64 = 256 << 10;
 
-/// One blob to fetch.
-pub(super) struct Fetch<'a> {
+/// The download of one blob.
+pub(super) struct BlobDownload<'a> {
     pub(super) pull: &'a Pull,
     pub(super) descriptor: &'a Descriptor,
-    /// Set when another blob of the same pull failed.
+    /// Cancelled when another blob of the same pull fails.
     pub(super) stop: &'a CancellationToken,
-    /// Whether its bytes are progress: a configuration's are not worth telling.
+    /// Whether to report progress, which is not done for a configuration.
     pub(super) is_layer: bool,
 }
 
-/// How far a blob has come.
+/// The progress of a download.
 #[derive(Default)]
-struct State {
+struct DownloadState {
     done: u64,
-    told: u64,
+    reported: u64,
     failures: u32,
 }
 
-/// How one connection ended.
-enum Step {
-    Ended(Fed),
-    Broken(Attempt),
+/// The outcome of one connection.
+enum AttemptOutcome {
+    Ended(FeedOutcome),
+    Broken(AttemptError),
 }
 
-/// How the network's side ended.
-enum Fed {
-    Whole,
-    /// The thread that unpacks took no more: it knows why.
-    Refused,
+/// The outcome of the network side.
+enum FeedOutcome {
+    Complete,
+    /// The unpacking thread stopped receiving. Its result holds the cause.
+    ReceiverClosed,
 }
 
-/// Fetches a layer's blob, and unpacks it if `plan` says what it must become.
+/// Downloads a layer's blob, and unpacks it if `plan` is given.
 pub(super) async fn fetch_layer(
-    fetch: Fetch<'_>,
+    fetch: BlobDownload<'_>,
     staging: Arc<Staging>,
     plan: Option<LayerPlan>,
 ) -> Result<(), PullError> {
-    let (sender, receiver) = mpsc::channel(WAITING_PIECES);
+    let (sender, receiver) = mpsc::channel(QUEUED_CHUNKS);
     let expected = fetch.descriptor.digest.clone();
     let unpack = plan.is_some();
     let thread_staging = Arc::clone(&staging);
     let receive = blocking(move || receive(&thread_staging, receiver, unpack));
     let feed = async {
-        let fed = fetch.feed(sender).await;
-        if unpack && matches!(fed, Ok(Fed::Whole)) {
+        let outcome = fetch.feed(sender).await;
+        if unpack && matches!(outcome, Ok(FeedOutcome::Complete)) {
             fetch.pull.progress.send(ImageEvent::LayerUnpacking {
                 digest: fetch.descriptor.digest.clone(),
             });
         }
-        fed
+        outcome
     };
-    let (fed, received) = tokio::join!(feed, receive);
-    let fed = fed?;
+    let (outcome, received) = tokio::join!(feed, receive);
+    let outcome = outcome?;
     let received = received.ok_or(PullError::Interrupted)?;
     let (blob, layer) = received.map_err(|error| fetch.receive_error(error))?;
-    if matches!(fed, Fed::Refused) || blob.size != fetch.descriptor.size || blob.digest != expected {
-        return Err(fetch.lie(expected.to_string(), blob.digest.to_string()));
+    if matches!(outcome, FeedOutcome::ReceiverClosed)
+        || blob.size != fetch.descriptor.size
+        || blob.digest != expected
+    {
+        return Err(fetch.mismatch(expected.to_string(), blob.digest.to_string()));
     }
     if let (Some(plan), Some((path, layer))) = (plan, layer) {
         if layer.diff_id != plan.diff_id {
             let expected = format!("contents with digest {}", plan.diff_id);
-            return Err(fetch.lie(expected, format!("contents with digest {}", layer.diff_id)));
+            return Err(fetch.mismatch(expected, format!("contents with digest {}", layer.diff_id)));
         }
         staging.add_layer(plan.chain_id, path, layer.unpacked);
     }
@@ -95,56 +98,56 @@ pub(super) async fn fetch_layer(
     Ok(())
 }
 
-type Unpacked = Option<(std::path::PathBuf, crate::unpack::Layer)>;
+type UnpackedLayer = Option<(std::path::PathBuf, crate::unpack::Layer)>;
 
-/// The blocking side: to disk, and through the unpacker if the layer is wanted.
+/// The blocking side of a download: writes the blob to disk, and also unpacks it if `unpack` is set.
 fn receive(
     staging: &Staging,
-    pieces: mpsc::Receiver<Bytes>,
+    chunks: mpsc::Receiver<Bytes>,
     unpack: bool,
-) -> Result<(StagedBlob, Unpacked), ReceiveError> {
-    let mut reader = Pieces {
-        pieces,
+) -> Result<(StagedBlob, UnpackedLayer), ReceiveError> {
+    let mut reader = ChunkReader {
+        chunks,
         current: Bytes::new(),
     };
     if unpack {
-        let Received { blob, path, layer } = staging.receive(reader)?;
+        let ReceivedLayer { blob, path, layer } = staging.receive(reader)?;
         return Ok((blob, Some((path, layer))));
     }
     let mut writer = staging.dir().blob_writer()?;
     let path = writer.path().to_owned();
-    // Reading from the channel cannot fail, so an error is one of the disk.
+    // Reading from the channel cannot fail, so any error is a disk error.
     io::copy(&mut reader, &mut writer)
         .map_err(|source| ReceiveError::Disk(crate::content::disk::DiskError::new("write", &path, source)))?;
     Ok((writer.finish(), None))
 }
 
-impl Fetch<'_> {
-    /// A small blob, in memory.
+impl BlobDownload<'_> {
+    /// Downloads a small blob into memory.
     pub(super) async fn bytes(&self) -> Result<Vec<u8>, PullError> {
-        let (sender, mut receiver) = mpsc::channel::<Bytes>(WAITING_PIECES);
+        let (sender, mut receiver) = mpsc::channel::<Bytes>(QUEUED_CHUNKS);
         let collect = async {
             let mut bytes = Vec::new();
-            while let Some(piece) = receiver.recv().await {
-                bytes.extend_from_slice(&piece);
+            while let Some(chunk) = receiver.recv().await {
+                bytes.extend_from_slice(&chunk);
             }
             bytes
         };
-        let (fed, bytes) = tokio::join!(self.feed(sender), collect);
-        fed?;
+        let (outcome, bytes) = tokio::join!(self.feed(sender), collect);
+        outcome?;
         Ok(bytes)
     }
 
-    /// Sends the blob's pieces, going on where a broken connection left off.
-    async fn feed(&self, sender: mpsc::Sender<Bytes>) -> Result<Fed, PullError> {
-        let mut state = State::default();
+    /// Sends the blob's chunks to `sender`, resuming after broken connections.
+    async fn feed(&self, sender: mpsc::Sender<Bytes>) -> Result<FeedOutcome, PullError> {
+        let mut state = DownloadState::default();
         loop {
             let broken = match self.attempt(&sender, &mut state).await? {
-                Step::Ended(fed) => return Ok(fed),
-                Step::Broken(attempt) => attempt,
+                AttemptOutcome::Ended(outcome) => return Ok(outcome),
+                AttemptOutcome::Broken(attempt) => attempt,
             };
             let digest = Some(&self.descriptor.digest);
-            let waited = pause(broken, &mut state.failures, digest, &self.pull.progress).await;
+            let waited = backoff(broken, &mut state.failures, digest, &self.pull.progress).await;
             let reference = || self.pull.reference.familiar();
             waited.map_err(|source| PullError::Registry {
                 reference: reference(),
@@ -153,8 +156,12 @@ impl Fetch<'_> {
         }
     }
 
-    /// One connection, from where the last one ended.
-    async fn attempt(&self, sender: &mpsc::Sender<Bytes>, state: &mut State) -> Result<Step, PullError> {
+    /// Downloads over one connection, starting at `state.done`.
+    async fn attempt(
+        &self,
+        sender: &mpsc::Sender<Bytes>,
+        state: &mut DownloadState,
+    ) -> Result<AttemptOutcome, PullError> {
         let (size, digest) = (self.descriptor.size, &self.descriptor.digest);
         let opened = self.pull.origin.blob(&self.pull.reference, digest, state.done);
         let opened = tokio::select! {
@@ -163,53 +170,58 @@ impl Fetch<'_> {
         };
         let (mut position, mut stream) = match opened {
             Ok(opened) => opened,
-            // "Range not satisfiable": the blob ends before its stated size.
-            Err(Attempt {
+            // 416 Range Not Satisfiable: the blob is shorter than its declared size.
+            Err(AttemptError {
                 error: RegistryError::Status { status: 416, .. },
                 ..
             }) => {
-                return Err(self.lie(format!("{size} bytes"), format!("{} bytes", state.done)));
+                return Err(self.mismatch(format!("{size} bytes"), format!("{} bytes", state.done)));
             }
-            Err(attempt) => return Ok(Step::Broken(attempt)),
+            Err(attempt) => return Ok(AttemptOutcome::Broken(attempt)),
         };
         loop {
-            let piece = tokio::select! {
+            let chunk = tokio::select! {
                 () = self.stop.cancelled() => return Err(PullError::Interrupted),
-                piece = stream.next() => piece,
+                chunk = stream.next() => chunk,
             };
-            let mut piece = match piece {
-                None if state.done == size => return Ok(Step::Ended(Fed::Whole)),
+            let mut chunk = match chunk {
+                None if state.done == size => return Ok(AttemptOutcome::Ended(FeedOutcome::Complete)),
                 None => {
-                    return Ok(Step::Broken(self.broken(cut_off(state.done, size))));
+                    return Ok(AttemptOutcome::Broken(
+                        self.broken(truncated_error(state.done, size)),
+                    ));
                 }
-                // Everything is here: how the connection ends does not matter.
-                Some(Err(_)) if state.done >= size => return Ok(Step::Ended(Fed::Whole)),
-                Some(Err(source)) => return Ok(Step::Broken(self.broken(source))),
-                Some(Ok(piece)) => piece,
+                // All bytes have arrived, so the error does not matter.
+                Some(Err(_)) if state.done >= size => {
+                    return Ok(AttemptOutcome::Ended(FeedOutcome::Complete));
+                }
+                Some(Err(source)) => return Ok(AttemptOutcome::Broken(self.broken(source))),
+                Some(Ok(chunk)) => chunk,
             };
-            // A server that ignores the offset sends what is known already.
-            let known = state.done.saturating_sub(position).min(piece.len() as u64);
-            position += piece.len() as u64;
-            piece.advance(usize::try_from(known).unwrap_or(0));
-            if piece.is_empty() {
+            // Skip bytes that were already received, in case the server ignored the range.
+            let duplicate = state.done.saturating_sub(position).min(chunk.len() as u64);
+            position += chunk.len() as u64;
+            chunk.advance(usize::try_from(duplicate).unwrap_or(0));
+            if chunk.is_empty() {
                 continue;
             }
-            state.done += piece.len() as u64;
+            state.done += chunk.len() as u64;
             state.failures = 0;
             if state.done > size {
-                return Err(self.lie(format!("{size} bytes"), "more".to_owned()));
+                return Err(self.mismatch(format!("{size} bytes"), "more".to_owned()));
             }
-            self.tell(state);
-            if sender.send(piece).await.is_err() {
-                return Ok(Step::Ended(Fed::Refused));
+            self.report_progress(state);
+            if sender.send(chunk).await.is_err() {
+                return Ok(AttemptOutcome::Ended(FeedOutcome::ReceiverClosed));
             }
         }
     }
 
-    fn tell(&self, state: &mut State) {
-        let is_step = state.done - state.told >= STEP_BYTES || state.done == self.descriptor.size;
-        if self.is_layer && is_step {
-            state.told = state.done;
+    fn report_progress(&self, state: &mut DownloadState) {
+        let is_due =
+            state.done - state.reported >= PROGRESS_INTERVAL_BYTES || state.done == self.descriptor.size;
+        if self.is_layer && is_due {
+            state.reported = state.done;
             let (digest, total) = (self.descriptor.digest.clone(), self.descriptor.size);
             self.pull.progress.send(ImageEvent::LayerProgress {
                 digest,
@@ -219,13 +231,13 @@ impl Fetch<'_> {
         }
     }
 
-    fn broken(&self, source: io::Error) -> Attempt {
+    fn broken(&self, source: io::Error) -> AttemptError {
         self.pull.origin.broken(&self.pull.reference, source)
     }
 
-    fn lie(&self, expected: String, found: String) -> PullError {
+    fn mismatch(&self, expected: String, found: String) -> PullError {
         let reference = self.pull.reference.familiar();
-        PullError::Lie {
+        PullError::Mismatch {
             reference,
             digest: self.descriptor.digest.clone(),
             expected,
@@ -246,24 +258,24 @@ impl Fetch<'_> {
     }
 }
 
-fn cut_off(done: u64, size: u64) -> io::Error {
+fn truncated_error(done: u64, size: u64) -> io::Error {
     io::Error::new(
         io::ErrorKind::UnexpectedEof,
         format!("{done} of {size} bytes arrived"),
     )
 }
 
-/// The pieces as a blocking reader; it ends where the sender ends.
-struct Pieces {
-    pieces: mpsc::Receiver<Bytes>,
+/// A blocking reader over the chunk channel. Returns EOF when the sender is dropped.
+struct ChunkReader {
+    chunks: mpsc::Receiver<Bytes>,
     current: Bytes,
 }
 
-impl Read for Pieces {
+impl Read for ChunkReader {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         while self.current.is_empty() {
-            match self.pieces.blocking_recv() {
-                Some(piece) => self.current = piece,
+            match self.chunks.blocking_recv() {
+                Some(chunk) => self.current = chunk,
                 None => return Ok(0),
             }
         }

@@ -1,7 +1,6 @@
-//! Mirrors of registries: asked first and without a login, as in Docker, and the registry itself where none of them helps.
+//! Registry mirrors. As in Docker, they are tried first and anonymously, with the registry as the fallback.
 //!
-//! `client` calls this for manifests and blobs. A mirror that does not answer is left out for a while, and one without an
-//! image is not asked for its layers.
+//! An unreachable mirror is skipped for a while. A mirror that lacks an image is not asked for its layers.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -10,39 +9,39 @@ use std::time::{Duration, Instant};
 use futures::StreamExt;
 use futures::future::BoxFuture;
 
-use super::attempt::{Attempt, RegistryError};
-use super::auth::Grants;
-use super::client::Registry;
+use super::attempt::{AttemptError, RegistryError};
+use super::auth::TokenCache;
+use super::client::RegistryClient;
 use super::origin::BlobBytes;
 use super::settings::Mirror;
 use crate::image::{Digest, ImageEvent, Progress, Reference};
 
-/// How long a mirror is left out that did not answer or has no such image. Short, since the registry itself may be out of
-/// reach.
-const LEFT_OUT: Duration = Duration::from_secs(20);
+/// How long a mirror is skipped after it was unreachable or lacked an image. Short, because the registry
+/// itself may be unreachable.
+const SKIP_PERIOD: Duration = Duration::from_secs(20);
 
-/// Failures remembered; all are forgotten when there are more.
+/// Maximum number of remembered failures. All are cleared when the limit is reached.
 const MAX_FAILURES: usize = 1000;
 
-/// A mirror's URL, and the repository that it does not give; none if it does not answer at all.
-type Place = (String, Option<String>);
+/// A mirror's URL and the repository for which it failed, or `None` if it was unreachable.
+type FailureKey = (String, Option<String>);
 
-/// Cheap to clone.
+/// The configured mirrors and their recent failures. Cheap to clone.
 #[derive(Clone, Default)]
 pub(super) struct Mirrors {
     all: Arc<[Mirror]>,
-    failed: Arc<Mutex<HashMap<Place, Instant>>>,
-    /// What they granted without a login: one for a registry is not meant for its mirrors.
-    pub(super) grants: Grants,
+    failed: Arc<Mutex<HashMap<FailureKey, Instant>>>,
+    /// Anonymous tokens for the mirrors. A registry's credential is never sent to them.
+    pub(super) tokens: TokenCache,
 }
 
-/// What became of the mirrors that were asked.
+/// The errors of the mirrors that were tried.
 #[derive(Default)]
 pub(super) struct MirrorFailures(Vec<String>);
 
 impl MirrorFailures {
-    /// The registry's own error, with those of the mirrors before it.
-    pub(super) fn before(self, error: RegistryError) -> RegistryError {
+    /// Combines the mirrors' errors with the registry's own.
+    pub(super) fn with_registry_error(self, error: RegistryError) -> RegistryError {
         if self.0.is_empty() {
             return error;
         }
@@ -61,67 +60,67 @@ impl Mirrors {
         }
     }
 
-    fn failed(&self) -> MutexGuard<'_, HashMap<Place, Instant>> {
+    fn failed(&self) -> MutexGuard<'_, HashMap<FailureKey, Instant>> {
         self.failed.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn is_left_out(&self, mirror: &Mirror, repository: Option<&str>) -> bool {
-        let place = (mirror.url.clone(), repository.map(str::to_owned));
-        let failed = self.failed().get(&place).copied();
-        failed.is_some_and(|since| since.elapsed() < LEFT_OUT)
+    fn is_skipped(&self, mirror: &Mirror, repository: Option<&str>) -> bool {
+        let key = (mirror.url.clone(), repository.map(str::to_owned));
+        let failed = self.failed().get(&key).copied();
+        failed.is_some_and(|since| since.elapsed() < SKIP_PERIOD)
     }
 
-    fn leave_out(&self, mirror: &Mirror, repository: Option<&str>) {
+    fn skip(&self, mirror: &Mirror, repository: Option<&str>) {
         let mut failed = self.failed();
         if failed.len() >= MAX_FAILURES {
             failed.clear();
         }
-        let place = (mirror.url.clone(), repository.map(str::to_owned));
-        failed.insert(place, Instant::now());
+        let key = (mirror.url.clone(), repository.map(str::to_owned));
+        failed.insert(key, Instant::now());
     }
 
-    /// The same bytes. The mirror is left out if they break off.
-    fn watched(self, mirror: Mirror, bytes: BlobBytes) -> BlobBytes {
-        let watched = bytes.inspect(move |piece| {
-            if let Err(error) = piece {
+    /// Wraps a blob stream so that the mirror is skipped if the stream breaks.
+    fn skip_on_error(self, mirror: Mirror, bytes: BlobBytes) -> BlobBytes {
+        let watched = bytes.inspect(move |chunk| {
+            if let Err(error) = chunk {
                 tracing::warn!(mirror = mirror.url, %error, "a mirror's connection broke");
-                self.leave_out(&mirror, None);
+                self.skip(&mirror, None);
             }
         });
         watched.boxed()
     }
 
-    fn has_answered(&self, mirror: &Mirror, repository: &str) {
-        let place = (mirror.url.clone(), Some(repository.to_owned()));
-        self.failed().remove(&place);
+    fn clear_failure(&self, mirror: &Mirror, repository: &str) {
+        let key = (mirror.url.clone(), Some(repository.to_owned()));
+        self.failed().remove(&key);
     }
 }
 
-impl Registry {
-    /// The first answer of a mirror to a question about a manifest, else what became of them all.
-    pub(super) async fn manifest_of_mirrors<T>(
+impl RegistryClient {
+    /// Runs `request` against each mirror and returns the first success, or all failures.
+    pub(super) async fn try_mirrors<T>(
         &self,
         reference: &Reference,
         progress: &Progress,
-        ask: for<'a> fn(&'a Self, &'a Reference) -> BoxFuture<'a, Result<T, Attempt>>,
+        request: for<'a> fn(&'a Self, &'a Reference) -> BoxFuture<'a, Result<T, AttemptError>>,
     ) -> Result<T, MirrorFailures> {
         let mut failures = MirrorFailures::default();
-        for mirror in self.mirrors_of(reference) {
-            if self.mirrors.is_left_out(mirror, None) {
+        for mirror in self.mirrors_for(reference) {
+            if self.mirrors.is_skipped(mirror, None) {
                 failures
                     .0
-                    .push(format!("mirror {} did not answer a moment ago", mirror.url));
+                    .push(format!("mirror {} was unreachable a moment ago", mirror.url));
                 continue;
             }
-            match ask(&self.of_mirror(mirror), &reference.at(&mirror.host)).await {
-                Ok(answer) => {
-                    self.mirrors.has_answered(mirror, reference.repository());
-                    return Ok(answer);
+            match request(&self.for_mirror(mirror), &reference.with_registry(&mirror.host)).await {
+                Ok(response) => {
+                    self.mirrors.clear_failure(mirror, reference.repository());
+                    return Ok(response);
                 }
                 Err(attempt) => {
-                    let reason = self.note(mirror, reference, &attempt.error);
+                    let reason = self.record_failure(mirror, reference, &attempt.error);
                     progress.send(ImageEvent::Waiting {
-                        reason: format!("{reason}; asking the next one or the registry"),
+                        reason: format!("{reason}; trying the next mirror or the registry"),
                     });
                     failures.0.push(reason);
                 }
@@ -130,34 +129,35 @@ impl Registry {
         Err(failures)
     }
 
-    /// A blob of a mirror that gave the manifest, or may have it. One whose connection breaks is not asked for the rest.
-    pub(super) async fn blob_of_mirrors(
+    /// Streams a blob from the first mirror that is not being skipped. If the stream breaks, the rest comes
+    /// from another source.
+    pub(super) async fn blob_from_mirrors(
         &self,
         reference: &Reference,
         digest: &Digest,
         offset: u64,
     ) -> Option<(u64, BlobBytes)> {
-        for mirror in self.mirrors_of(reference) {
+        for mirror in self.mirrors_for(reference) {
             let repository = reference.repository();
             if [None, Some(repository)]
                 .into_iter()
-                .any(|place| self.mirrors.is_left_out(mirror, place))
+                .any(|key| self.mirrors.is_skipped(mirror, key))
             {
                 continue;
             }
-            let at_mirror = reference.at(&mirror.host);
-            match self.of_mirror(mirror).try_blob(&at_mirror, digest, offset).await {
-                Ok((begins, bytes)) => {
-                    return Some((begins, self.mirrors.clone().watched(mirror.clone(), bytes)));
+            let at_mirror = reference.with_registry(&mirror.host);
+            match self.for_mirror(mirror).try_blob(&at_mirror, digest, offset).await {
+                Ok((start, bytes)) => {
+                    return Some((start, self.mirrors.clone().skip_on_error(mirror.clone(), bytes)));
                 }
-                Err(attempt) => drop(self.note(mirror, reference, &attempt.error)),
+                Err(attempt) => drop(self.record_failure(mirror, reference, &attempt.error)),
             }
         }
         None
     }
 
-    fn mirrors_of(&self, reference: &Reference) -> impl Iterator<Item = &Mirror> {
-        // A mirror has none of its own.
+    fn mirrors_for(&self, reference: &Reference) -> impl Iterator<Item = &Mirror> {
+        // A mirror has no mirrors of its own.
         let all = if self.mirror.is_some() {
             &[]
         } else {
@@ -167,8 +167,8 @@ impl Registry {
             .filter(|mirror| mirror.registry == reference.registry())
     }
 
-    /// Remembers a failure, and says what it was.
-    fn note(&self, mirror: &Mirror, reference: &Reference, error: &RegistryError) -> String {
+    /// Records and logs a mirror's failure, and returns its description.
+    fn record_failure(&self, mirror: &Mirror, reference: &Reference, error: &RegistryError) -> String {
         let is_about_image = matches!(
             error,
             RegistryError::NotFound { .. }
@@ -178,29 +178,30 @@ impl Registry {
                     ..
                 }
         );
-        // It answers, and is of use as soon as somebody mends the files: the next pull has to ask it again.
+        // The mirror is reachable and works as soon as the certificate files are fixed, so the next pull must
+        // try it again.
         let is_about_certificates = matches!(
             error,
             RegistryError::Certificate { .. } | RegistryError::CertificateFile { .. }
         );
-        let place = (is_about_image || is_about_certificates).then(|| reference.repository());
-        self.mirrors.leave_out(mirror, place);
+        let key = (is_about_image || is_about_certificates).then(|| reference.repository());
+        self.mirrors.skip(mirror, key);
         let reason = format!(
             "mirror {} did not give {}: {}",
             mirror.url,
             reference.familiar(),
-            chain(error)
+            error_chain(error)
         );
         if is_about_image {
-            tracing::info!(reason, "another mirror or the registry is asked");
+            tracing::info!(reason, "falling back to another mirror or the registry");
         } else {
-            tracing::warn!(reason, "another mirror or the registry is asked");
+            tracing::warn!(reason, "falling back to another mirror or the registry");
         }
         reason
     }
 }
 
-fn chain(error: &RegistryError) -> String {
+fn error_chain(error: &RegistryError) -> String {
     let mut text = error.to_string();
     let mut next = std::error::Error::source(error);
     while let Some(error) = next {

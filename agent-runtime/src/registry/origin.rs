@@ -1,7 +1,7 @@
-//! Where a pull reads from: the image's registry, or other nodes that have the image.
+//! The source of a pull: the image's registry, or other nodes that have the image.
 //!
-//! Nodes are asked for blobs by digest alone. Whoever implements `BlobSource` chooses the node, and may choose another one
-//! for each try. What arrives is verified against its digest either way.
+//! Blobs are requested from nodes by digest only. The [`BlobSource`] chooses the node and may choose another
+//! one on each retry. All data is verified against its digest.
 
 use std::io;
 use std::sync::Arc;
@@ -11,113 +11,123 @@ use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 
-use super::attempt::{Attempt, RegistryError, pause, unreachable};
-use super::client::{Fetched, Registry};
+use super::attempt::{AttemptError, RegistryError, backoff, unreachable};
+use super::client::{RawManifest, RegistryClient};
 use crate::image::manifest::MAX_DOCUMENT_BYTES;
 use crate::image::{Digest, Progress, Reference};
 
-/// The bytes of a blob as they arrive.
+/// A stream of a blob's bytes.
 pub type BlobBytes = BoxStream<'static, io::Result<Bytes>>;
 
-/// Blobs of one image that other nodes have.
+/// A source of one image's blobs on other nodes.
 pub trait BlobSource: std::fmt::Debug + Send + Sync + 'static {
-    /// The bytes of a blob from `offset` on.
+    /// Streams a blob from `offset`.
     fn read(&self, blob: &Digest, offset: u64) -> BoxFuture<'_, Result<BlobBytes, SourceError>>;
 }
 
-/// Why a node did not give a blob.
+/// An error from fetching a blob from a node.
 #[derive(Debug, thiserror::Error)]
 #[error("{message}")]
 pub struct SourceError {
-    /// Which node was asked, and what became of it.
+    /// The node that was tried and its error.
     pub message: String,
-    /// Whether another try may do better.
-    pub again: bool,
+    /// Whether a retry may succeed.
+    pub retryable: bool,
 }
 
 #[derive(Clone, Debug)]
 pub(crate) enum Origin {
-    Registry(Registry),
+    Registry(RegistryClient),
     Nodes(Arc<dyn BlobSource>),
 }
 
 impl Origin {
-    /// A manifest or index, verified against its digest.
+    /// Fetches a manifest or index and verifies its digest.
     pub(super) async fn manifest(
         &self,
         reference: &Reference,
         progress: &Progress,
-    ) -> Result<Fetched, RegistryError> {
+    ) -> Result<RawManifest, RegistryError> {
         let nodes = match self {
             Self::Registry(registry) => return registry.manifest(reference, progress).await,
             Self::Nodes(nodes) => nodes,
         };
         let mut failures = 0;
         loop {
-            match manifest_of_nodes(nodes.as_ref(), reference).await {
+            match manifest_from_nodes(nodes.as_ref(), reference).await {
                 Ok(fetched) => return Ok(fetched),
-                Err(error) => pause(error.into(), &mut failures, None, progress).await?,
+                Err(error) => backoff(error.into(), &mut failures, None, progress).await?,
             }
         }
     }
 
-    /// A blob from an offset on; the offset at which the stream really begins comes with it.
+    /// Streams a blob from `offset`. Also returns the actual start offset.
     pub(super) async fn blob(
         &self,
         reference: &Reference,
         digest: &Digest,
         offset: u64,
-    ) -> Result<(u64, BlobBytes), Attempt> {
+    ) -> Result<(u64, BlobBytes), AttemptError> {
         match self {
             Self::Registry(registry) => registry.blob(reference, digest, offset).await,
             Self::Nodes(nodes) => Ok((offset, nodes.read(digest, offset).await?)),
         }
     }
 
-    /// A connection that broke in the middle of a blob.
-    pub(super) fn broken(&self, reference: &Reference, source: io::Error) -> Attempt {
+    /// Returns the error for a connection that broke in the middle of a blob.
+    pub(super) fn broken(&self, reference: &Reference, source: io::Error) -> AttemptError {
         match self {
             Self::Registry(_) => unreachable(reference, source),
-            Self::Nodes(_) => again(format!("the copy from another node broke off: {source}")).into(),
+            Self::Nodes(_) => {
+                retryable_error(format!("the copy from another node was interrupted: {source}")).into()
+            }
         }
     }
 }
 
-impl From<SourceError> for Attempt {
+impl From<SourceError> for AttemptError {
     fn from(error: SourceError) -> Self {
         Self {
-            again: error.again,
-            ..Self::last(error.into())
+            retryable: error.retryable,
+            ..Self::permanent(error.into())
         }
     }
 }
 
-fn again(message: String) -> SourceError {
-    SourceError { message, again: true }
+fn retryable_error(message: String) -> SourceError {
+    SourceError {
+        message,
+        retryable: true,
+    }
 }
 
-async fn manifest_of_nodes(nodes: &dyn BlobSource, reference: &Reference) -> Result<Fetched, SourceError> {
+async fn manifest_from_nodes(
+    nodes: &dyn BlobSource,
+    reference: &Reference,
+) -> Result<RawManifest, SourceError> {
     let Some(digest) = reference.digest() else {
         let message = format!("expected a digest to ask other nodes for, found {reference}");
         return Err(SourceError {
             message,
-            again: false,
+            retryable: false,
         });
     };
     let mut stream = nodes.read(digest, 0).await?;
     let mut bytes = Vec::new();
-    while let Some(piece) = stream.next().await {
-        bytes.extend_from_slice(&piece.map_err(|error| again(error.to_string()))?);
+    while let Some(chunk) = stream.next().await {
+        bytes.extend_from_slice(&chunk.map_err(|error| retryable_error(error.to_string()))?);
         if bytes.len() as u64 > MAX_DOCUMENT_BYTES {
             let message = format!("a node sends more than {MAX_DOCUMENT_BYTES} bytes as manifest {digest}");
-            return Err(again(message));
+            return Err(retryable_error(message));
         }
     }
     let found = Digest::of(&bytes);
     if found != *digest {
-        return Err(again(format!("a node sends {found} as manifest {digest}")));
+        return Err(retryable_error(format!(
+            "a node sends {found} as manifest {digest}"
+        )));
     }
-    Ok(Fetched { bytes, digest: found })
+    Ok(RawManifest { bytes, digest: found })
 }
 
 #[cfg(test)]
@@ -130,41 +140,41 @@ mod tests {
     use crate::image::tests::{load, open};
     use crate::image::{ImageEvent, Images, LookupError, PullError};
 
-    /// A node that has the image. The first connection for each large blob breaks in the middle.
+    /// A node that has the image. The first connection for each large blob breaks halfway.
     #[derive(Debug)]
-    struct Neighbour {
+    struct FakePeer {
         images: Images,
         image: Digest,
         reads: AtomicU32,
-        /// Sends other bytes than it has.
-        lies: bool,
+        /// Whether to corrupt the data.
+        corrupt: bool,
     }
 
-    impl BlobSource for Neighbour {
+    impl BlobSource for FakePeer {
         fn read(&self, blob: &Digest, offset: u64) -> BoxFuture<'_, Result<BlobBytes, SourceError>> {
             let blob = blob.clone();
             Box::pin(async move {
                 let file = self.images.open_blob(&self.image, &blob).await;
                 let file = file.map_err(|error| SourceError {
                     message: error.to_string(),
-                    again: false,
+                    retryable: false,
                 })?;
                 self.reads.fetch_add(1, Ordering::Relaxed);
                 let size = file.metadata().unwrap().len();
                 let breaks = size > 1 << 20 && offset == 0;
                 let mut bytes = vec![0; usize::try_from(size - offset).unwrap() / if breaks { 2 } else { 1 }];
                 file.read_exact_at(&mut bytes, offset).unwrap();
-                if self.lies {
+                if self.corrupt {
                     bytes[0] ^= 1;
                 }
                 let broken = breaks.then(|| Err(io::Error::other("cable pulled")));
-                let pieces = [Ok(Bytes::from(bytes))].into_iter().chain(broken);
-                Ok(futures::stream::iter(pieces).boxed())
+                let chunks = [Ok(Bytes::from(bytes))].into_iter().chain(broken);
+                Ok(futures::stream::iter(chunks).boxed())
             })
         }
     }
 
-    async fn neighbour(scratch: &tempfile::TempDir, lies: bool) -> Arc<Neighbour> {
+    async fn fake_peer(scratch: &tempfile::TempDir, corrupt: bool) -> Arc<FakePeer> {
         let images = open(scratch.path()).await;
         let big: Vec<u8> = (0..600_000_u32).flat_map(u32::to_le_bytes).collect();
         let layers = [
@@ -172,19 +182,19 @@ mod tests {
             TarBuilder::new().file("small", b"small").end(),
         ];
         let loaded = load(&images, docker_save(&layers, &["app:1"])).await;
-        Arc::new(Neighbour {
+        Arc::new(FakePeer {
             image: loaded.expect("load")[0].digest.clone(),
             images,
             reads: AtomicU32::new(0),
-            lies,
+            corrupt,
         })
     }
 
     #[tokio::test]
-    async fn an_image_of_another_node_is_copied_whole_though_connections_break() {
-        let (there, here) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-        let source = neighbour(&there, false).await;
-        let images = open(here.path()).await;
+    async fn copy_from_node_resumes_after_broken_connection() {
+        let (peer_dir, local_dir) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let source = fake_peer(&peer_dir, false).await;
+        let images = open(local_dir.path()).await;
         let name: Reference = "app:1".parse().unwrap();
         let pinned = name.with_digest(source.image.clone());
         let (progress, events) = Progress::channel();
@@ -205,14 +215,18 @@ mod tests {
             .copy(&pinned, source.clone(), &Progress::none())
             .await
             .expect("copy again");
-        assert_eq!(source.reads.load(Ordering::Relaxed), 5, "it is here already");
+        assert_eq!(
+            source.reads.load(Ordering::Relaxed),
+            5,
+            "a present image should not be fetched again"
+        );
     }
 
     #[tokio::test]
-    async fn what_a_node_sends_wrong_or_has_not_is_not_taken() {
-        let (there, here) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-        let source = neighbour(&there, true).await;
-        let images = open(here.path()).await;
+    async fn copy_rejects_corrupt_or_missing_blobs() {
+        let (peer_dir, local_dir) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let source = fake_peer(&peer_dir, true).await;
+        let images = open(local_dir.path()).await;
         let name: Reference = "app:1".parse().unwrap();
         let copied = images
             .copy(
@@ -223,12 +237,12 @@ mod tests {
             .await;
         assert!(matches!(&copied, Err(PullError::Registry { .. })), "{copied:?}");
         assert!(images.list().await.unwrap().is_empty());
-        let refused = source
+        let result = source
             .images
             .open_blob(&source.image, &Digest::of(b"other"))
             .await;
-        assert!(matches!(refused, Err(LookupError::NoBlob { .. })), "{refused:?}");
+        assert!(matches!(result, Err(LookupError::NoBlob { .. })), "{result:?}");
         let unnamed = images.copy(&name, source, &Progress::none()).await;
-        assert!(unnamed.is_err(), "a tag says nothing about content");
+        assert!(unnamed.is_err(), "copying should require a digest");
     }
 }

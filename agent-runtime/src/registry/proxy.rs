@@ -7,7 +7,7 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 use reqwest::Url;
 
-use super::settings::{is_loopback, name_of};
+use super::settings::{is_loopback, strip_port};
 
 /// The proxy settings of a process. The default uses no proxy.
 #[derive(Clone, Default)]
@@ -29,7 +29,7 @@ impl Proxies {
         let proxy = |name: &str| {
             let url = parse_proxy(value(name)?.trim());
             if url.is_none() {
-                // The value may contain a password.
+                // Do not log the value: it may contain a password.
                 tracing::warn!(
                     variable = name,
                     "ignoring a proxy that is not an HTTP or HTTPS URL"
@@ -64,7 +64,7 @@ impl Proxies {
         };
         let (host, port) = (url.host_str()?, url.port_or_known_default()?);
         let mut exceptions = self.no_proxy.split(',').map(|entry| entry.trim().to_lowercase());
-        let is_direct = is_loopback(host) || exceptions.any(|entry| exempts(&entry, name_of(host), port));
+        let is_direct = is_loopback(host) || exceptions.any(|entry| exempts(&entry, strip_port(host), port));
         (!is_direct).then_some(proxy)
     }
 }
@@ -113,12 +113,12 @@ fn exempts(entry: &str, host: &str, port: u16) -> bool {
         return false;
     }
     match name.strip_prefix("*.").or_else(|| name.strip_prefix('.')) {
-        Some(domain) => is_below(host, domain),
-        None => host == name || is_below(host, name),
+        Some(domain) => is_subdomain(host, domain),
+        None => host == name || is_subdomain(host, name),
     }
 }
 
-fn is_below(host: &str, domain: &str) -> bool {
+fn is_subdomain(host: &str, domain: &str) -> bool {
     host.strip_suffix(domain).is_some_and(|rest| rest.ends_with('.'))
 }
 

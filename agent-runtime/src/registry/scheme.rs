@@ -24,7 +24,7 @@ pub(super) struct Schemes(Arc<Mutex<HashMap<String, &'static str>>>);
 /// The result of a probe, from worst to best.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Probe {
-    NoAnswer,
+    NoResponse,
     /// A TLS alert or an error status, which may come from a proxy or another web site on the host.
     Error,
     Registry,
@@ -32,33 +32,33 @@ enum Probe {
 
 impl Schemes {
     /// Returns the scheme for `host[:port]`.
-    pub(super) async fn of(&self, host: &str, connection: &Connection) -> &'static str {
-        if !connection.is_lenient {
+    pub(super) async fn for_host(&self, host: &str, connection: &Connection) -> &'static str {
+        if !connection.is_insecure {
             return "https";
         }
-        let known = self.found().get(host).copied();
-        if let Some(scheme) = known {
+        let cached = self.cache().get(host).copied();
+        if let Some(scheme) = cached {
             return scheme;
         }
         let Some(scheme) = Box::pin(detect(&connection.http, host)).await else {
             return "http";
         };
-        self.found().insert(host.to_owned(), scheme);
+        self.cache().insert(host.to_owned(), scheme);
         scheme
     }
 
     /// Removes a cached scheme after a failure, since another server may listen there by now.
     pub(super) fn forget(&self, host: &str) {
-        self.found().remove(host);
+        self.cache().remove(host);
     }
 
     /// Ignoring a poisoned lock is safe: each update is one insertion or removal.
-    fn found(&self) -> MutexGuard<'_, HashMap<String, &'static str>> {
+    fn cache(&self) -> MutexGuard<'_, HashMap<String, &'static str>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// Returns `None` if the host answers neither scheme.
+/// Probes both schemes. Returns `None` if the host responds to neither.
 async fn detect(http: &Client, host: &str) -> Option<&'static str> {
     let secure = probe(http, format!("https://{host}/v2/")).shared();
     if tokio::time::timeout(HTTPS_HEAD_START, secure.clone()).await == Ok(Probe::Registry) {
@@ -74,7 +74,7 @@ async fn detect(http: &Client, host: &str) -> Option<&'static str> {
     }
     match secure.await {
         secure if plain > secure => Some("http"),
-        Probe::NoAnswer => None,
+        Probe::NoResponse => None,
         Probe::Error | Probe::Registry => Some("https"),
     }
 }
@@ -84,6 +84,6 @@ async fn probe(http: &Client, url: String) -> Probe {
         Ok(response) if matches!(response.status().as_u16(), 400 | 404 | 500..) => Probe::Error,
         Ok(_) => Probe::Registry,
         Err(error) if matches!(tls_error(&error), Some(rustls::Error::AlertReceived(_))) => Probe::Error,
-        Err(_) => Probe::NoAnswer,
+        Err(_) => Probe::NoResponse,
     }
 }

@@ -1,6 +1,6 @@
-//! How a node reaches registries: what its settings say of mirrors, insecure registries and folders with certificates.
+//! Node settings for reaching registries: mirrors, insecure registries and certificate directories.
 //!
-//! Values only, parsed from the words of a setting; `connections` and `mirrors` act on them.
+//! This module only parses them; `connections` and `mirrors` apply them.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -12,42 +12,42 @@ use reqwest::Url;
 use super::proxy::Proxies;
 use crate::image::Reference;
 
-/// Folders with a folder for each registry, `HOST[:PORT]`, that has its certificates. The first that has one counts.
+/// Directories with a `HOST[:PORT]` subdirectory of certificates per registry. The first match is used.
 pub const CERTS_DIRS: [&str; 2] = ["/etc/shoal/certs.d", "/etc/docker/certs.d"];
 
 /// Validated settings for all registries.
 #[derive(Debug, Clone, Default)]
 pub struct RegistrySettings {
-    /// Those that may speak plain HTTP, or have a certificate that nobody checks.
+    /// Registries that may use plain HTTP or an unverified certificate.
     pub insecure: Vec<InsecureRegistry>,
-    /// Asked before the registries that they mirror, in this order.
+    /// Mirrors, tried in this order before their registries.
     pub mirrors: Vec<Mirror>,
     /// Usually [`CERTS_DIRS`].
     pub certs_dirs: Vec<PathBuf>,
     pub proxies: Proxies,
 }
 
-/// A registry, or all those whose addresses are in a range, as in Docker's `insecure-registries`.
+/// An entry of Docker's `insecure-registries`: one registry, or an address range.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum InsecureRegistry {
     /// `host[:port]`.
     Named(String),
-    /// The addresses that begin with the first `length` bits of this one.
+    /// A CIDR range with prefix length `length`.
     Range { address: IpAddr, length: u8 },
 }
 
-/// A server that has copies of a registry's images.
+/// A server that caches a registry's images.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Mirror {
     /// The registry that it mirrors, `docker.io` for Docker Hub.
     pub(super) registry: String,
-    /// Without a slash at its end.
+    /// Base URL without a trailing slash.
     pub(super) url: String,
     /// `host[:port]` of the URL.
     pub(super) host: String,
 }
 
-/// A setting is not what it should be.
+/// The error for an invalid registry setting.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("expected {expected}")]
 pub struct RegistrySettingError {
@@ -56,7 +56,7 @@ pub struct RegistrySettingError {
 }
 
 impl InsecureRegistry {
-    pub(super) fn has(&self, address: IpAddr) -> bool {
+    pub(super) fn contains(&self, address: IpAddr) -> bool {
         let Self::Range {
             address: range,
             length,
@@ -64,15 +64,16 @@ impl InsecureRegistry {
         else {
             return false;
         };
-        // The bits of both, from the highest on.
-        let (own, other) = match (range, address.to_canonical()) {
-            (IpAddr::V4(own), IpAddr::V4(other)) => {
-                (u128::from(own.to_bits()) << 96, u128::from(other.to_bits()) << 96)
-            }
-            (IpAddr::V6(own), IpAddr::V6(other)) => (own.to_bits(), other.to_bits()),
+        // Left-align both addresses in 128 bits.
+        let (network, other) = match (range, address.to_canonical()) {
+            (IpAddr::V4(network), IpAddr::V4(other)) => (
+                u128::from(network.to_bits()) << 96,
+                u128::from(other.to_bits()) << 96,
+            ),
+            (IpAddr::V6(network), IpAddr::V6(other)) => (network.to_bits(), other.to_bits()),
             (IpAddr::V4(_), IpAddr::V6(_)) | (IpAddr::V6(_), IpAddr::V4(_)) => return false,
         };
-        (own ^ other).leading_zeros() >= u32::from(*length)
+        (network ^ other).leading_zeros() >= u32::from(*length)
     }
 }
 
@@ -89,7 +90,7 @@ impl FromStr for InsecureRegistry {
     type Err = RegistrySettingError;
 
     fn from_str(text: &str) -> Result<Self, RegistrySettingError> {
-        let refused = RegistrySettingError {
+        let invalid = RegistrySettingError {
             expected: "host[:port] without a scheme or path, or a range of addresses such as 10.0.0.0/8",
         };
         let Some((address, length)) = text.split_once('/') else {
@@ -97,22 +98,22 @@ impl FromStr for InsecureRegistry {
             return if is_host {
                 Ok(Self::Named(text.to_owned()))
             } else {
-                Err(refused)
+                Err(invalid)
             };
         };
         match (address.parse::<IpAddr>(), length.parse::<u8>()) {
             (Ok(address), Ok(length)) if length <= if address.is_ipv4() { 32 } else { 128 } => {
                 Ok(Self::Range { address, length })
             }
-            _ => Err(refused),
+            _ => Err(invalid),
         }
     }
 }
 
 impl Mirror {
-    /// The address that repositories follow. A registry that mirrors others in projects of its own, like Harbor, has their
-    /// images below `/v2/PROJECT`.
-    pub(super) fn repositories(&self) -> String {
+    /// Returns the base URL of the repositories. Registries that mirror others in projects, like Harbor,
+    /// serve them under `/v2/PROJECT`.
+    pub(super) fn api_base(&self) -> String {
         match self.url.contains("/v2/") {
             true => self.url.clone(),
             false => format!("{}/v2", self.url),
@@ -133,35 +134,35 @@ impl FromStr for Mirror {
     type Err = RegistrySettingError;
 
     fn from_str(text: &str) -> Result<Self, RegistrySettingError> {
-        let refused = || RegistrySettingError {
+        let invalid = || RegistrySettingError {
             expected: "http[s]://HOST[:PORT][/PATH] without a login, or REGISTRY= and such an address",
         };
         let (registry, address) = match text.split_once('=') {
             Some((registry, address)) if !registry.contains("://") => (registry, address),
             _ => ("docker.io", text),
         };
-        let named: Reference = format!("{registry}/x").parse().map_err(|_unreadable| refused())?;
-        if !named.registry().eq_ignore_ascii_case(registry) && registry != "index.docker.io" {
-            return Err(refused());
+        let reference: Reference = format!("{registry}/x").parse().map_err(|_unreadable| invalid())?;
+        if !reference.registry().eq_ignore_ascii_case(registry) && registry != "index.docker.io" {
+            return Err(invalid());
         }
-        let url = Url::parse(address).map_err(|_unreadable| refused())?;
+        let url = Url::parse(address).map_err(|_unreadable| invalid())?;
         let is_plain = url.username().is_empty()
             && url.password().is_none()
             && url.query().is_none()
             && url.fragment().is_none();
         if !is_plain || !matches!(url.scheme(), "http" | "https") {
-            return Err(refused());
+            return Err(invalid());
         }
         Ok(Self {
-            registry: named.registry().to_owned(),
-            host: host_of(&url),
+            registry: reference.registry().to_owned(),
+            host: host_and_port(&url),
             url: url.as_str().trim_end_matches('/').to_owned(),
         })
     }
 }
 
-/// `host[:port]`, the port only if it is not the scheme's own.
-pub(super) fn host_of(url: &Url) -> String {
+/// Returns the `host[:port]` of a URL, omitting the scheme's default port.
+pub(super) fn host_and_port(url: &Url) -> String {
     let host = url.host_str().unwrap_or_default();
     match url.port() {
         Some(port) => format!("{host}:{port}"),
@@ -169,17 +170,17 @@ pub(super) fn host_of(url: &Url) -> String {
     }
 }
 
-/// The part of `host[:port]` before the port, without brackets.
-pub(super) fn name_of(host: &str) -> &str {
+/// Returns the host of `host[:port]`, without IPv6 brackets.
+pub(super) fn strip_port(host: &str) -> &str {
     match host.strip_prefix('[') {
         Some(rest) => rest.split(']').next().unwrap_or_default(),
         None => host.split(':').next().unwrap_or_default(),
     }
 }
 
-/// Is `host[:port]` on the loopback device, by its name or address alone?
+/// Returns whether `host[:port]` is `localhost` or a loopback address, without a DNS lookup.
 pub(super) fn is_loopback(host: &str) -> bool {
-    let name = name_of(host);
+    let name = strip_port(host);
     name.eq_ignore_ascii_case("localhost")
         || name.parse::<IpAddr>().is_ok_and(|address| address.is_loopback())
 }
@@ -189,7 +190,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn mirrors_are_of_docker_hub_unless_they_say_otherwise() {
+    fn mirror_defaults_to_docker_hub() {
         for (text, expect) in [
             (
                 "https://m.example",
@@ -222,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn ranges_have_the_addresses_that_begin_alike() {
+    fn range_matches_by_prefix() {
         for (range, address, expect) in [
             ("10.0.0.0/8", "10.9.8.7", true),
             ("10.0.0.0/8", "11.0.0.1", false),
@@ -235,7 +236,7 @@ mod tests {
         ] {
             let range: InsecureRegistry = range.parse().expect(range);
             assert_eq!(
-                range.has(address.parse().expect(address)),
+                range.contains(address.parse().expect(address)),
                 expect,
                 "{range:?} {address}"
             );

@@ -1,7 +1,7 @@
-//! Pulls from a real registry, and from one of our own.
+//! Tests of pulls from a real `docker-registry` and from mock servers.
 
-mod demands;
-mod liar;
+mod challenges;
+mod faulty;
 mod mirrors;
 mod pushes;
 mod server;
@@ -15,14 +15,14 @@ use std::sync::LazyLock;
 use crate::fixtures::{OciImage, TarBuilder, gzip, oci_archive, oci_image, zstd};
 use crate::image::tests::stored;
 use crate::image::{
-    Digest, ImageEvent, Images, ImagesConfig, Progress, Reference, RegistrySettings, Resolved,
+    Digest, ImageEvent, Images, ImagesConfig, Progress, Reference, RegistrySettings, ResolvedImage,
 };
 
-/// The password of `ada` where a registry wants one, and its line in `htpasswd`.
+/// The password of the test user `ada`, and the matching `htpasswd` line.
 const PASSWORD: &str = "open sesame";
 const USERS: &str = "ada:$2y$05$abcdefghijklmnopqrstuupx2xBUC4954936wVIjyyPHmUBFu0wCW\n";
 
-/// A `docker-registry` of its own, ended with the value.
+/// A `docker-registry` process, killed on drop.
 struct DockerRegistry {
     child: Child,
     address: String,
@@ -35,14 +35,14 @@ impl DockerRegistry {
         Self::start_as(false).await
     }
 
-    /// One that gives nothing to whom it does not know.
+    /// Starts a registry that requires authentication.
     async fn start_with_login() -> Self {
         Self::start_as(true).await
     }
 
     async fn start_as(with_login: bool) -> Self {
         let scratch = tempfile::tempdir().expect("temporary directory");
-        // Tried again with another port if somebody takes this one in between.
+        // Retry with another port if this one is taken before the registry binds it.
         for _ in 0..5 {
             let port = std::net::TcpListener::bind("127.0.0.1:0")
                 .and_then(|socket| socket.local_addr())
@@ -71,7 +71,7 @@ impl DockerRegistry {
                 .stderr(Stdio::piped())
                 .spawn()
                 .expect("docker-registry is installed (package docker-registry)");
-            if Self::answers(&mut child).await {
+            if Self::wait_until_listening(&mut child).await {
                 return Self {
                     child,
                     address,
@@ -82,14 +82,14 @@ impl DockerRegistry {
             child.kill().expect("kill");
             child.wait().expect("wait");
         }
-        panic!("no docker-registry answered");
+        panic!("docker-registry did not start");
     }
 
-    /// Waits until the registry says that it listens, or ends.
-    async fn answers(child: &mut Child) -> bool {
+    /// Waits until the registry logs that it is listening. Returns false if it exits or times out.
+    async fn wait_until_listening(child: &mut Child) -> bool {
         let log = child.stderr.take().expect("standard error is a pipe");
-        let (listening, told) = tokio::sync::oneshot::channel();
-        // Reads on to the end, so that the registry never waits for its log to be read.
+        let (listening, ready) = tokio::sync::oneshot::channel();
+        // Keep draining the log so that the registry never blocks on it.
         std::thread::spawn(move || {
             let mut listening = Some(listening);
             for line in std::io::BufReader::new(log).lines().map_while(Result::ok) {
@@ -101,10 +101,10 @@ impl DockerRegistry {
             }
         });
         let limit = std::time::Duration::from_secs(30);
-        matches!(tokio::time::timeout(limit, told).await, Ok(Ok(())))
+        matches!(tokio::time::timeout(limit, ready).await, Ok(Ok(())))
     }
 
-    /// Puts an image there by skopeo.
+    /// Pushes an image with skopeo.
     fn push(&self, image: &OciImage, name: &str) {
         let archive = self.scratch.path().join("image.tar");
         std::fs::write(&archive, oci_archive(image, "x:1")).expect("write");
@@ -156,7 +156,7 @@ async fn open_with(dir: &Path, registries: RegistrySettings) -> Images {
 }
 
 fn layers() -> Vec<Vec<u8>> {
-    // Unoptimised, making it takes a second.
+    // Cached because it takes a second in an unoptimised build.
     static BIG: LazyLock<Vec<u8>> = LazyLock::new(|| (0..3_000_000).flat_map(u32::to_le_bytes).collect());
     vec![
         TarBuilder::new()
@@ -178,20 +178,21 @@ fn chain(error: &dyn std::error::Error) -> String {
     text
 }
 
-/// Every layer waits, comes byte by byte, is unpacked if it has to be, and is done; then the image is.
+/// Asserts the order of events: each layer is queued, progresses, is unpacked if `unpacked` is set, and
+/// completes, and then the image is committed.
 fn check_events(events: &[ImageEvent], image: &OciImage, digest: &Digest, unpacked: bool) {
     assert!(
         matches!(&events[0], ImageEvent::Resolved { digest: found, .. } if found == digest),
         "{events:?}"
     );
-    for (place, blob) in image.blobs.iter().enumerate() {
+    for (index, blob) in image.blobs.iter().enumerate() {
         let (layer, size) = (Digest::of(blob), blob.len() as u64);
         let mut steps = Vec::new();
         let mut last = 0;
         for (number, event) in events.iter().enumerate() {
             match event {
                 ImageEvent::LayerWaiting { digest, total } if *digest == layer => {
-                    assert_eq!((*total, number < 4), (size, true), "{place}");
+                    assert_eq!((*total, number < 4), (size, true), "{index}");
                     steps.push("waiting");
                 }
                 ImageEvent::LayerProgress { digest, bytes, total } if *digest == layer => {
@@ -210,7 +211,7 @@ fn check_events(events: &[ImageEvent], image: &OciImage, digest: &Digest, unpack
             true => &["waiting", "unpacking", "done"],
             false => &["waiting", "done"],
         };
-        assert_eq!((steps.as_slice(), last), (expected, size), "layer {place}");
+        assert_eq!((steps.as_slice(), last), (expected, size), "layer {index}");
     }
     let end = &events[events.len() - 2..];
     assert!(
@@ -220,7 +221,7 @@ fn check_events(events: &[ImageEvent], image: &OciImage, digest: &Digest, unpack
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn images_of_a_real_registry_are_resolved_pulled_and_run() {
+async fn resolves_and_pulls_from_real_registry() {
     let registry = DockerRegistry::start().await;
     let scratch = tempfile::tempdir().expect("temporary directory");
     let images = open(scratch.path(), &registry.address).await;
@@ -232,7 +233,7 @@ async fn images_of_a_real_registry_are_resolved_pulled_and_run() {
         let resolved = images.resolve(&reference).await.expect("resolve");
         assert_eq!(
             resolved,
-            Resolved {
+            ResolvedImage {
                 digest: digest.clone(),
                 local: false
             }
@@ -242,20 +243,21 @@ async fn images_of_a_real_registry_are_resolved_pulled_and_run() {
         let pulled = images.pull(&reference, &progress).await.expect("pull");
         drop(progress);
         let events: Vec<ImageEvent> = tokio_stream::StreamExt::collect(events).await;
-        // The second image has the same layers, packed in another way: they are fetched, and here already.
+        // The second image has the same layers in another compression: their blobs are fetched but not
+        // unpacked.
         check_events(&events, &image, &pulled.digest, name == "gz:1");
         let (progress, again) = Progress::channel();
         images.pull(&reference, &progress).await.expect("pull again");
         drop(progress);
         let again: Vec<ImageEvent> = tokio_stream::StreamExt::collect(again).await;
-        let here = |digest: Digest| ImageEvent::LayerExists { digest };
-        let all = image.blobs.iter().map(|blob| here(Digest::of(blob)));
+        let exists = |digest: Digest| ImageEvent::LayerExists { digest };
+        let all = image.blobs.iter().map(|blob| exists(Digest::of(blob)));
         assert_eq!(again[1..4], all.collect::<Vec<_>>());
         assert_eq!((&pulled.digest, &pulled.resolved), (&digest, &digest));
         let resolved = images.resolve(&reference).await.expect("resolve");
         assert_eq!(
             resolved,
-            Resolved {
+            ResolvedImage {
                 digest: digest.clone(),
                 local: true
             }
@@ -281,18 +283,18 @@ async fn images_of_a_real_registry_are_resolved_pulled_and_run() {
             .await
             .expect("release");
     }
-    // By digest, when the registry has gone: nothing is asked.
+    // Pulling a present digest needs no registry.
     let image = oci_image(&layers(), gzip);
     let pinned = format!("{}/gz@{}", registry.address, Digest::of(&image.manifest));
     drop(registry);
     images
         .pull(&pinned.parse().expect("reference"), &Progress::none())
         .await
-        .expect("pull what is here");
+        .expect("pull a present image");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_tag_that_was_pulled_is_asked_for_again() {
+async fn pulled_tag_is_resolved_again() {
     let registry = DockerRegistry::start().await;
     let scratch = tempfile::tempdir().expect("temporary directory");
     let images = open(scratch.path(), &registry.address).await;
@@ -303,18 +305,18 @@ async fn a_tag_that_was_pulled_is_asked_for_again() {
     registry.push(&second, "app:1");
     let moved = images.resolve(&reference).await.expect("resolve");
     let digest = Digest::of(&second.manifest);
-    assert_eq!(moved, Resolved { digest, local: false });
+    assert_eq!(moved, ResolvedImage { digest, local: false });
     drop(registry);
     let known = images
         .resolve(&reference)
         .await
         .expect("resolve without its registry");
     let digest = Digest::of(&first.manifest);
-    assert_eq!(known, Resolved { digest, local: true });
+    assert_eq!(known, ResolvedImage { digest, local: true });
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn archives_that_skopeo_writes_load_to_the_same_image() {
+async fn skopeo_archives_load_same_image() {
     let registry = DockerRegistry::start().await;
     let image = oci_image(&layers(), gzip);
     registry.push(&image, "app:1");
@@ -346,7 +348,7 @@ async fn archives_that_skopeo_writes_load_to_the_same_image() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn unknown_images_and_unreachable_registries_are_named() {
+async fn reports_unknown_image() {
     let registry = DockerRegistry::start().await;
     let scratch = tempfile::tempdir().expect("temporary directory");
     let images = open(scratch.path(), &registry.address).await;

@@ -10,13 +10,14 @@ use bytes::Bytes;
 use reqwest::{Method, RequestBuilder, Response, StatusCode, Url, header};
 use tokio::sync::Notify;
 
-/// Longest wait for an ordinary response, and for the next piece of any response's body.
+/// Timeout for an ordinary response, and for each chunk of any response body.
 pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Longest wait for a download to begin. A caching registry may fetch and scan a whole layer first.
+/// Timeout for a download to begin. A caching registry may fetch and scan a whole layer first.
 pub(super) const DOWNLOAD_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Longest pause of an upload. After the last byte, socket buffers drain and the registry moves the layer to its storage.
+/// Idle timeout of an upload. After the last byte, socket buffers drain and the registry moves the layer to
+/// its storage.
 pub(super) const UPLOAD_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Redirects followed for one request, as in Go.
@@ -24,20 +25,20 @@ pub(super) const MAX_REDIRECTS: usize = 10;
 
 /// Sends a request without a large body.
 pub(super) async fn send(request: RequestBuilder, timeout: Duration) -> io::Result<Response> {
-    send_watched(request, timeout, &Notify::new()).await
+    send_with_idle_timeout(request, timeout, &Notify::new()).await
 }
 
 /// Sends a request whose body signals `activity` whenever it makes progress.
-pub(super) async fn send_watched(
+pub(super) async fn send_with_idle_timeout(
     request: RequestBuilder,
     timeout: Duration,
     activity: &Notify,
 ) -> io::Result<Response> {
-    let sent = until_idle(request.send(), timeout, activity).await?;
+    let sent = with_idle_timeout(request.send(), timeout, activity).await?;
     sent.map_err(without_query)
 }
 
-/// Returns the next piece of a response's body, or `None` at its end.
+/// Returns the next chunk of a response's body, or `None` at its end.
 pub(crate) async fn next_chunk(response: &mut Response) -> io::Result<Option<Bytes>> {
     let chunk = tokio::time::timeout(IDLE_TIMEOUT, response.chunk()).await;
     chunk
@@ -73,7 +74,11 @@ pub(super) fn shares_login(server: &Url, url: &Url) -> bool {
     is_upgrade || server.origin() == url.origin()
 }
 
-async fn until_idle<T>(work: impl Future<Output = T>, timeout: Duration, activity: &Notify) -> io::Result<T> {
+async fn with_idle_timeout<T>(
+    work: impl Future<Output = T>,
+    timeout: Duration,
+    activity: &Notify,
+) -> io::Result<T> {
     let mut work = std::pin::pin!(work);
     loop {
         tokio::select! {
@@ -103,24 +108,26 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn only_a_pause_times_out() {
+    async fn times_out_only_when_idle() {
         let (timeout, activity) = (Duration::from_millis(2), Notify::new());
-        let began = std::time::Instant::now();
+        let start = std::time::Instant::now();
         let busy = std::future::poll_fn(|context| {
-            if began.elapsed() > timeout * 10 {
+            if start.elapsed() > timeout * 10 {
                 return std::task::Poll::Ready(());
             }
             activity.notify_one();
             context.waker().wake_by_ref();
             std::task::Poll::Pending
         });
-        until_idle(busy, timeout, &activity).await.expect("progress");
-        let stalled = until_idle(std::future::pending::<()>(), timeout, &activity).await;
+        with_idle_timeout(busy, timeout, &activity)
+            .await
+            .expect("progress");
+        let stalled = with_idle_timeout(std::future::pending::<()>(), timeout, &activity).await;
         assert_eq!(stalled.unwrap_err().kind(), io::ErrorKind::TimedOut);
     }
 
     #[test]
-    fn a_login_stays_with_its_server() {
+    fn login_is_shared_only_with_same_server() {
         for (server, url, expect) in [
             ("https://r.test/v2", "https://r.test:443/upload", true),
             ("http://r.test/v2", "https://r.test/v2", true),

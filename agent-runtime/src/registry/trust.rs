@@ -1,7 +1,7 @@
-//! The certificates that a node and a registry accept from each other.
+//! TLS verification of registries, and selection of the client certificate.
 //!
-//! Besides the system's CAs, the `*.crt` files of the registry's folder are trusted: as CAs, or as the registry's own
-//! certificate. An insecure registry is not verified.
+//! Besides the system's CAs, the `*.crt` files in the registry's directory are trusted, either as CAs or as
+//! the registry's own certificate. An insecure registry is not verified.
 
 use std::sync::Arc;
 
@@ -16,9 +16,9 @@ use rustls_platform_verifier::Verifier;
 use x509_parser::certificate::X509Certificate;
 use x509_parser::prelude::FromDer;
 
-use super::certificates::{Certificates, flaw};
+use super::certificates::{Certificates, validity_problem};
 
-/// TLS to a registry with these certificates.
+/// Builds the TLS configuration for a registry.
 pub(super) fn config(
     certificates: &Certificates,
     is_insecure: bool,
@@ -28,9 +28,9 @@ pub(super) fn config(
         true => Arc::new(NoVerifier(
             provider.signature_verification_algorithms.supported_schemes(),
         )),
-        false => Arc::new(OwnVerifier {
+        false => Arc::new(PinningVerifier {
             platform: Verifier::new_with_extra_roots(certificates.roots.clone(), Arc::clone(&provider))?,
-            own: certificates.roots.clone(),
+            pinned: certificates.roots.clone(),
         }),
     };
     let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;
@@ -41,15 +41,16 @@ pub(super) fn config(
     Ok(config)
 }
 
-/// Also accepts a certificate that is itself in the folder. Docker's manual has users make such a one; it may sign others,
-/// and libraries that follow RFC 5280 do not accept it as a server's.
+/// A verifier that also accepts a server certificate installed in the directory. Docker's documentation has
+/// users create such self-signed CA certificates, which libraries that follow RFC 5280 reject as end-entity
+/// certificates.
 #[derive(Debug)]
-struct OwnVerifier {
+struct PinningVerifier {
     platform: Verifier,
-    own: Vec<CertificateDer<'static>>,
+    pinned: Vec<CertificateDer<'static>>,
 }
 
-impl ServerCertVerifier for OwnVerifier {
+impl ServerCertVerifier for PinningVerifier {
     fn verify_server_cert(
         &self,
         end_entity: &CertificateDer<'_>,
@@ -58,7 +59,7 @@ impl ServerCertVerifier for OwnVerifier {
         ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        if self.own.iter().any(|own| own == end_entity) && flaw(end_entity).is_none() {
+        if self.pinned.iter().any(|pinned| pinned == end_entity) && validity_problem(end_entity).is_none() {
             verify_server_name(&ParsedCertificate::try_from(end_entity)?, server_name)?;
             return Ok(ServerCertVerified::assertion());
         }
@@ -128,7 +129,7 @@ impl ServerCertVerifier for NoVerifier {
     }
 }
 
-/// Of several client certificates, the first from a CA that the registry names; else the first.
+/// Selects the first client certificate from a CA that the registry accepts, or else the first one.
 #[derive(Debug)]
 struct ClientCertificates(Vec<Arc<CertifiedKey>>);
 
@@ -140,8 +141,8 @@ impl ResolvesClientCert for ClientCertificates {
                 read.is_ok_and(|(_, read)| accepted.contains(&read.issuer().as_raw()))
             })
         };
-        let fits = self.0.iter().find(is_accepted);
-        fits.or_else(|| self.0.first()).cloned()
+        let matching = self.0.iter().find(is_accepted);
+        matching.or_else(|| self.0.first()).cloned()
     }
 
     fn has_certs(&self) -> bool {

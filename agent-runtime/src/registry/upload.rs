@@ -17,11 +17,11 @@ use tokio::task::JoinHandle;
 
 use crate::image::{Digest, ImageEvent, Progress};
 
-/// Bytes read at once from a blob's file.
-const PIECE_BYTES: usize = 128 << 10;
+/// Size of one read from a blob's file.
+const CHUNK_BYTES: usize = 128 << 10;
 
 /// Bytes between two progress events.
-const STEP_BYTES: u64 = 1 << 20;
+const PROGRESS_INTERVAL_BYTES: u64 = 1 << 20;
 
 /// The body of a request.
 pub(super) enum Upload<'a> {
@@ -71,16 +71,16 @@ impl BlobBody {
         let (file, offset) = (Arc::clone(&self.blob.file), self.sent);
         let left = usize::try_from(self.blob.size - offset).unwrap_or(usize::MAX);
         tokio::task::spawn_blocking(move || {
-            let mut piece = vec![0; left.min(PIECE_BYTES)];
-            file.read_exact_at(&mut piece, offset)?;
-            Ok(piece.into())
+            let mut chunk = vec![0; left.min(CHUNK_BYTES)];
+            file.read_exact_at(&mut chunk, offset)?;
+            Ok(chunk.into())
         })
     }
 
     fn advance(&mut self, bytes: u64) {
         self.activity.notify_one();
         self.sent += bytes;
-        if self.sent % STEP_BYTES < bytes || self.sent == self.blob.size {
+        if self.sent % PROGRESS_INTERVAL_BYTES < bytes || self.sent == self.blob.size {
             self.blob.progress.send(ImageEvent::LayerPushing {
                 digest: self.blob.digest.clone(),
                 bytes: self.sent,
@@ -104,9 +104,9 @@ impl http_body::Body for BlobBody {
         let reading = self.reading.take().unwrap_or_else(|| self.read_next());
         let read = ready!(Pin::new(self.reading.insert(reading)).poll(context));
         self.reading = None;
-        let piece = read.map_err(io::Error::other)??;
-        self.advance(piece.len() as u64);
-        Poll::Ready(Some(Ok(Frame::data(piece))))
+        let chunk = read.map_err(io::Error::other)??;
+        self.advance(chunk.len() as u64);
+        Poll::Ready(Some(Ok(Frame::data(chunk))))
     }
 
     fn size_hint(&self) -> SizeHint {

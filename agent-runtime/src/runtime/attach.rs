@@ -1,7 +1,7 @@
-//! Attaching to the first process of a container, before its program starts or later.
+//! Attaches to a container's main process, before or after its program starts.
 //!
-//! Called for users. The shim hands over the ends of the streams; from then on it is not asked any more, and neither it
-//! nor the container minds when they close.
+//! The shim only takes part in setting up the streams. Closing them affects neither the shim nor the
+//! container.
 
 use std::fs::File;
 use std::io;
@@ -22,41 +22,41 @@ use crate::sys;
 use super::Runtime;
 use super::client::{ShimClient, unexpected};
 
-/// Of the shim's protocol: where attaching was added.
-const ATTACH: u32 = 2;
+/// Shim protocol version that introduced attach.
+const ATTACH_PROTOCOL: u32 = 2;
 
-/// What the shim gave.
-struct Attached {
+/// The shim's reply to an attach request.
+struct AttachReply {
     input: Input,
     log_size: u64,
-    given: Vec<OwnedFd>,
+    descriptors: Vec<OwnedFd>,
 }
 
 impl Runtime {
-    /// The streams of a container's first process. Before [`start`](Self::start), nothing that the program writes is
-    /// missed; a container that has ended is refused, since its log says it all.
+    /// Attaches to a container's main process. Attaching before [`start`](Self::start) captures all output.
+    /// Fails for an exited container, whose output is in its log.
     pub async fn attach(&self, id: &ContainerId, spec: AttachSpec) -> Result<AttachSession, AttachError> {
-        let failed = |source| AttachError::Shim {
+        let shim_error = |source| AttachError::Shim {
             id: id.clone(),
             source,
         };
-        let shim = self.shim_to_attach_to(id).await?;
-        let pipe = || pipe_with(PipeFlags::CLOEXEC).map_err(|errno| failed(errno.into()));
+        let shim = self.connect_for_attach(id).await?;
+        let pipe = || pipe_with(PipeFlags::CLOEXEC).map_err(|errno| shim_error(errno.into()));
         let ((stdout, stdout_write), (stderr, stderr_write)) = (pipe()?, pipe()?);
         let request = Request::Attach { replay: spec.replay };
         let pipes = [stdout_write.as_fd(), stderr_write.as_fd()];
-        let answer = shim.call_for_descriptors(&request, &pipes).await;
-        let answer = match answer {
-            Err(_gone) if has_ended(&self.inner.run_dir(id)) => {
+        let reply = shim.call_for_descriptors(&request, &pipes).await;
+        let reply = match reply {
+            Err(_gone) if has_exited(&self.inner.run_dir(id)) => {
                 return Err(AttachError::NotRunning(id.clone()));
             }
-            other => other.map_err(failed)?,
+            other => other.map_err(shim_error)?,
         };
-        let attached = match answer {
-            (Reply::Attached { input, log_size }, given) => Attached {
+        let attached = match reply {
+            (Reply::Attached { input, log_size }, descriptors) => AttachReply {
                 input,
                 log_size,
-                given,
+                descriptors,
             },
             (
                 Reply::Failed {
@@ -65,76 +65,79 @@ impl Runtime {
                 },
                 _,
             ) => return Err(AttachError::NotRunning(id.clone())),
-            (Reply::Failed { message, .. }, _) => return Err(failed(io::Error::other(message))),
-            (other, _) => return Err(failed(unexpected(&other))),
+            (Reply::Failed { message, .. }, _) => return Err(shim_error(io::Error::other(message))),
+            (other, _) => return Err(shim_error(unexpected(&other))),
         };
         self.inner.crash_point("shoald.attach.1-attached");
-        let live = ExecStream::pipes(stdout, stderr).map_err(failed)?;
-        session(id, spec, attached, live)
+        let live = ExecStream::pipes(stdout, stderr).map_err(shim_error)?;
+        new_session(id, spec, attached, live)
     }
 
-    /// Closes a container's standard input: its program sees the end of it once every session's
-    /// [`stdin`](AttachSession::stdin) is dropped. May be repeated; one that has ended needs no closing, and a
-    /// terminal has no such end.
+    /// Closes a container's stdin. The program sees EOF once every session's [`stdin`](AttachSession::stdin)
+    /// is dropped. Idempotent, and a no-op for an exited container or a terminal.
     pub async fn close_stdin(&self, id: &ContainerId) -> Result<(), AttachError> {
-        let shim = match self.shim_to_attach_to(id).await {
+        let shim = match self.connect_for_attach(id).await {
             Err(AttachError::NotRunning(_)) => return Ok(()),
             other => other?,
         };
-        let failed = |source| AttachError::Shim {
+        let shim_error = |source| AttachError::Shim {
             id: id.clone(),
             source,
         };
-        match shim.call(&Request::CloseStdin, &[]).await.map_err(failed)? {
+        match shim.call(&Request::CloseStdin, &[]).await.map_err(shim_error)? {
             Reply::Done => Ok(()),
-            other => Err(failed(unexpected(&other))),
+            other => Err(shim_error(unexpected(&other))),
         }
     }
 
-    async fn shim_to_attach_to(&self, id: &ContainerId) -> Result<ShimClient, AttachError> {
+    async fn connect_for_attach(&self, id: &ContainerId) -> Result<ShimClient, AttachError> {
         let directory = self.inner.run_dir(id);
         if !directory.join(layout::INIT_PID).exists() {
             return Err(AttachError::NotFound(id.clone()));
         }
         let shim = match ShimClient::connect(directory.path()).await {
-            Err(_gone) if has_ended(&directory) => return Err(AttachError::NotRunning(id.clone())),
+            Err(_gone) if has_exited(&directory) => return Err(AttachError::NotRunning(id.clone())),
             other => other.map_err(|source| AttachError::Shim {
                 id: id.clone(),
                 source,
             })?,
         };
-        if shim.version() < ATTACH {
+        if shim.version() < ATTACH_PROTOCOL {
             return Err(AttachError::OldShim(id.clone()));
         }
         Ok(shim)
     }
 }
 
-fn has_ended(directory: &RunDir) -> bool {
+fn has_exited(directory: &RunDir) -> bool {
     directory.join(layout::EXIT).exists()
 }
 
-fn session(
+fn new_session(
     id: &ContainerId,
     spec: AttachSpec,
-    attached: Attached,
+    attached: AttachReply,
     live: ExecStream,
 ) -> Result<AttachSession, AttachError> {
-    let failed = |source| AttachError::Shim {
+    let shim_error = |source| AttachError::Shim {
         id: id.clone(),
         source,
     };
-    let incomplete = || failed(io::Error::other("less arrived than the shim said"));
-    let mut given = attached.given.into_iter();
+    let incomplete = || {
+        shim_error(io::Error::other(
+            "the shim sent fewer file descriptors than it announced",
+        ))
+    };
+    let mut descriptors = attached.descriptors.into_iter();
     let (stdin, terminal) = match attached.input {
         Input::None => (None, None),
         Input::Pipe => {
-            let end = given.next().ok_or_else(incomplete)?;
-            (Some(ExecStdin::pipe(end).map_err(failed)?), None)
+            let fd = descriptors.next().ok_or_else(incomplete)?;
+            (Some(ExecStdin::pipe(fd).map_err(shim_error)?), None)
         }
         Input::Terminal => {
-            let master = given.next().ok_or_else(incomplete)?;
-            let master = sys::watched(master, Interest::WRITABLE).map_err(failed)?;
+            let master = descriptors.next().ok_or_else(incomplete)?;
+            let master = sys::register_fd(master, Interest::WRITABLE).map_err(shim_error)?;
             let terminal = Terminal::new(master);
             (Some(ExecStdin::terminal(&terminal)), Some(terminal))
         }
@@ -142,10 +145,11 @@ fn session(
     if spec.stdin && stdin.is_none() {
         return Err(AttachError::NoStdin(id.clone()));
     }
-    let before = replay(given.map(File::from), attached.log_size).map(|record| Ok(output(record?)));
+    let replayed =
+        replay(descriptors.map(File::from), attached.log_size).map(|record| Ok(to_exec_output(record?)));
     Ok(AttachSession {
         stdin: stdin.filter(|_| spec.stdin),
-        output: AttachStream(before.chain(live).boxed()),
+        output: AttachStream(replayed.chain(live).boxed()),
         control: AttachControl {
             id: id.clone(),
             terminal,
@@ -153,7 +157,7 @@ fn session(
     })
 }
 
-fn output(record: LogRecord) -> ExecOutput {
+fn to_exec_output(record: LogRecord) -> ExecOutput {
     match record.stream {
         LogStream::Stdout => ExecOutput::Stdout(record.text),
         LogStream::Stderr => ExecOutput::Stderr(record.text),

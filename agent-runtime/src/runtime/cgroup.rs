@@ -1,6 +1,6 @@
-//! Control groups from the daemon's side: how they are mounted, and taking a container's place away.
+//! The daemon's cgroup handling: probes the mounted hierarchies, and kills and removes containers' cgroups.
 //!
-//! `shoal-spawn` makes and joins them. Everything here stays below `/shoal-<tag>`.
+//! `shoal-spawn` creates and joins the cgroups. This module only modifies cgroups below `/shoal-<tag>`.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -18,22 +18,22 @@ use super::facts::{CgroupHierarchy, CgroupLayout, CgroupVersion};
 use super::freezer;
 use super::process::Process;
 
-/// Processes that were sent SIGKILL end within milliseconds, unless a disk or a network file system holds them.
-const KILL_LIMIT: Duration = Duration::from_secs(10);
+/// Processes exit within milliseconds of SIGKILL, unless they are blocked on a disk or a network file system.
+const KILL_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The kernel frees an emptied cgroup a little after its last process.
-const REMOVE_LIMIT: Duration = Duration::from_secs(5);
-const REMOVE_PAUSE: Duration = Duration::from_millis(2);
+/// An empty cgroup becomes removable shortly after its last process exits.
+const REMOVE_TIMEOUT: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
-/// Containers nest groups a few levels deep at most; the kernel's own limit is the path length.
+/// Containers nest cgroups only a few levels deep. The kernel limits only the path length.
 const MAX_DEPTH: usize = 32;
 
-/// A process that does not end.
+/// The PID of a process that survived SIGKILL.
 #[derive(Debug)]
-pub(super) struct Stuck(pub(super) u32);
+pub(super) struct StuckProcess(pub(super) u32);
 
-/// The place of one container.
-pub(super) fn place(layout: &CgroupLayout, tag: &str, id: &str) -> Cgroup {
+/// Returns a container's cgroup.
+pub(super) fn for_container(layout: &CgroupLayout, tag: &str, id: &str) -> Cgroup {
     let hierarchies = layout.hierarchies.iter();
     Cgroup {
         path: format!("/shoal-{tag}/{id}"),
@@ -47,7 +47,7 @@ pub(super) fn place(layout: &CgroupLayout, tag: &str, id: &str) -> Cgroup {
     }
 }
 
-/// The file with the count of processes killed for want of memory.
+/// Returns the file that counts OOM kills.
 pub(super) fn oom_file(cgroup: &Cgroup) -> Option<PathBuf> {
     let name = if cgroup.v2 {
         "memory.events"
@@ -57,8 +57,8 @@ pub(super) fn oom_file(cgroup: &Cgroup) -> Option<PathBuf> {
     cgroup.directory("memory").map(|directory| directory.join(name))
 }
 
-/// The containers that have a place in any hierarchy.
-pub(super) fn known(layout: &CgroupLayout, tag: &str) -> BTreeSet<String> {
+/// Returns the IDs of all containers that have a cgroup in any hierarchy.
+pub(super) fn list_containers(layout: &CgroupLayout, tag: &str) -> BTreeSet<String> {
     let parents = layout
         .hierarchies
         .iter()
@@ -73,66 +73,66 @@ pub(super) fn known(layout: &CgroupLayout, tag: &str) -> BTreeSet<String> {
         .collect()
 }
 
-/// Kills everything in a container's place, and waits for its end.
-pub(super) async fn kill_all(cgroup: &Cgroup) -> Result<(), Stuck> {
-    let until = Instant::now() + KILL_LIMIT;
+/// Kills every process in the cgroup and waits for them to exit.
+pub(super) async fn kill_all(cgroup: &Cgroup) -> Result<(), StuckProcess> {
+    let deadline = Instant::now() + KILL_TIMEOUT;
     loop {
         let members = members(cgroup);
         let Some(first) = members.first().copied() else {
             return Ok(());
         };
-        if Instant::now() >= until {
-            return Err(Stuck(first));
+        if Instant::now() >= deadline {
+            return Err(StuckProcess(first));
         }
         let mut processes = Vec::new();
         for pid in members {
-            if let Ok(Some(process)) = Process::of_pid(pid) {
-                // Refused only for processes that are gone.
+            if let Ok(Some(process)) = Process::from_pid(pid) {
+                // Fails only if the process has already exited.
                 let _gone = process.signal(libc::SIGKILL);
                 processes.push(process);
             }
         }
-        // What is frozen may not end. A group that is gone meanwhile needs no thawing.
+        // Frozen processes may not die until thawed. Ignore errors: the cgroup may have been removed.
         let _gone = freezer::thaw(cgroup);
         for process in processes {
             process
-                .ended_within(until.saturating_duration_since(Instant::now()))
+                .exits_within(deadline.saturating_duration_since(Instant::now()))
                 .await;
         }
-        // A zombie that its parent has not reaped is still listed.
-        tokio::time::sleep(REMOVE_PAUSE).await;
+        // An unreaped zombie is still listed.
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-/// Removes a container's place from every hierarchy, and the parent when it was the last.
+/// Removes the cgroup from every hierarchy, and its parent if that is now empty.
 pub(super) async fn remove(cgroup: &Cgroup) -> io::Result<()> {
-    let until = Instant::now() + REMOVE_LIMIT;
+    let deadline = Instant::now() + REMOVE_TIMEOUT;
     for directory in cgroup.directories() {
         loop {
             match remove_tree(&directory, MAX_DEPTH) {
                 Ok(()) => break,
-                Err(error) if Instant::now() >= until => return Err(error),
-                Err(_busy) => tokio::time::sleep(REMOVE_PAUSE).await,
+                Err(error) if Instant::now() >= deadline => return Err(error),
+                Err(_busy) => tokio::time::sleep(POLL_INTERVAL).await,
             }
         }
         if let Some(parent) = directory.parent() {
-            // Others are still in it.
+            // Fails if other containers remain.
             let _not_empty = fs::remove_dir(parent);
         }
     }
     Ok(())
 }
 
-/// The processes in a container's place that have not ended, by pid.
+/// Returns the sorted PIDs of the live processes in the cgroup and its descendants.
 pub(super) fn members(cgroup: &Cgroup) -> Vec<u32> {
     let mut pids = BTreeSet::new();
     for directory in cgroup.directories() {
-        collect(&directory, &mut pids, MAX_DEPTH);
+        collect_pids(&directory, &mut pids, MAX_DEPTH);
     }
     pids.into_iter().filter(|pid| !has_ended(*pid)).collect()
 }
 
-fn collect(directory: &Path, pids: &mut BTreeSet<u32>, depth: usize) {
+fn collect_pids(directory: &Path, pids: &mut BTreeSet<u32>, depth: usize) {
     let text = fs::read_to_string(directory.join("cgroup.procs")).unwrap_or_default();
     pids.extend(
         text.lines()
@@ -141,7 +141,7 @@ fn collect(directory: &Path, pids: &mut BTreeSet<u32>, depth: usize) {
     );
     if depth > 0 {
         for child in children(directory) {
-            collect(&child, pids, depth - 1);
+            collect_pids(&child, pids, depth - 1);
         }
     }
 }
@@ -166,22 +166,23 @@ fn remove_tree(directory: &Path, depth: usize) -> io::Result<()> {
     }
 }
 
-/// The lines of `/proc/self/mountinfo` for control groups that their path leads to: another `/sys` may be mounted over
-/// the one that has them.
-pub(super) fn in_sight(mountinfo: &str) -> String {
-    let in_sight = |line: &&str| {
+/// Filters `/proc/self/mountinfo` to the cgroup mounts that are reachable by their path. Another `/sys` may
+/// be mounted over them.
+pub(super) fn visible_mounts(mountinfo: &str) -> String {
+    let is_visible = |line: &&str| {
         let mut fields = line.split(' ').skip(2);
-        let (Some(device), Some(place)) = (fields.next(), fields.nth(1)) else {
+        let (Some(device), Some(mount_point)) = (fields.next(), fields.nth(1)) else {
             return false;
         };
-        let there = fs::metadata(place).map(|found| found.dev());
-        there.is_ok_and(|there| format!("{}:{}", major(there), minor(there)) == device)
+        let actual_device = fs::metadata(mount_point).map(|metadata| metadata.dev());
+        actual_device
+            .is_ok_and(|actual_device| format!("{}:{}", major(actual_device), minor(actual_device)) == device)
     };
     let groups = mountinfo.lines().filter(|line| line.contains(" - cgroup"));
-    groups.filter(in_sight).collect::<Vec<_>>().join("\n")
+    groups.filter(is_visible).collect::<Vec<_>>().join("\n")
 }
 
-/// Reads how control groups are mounted from `/proc/self/mountinfo`.
+/// Parses the cgroup layout from `/proc/self/mountinfo`.
 pub(super) fn probe(mountinfo: &str, v2_controllers: impl Fn(&Path) -> Vec<String>) -> Option<CgroupLayout> {
     const ROOT: &str = "/sys/fs/cgroup";
     let mut v1: Vec<CgroupHierarchy> = Vec::new();
@@ -223,7 +224,8 @@ pub(super) fn probe(mountinfo: &str, v2_controllers: impl Fn(&Path) -> Vec<Strin
         }
         (false, Some(mount_point)) => {
             let mut controllers = v2_controllers(&mount_point);
-            // Not a controller on v2 but a BPF program, which is always to be had.
+            // Cgroup v2 controls devices with a BPF program instead of a controller, so this is always
+            // available.
             controllers.push("devices".to_owned());
             Some(CgroupLayout {
                 version: CgroupVersion::V2,
@@ -237,9 +239,9 @@ pub(super) fn probe(mountinfo: &str, v2_controllers: impl Fn(&Path) -> Vec<Strin
     }
 }
 
-/// The options of the superblock name the controllers, among others.
+/// Extracts the controllers from a v1 mount's superblock options.
 fn v1_controllers(options: &str) -> Vec<String> {
-    const OTHERS: [&str; 7] = [
+    const NON_CONTROLLERS: [&str; 7] = [
         "rw",
         "ro",
         "xattr",
@@ -248,7 +250,7 @@ fn v1_controllers(options: &str) -> Vec<String> {
         "cpuset_v2_mode",
         "favordynmods",
     ];
-    let named = options.split(',').filter(|o| !OTHERS.contains(o));
+    let named = options.split(',').filter(|o| !NON_CONTROLLERS.contains(o));
     named
         .filter(|o| !o.contains('=') || o.starts_with("name="))
         .map(str::to_owned)
@@ -257,23 +259,27 @@ fn v1_controllers(options: &str) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
-    use super::{MetadataExt, in_sight, major, minor, probe};
+    use super::{MetadataExt, major, minor, probe, visible_mounts};
     use crate::runtime::facts::CgroupVersion;
 
     #[test]
-    fn groups_that_another_mount_covers_are_not_seen() {
-        let there = std::fs::metadata("/proc").unwrap().dev();
-        let line = |device: u64, place: &str| {
+    fn ignores_shadowed_cgroup_mounts() {
+        let actual_device = std::fs::metadata("/proc").unwrap().dev();
+        let line = |device: u64, path: &str| {
             let (major, minor) = (major(device), minor(device));
-            format!("1 0 {major}:{minor} / {place} rw - cgroup cgroup rw,memory")
+            format!("1 0 {major}:{minor} / {path} rw - cgroup cgroup rw,memory")
         };
-        let seen = line(there, "/proc");
-        let table = [&seen, &line(there + 1, "/proc"), &line(there, "/no/such/place")];
-        assert_eq!(in_sight(&table.map(String::as_str).join("\n")), seen);
+        let seen = line(actual_device, "/proc");
+        let table = [
+            &seen,
+            &line(actual_device + 1, "/proc"),
+            &line(actual_device, "/no/such/place"),
+        ];
+        assert_eq!(visible_mounts(&table.map(String::as_str).join("\n")), seen);
     }
 
     #[test]
-    fn layouts_are_told_apart() {
+    fn detects_v1_hybrid_and_v2() {
         let v1 = "1 0 0:1 / /sys/fs/cgroup/cpu,cpuacct rw,nosuid - cgroup cgroup rw,cpu,cpuacct\n\
                   2 0 0:2 / /sys/fs/cgroup/systemd rw - cgroup cgroup rw,xattr,name=systemd\n";
         let unified = "3 0 0:3 / /sys/fs/cgroup/unified rw - cgroup2 cgroup2 rw\n";

@@ -1,6 +1,4 @@
-//! The daemon's end of a shim's socket.
-//!
-//! Used by every operation on a living container; never waits for a shim without a bound.
+//! Client for a shim's control socket, used by operations on a live container. Every call has a timeout.
 
 use std::io::{self, IoSlice, IoSliceMut};
 use std::mem::MaybeUninit;
@@ -23,10 +21,11 @@ use tokio::io::unix::AsyncFd;
 
 use crate::sys;
 
-/// A shim that lives answers at once; creating a container takes milliseconds, on a machine short of memory seconds.
-const ANSWER_LIMIT: Duration = Duration::from_secs(30);
+/// A healthy shim replies immediately. Creating a container takes milliseconds, or seconds under memory
+/// pressure.
+const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Waiting connections: the daemon is the only client.
+/// Listen backlog. The daemon is the only client.
 const BACKLOG: i32 = 64;
 
 /// A connection to a shim.
@@ -36,23 +35,23 @@ pub(super) struct ShimClient {
     version: u32,
 }
 
-/// Makes the socket that a shim will listen on, so that it can be connected to before the shim is up.
+/// Creates the shim's listening socket, so that the daemon can connect before the shim is running.
 pub(super) fn listen_in(directory: &Path) -> io::Result<OwnedFd> {
     let listener = packet_socket(SocketFlags::CLOEXEC)?;
-    let (address, _open) = address(directory)?;
+    let (address, _dir) = address(directory)?;
     bind(&listener, &address)?;
     listen(&listener, BACKLOG)?;
     Ok(listener)
 }
 
 impl ShimClient {
-    /// Connects, and agrees on a version.
+    /// Connects and negotiates the protocol version.
     pub(super) async fn connect(directory: &Path) -> io::Result<Self> {
         let socket = packet_socket(SocketFlags::CLOEXEC | SocketFlags::NONBLOCK)?;
-        let (address, _open) = address(directory)?;
+        let (address, _dir) = address(directory)?;
         connect(&socket, &address)?;
         let client = Self {
-            socket: sys::watched(socket, Interest::READABLE | Interest::WRITABLE)?,
+            socket: sys::register_fd(socket, Interest::READABLE | Interest::WRITABLE)?,
             version: PROTOCOL,
         };
         let hello = Request::Hello {
@@ -66,30 +65,30 @@ impl ShimClient {
         }
     }
 
-    /// The version that both speak.
+    /// Returns the negotiated protocol version.
     pub(super) fn version(&self) -> u32 {
         self.version
     }
 
-    /// Sends a request and waits for its answer.
+    /// Sends a request and waits for the reply.
     pub(super) async fn call(&self, request: &Request, descriptors: &[BorrowedFd<'_>]) -> io::Result<Reply> {
-        let answer = self.call_for_descriptors(request, descriptors).await?;
-        Ok(answer.0)
+        let reply = self.call_for_descriptors(request, descriptors).await?;
+        Ok(reply.0)
     }
 
-    /// The same for an answer that brings descriptors.
+    /// Like [`Self::call`], but also returns the file descriptors that came with the reply.
     pub(super) async fn call_for_descriptors(
         &self,
         request: &Request,
         descriptors: &[BorrowedFd<'_>],
     ) -> io::Result<(Reply, Vec<OwnedFd>)> {
         self.send(request, descriptors).await?;
-        tokio::time::timeout(ANSWER_LIMIT, self.receive_with_descriptors())
+        tokio::time::timeout(REPLY_TIMEOUT, self.receive_with_descriptors())
             .await
-            .unwrap_or_else(|_late| {
+            .unwrap_or_else(|_elapsed| {
                 Err(io::Error::new(
                     io::ErrorKind::TimedOut,
-                    "the shim does not answer",
+                    "timed out waiting for the shim",
                 ))
             })
     }
@@ -109,7 +108,7 @@ impl ShimClient {
             .await
     }
 
-    /// The next packet. Cancel-safe.
+    /// Receives the next reply. Cancel-safe.
     pub(super) async fn receive(&self) -> io::Result<Reply> {
         Ok(self.receive_with_descriptors().await?.0)
     }
@@ -138,18 +137,21 @@ impl ShimClient {
             })
             .await?;
         if bytes.is_empty() {
-            return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the shim has gone"));
+            return Err(io::Error::new(
+                io::ErrorKind::UnexpectedEof,
+                "the shim closed the connection",
+            ));
         }
         let reply = Reply::decode(&bytes).map_err(io::Error::other)?;
         Ok((reply, descriptors))
     }
 }
 
-/// An answer that does not belong to its question.
+/// Returns the error for a reply that does not match its request.
 pub(super) fn unexpected(reply: &Reply) -> io::Error {
     io::Error::new(
         io::ErrorKind::InvalidData,
-        format!("unexpected answer from the shim: {reply:?}"),
+        format!("unexpected reply from the shim: {reply:?}"),
     )
 }
 
@@ -162,14 +164,15 @@ fn packet_socket(flags: SocketFlags) -> io::Result<OwnedFd> {
     )?)
 }
 
-/// By way of a descriptor of the directory: a socket's path is bounded by 108 bytes, a run directory's is not.
+/// Returns the socket's address and the directory descriptor that it goes through. Socket paths are limited
+/// to 108 bytes, and a run directory's path may be longer.
 fn address(directory: &Path) -> io::Result<(SocketAddrUnix, OwnedFd)> {
-    let open = openat(
+    let dir = openat(
         CWD,
         directory,
         OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC,
         Mode::empty(),
     )?;
-    let path = format!("/proc/self/fd/{}/{SHIM_SOCKET}", open.as_fd().as_raw_fd());
-    Ok((SocketAddrUnix::new(path)?, open))
+    let path = format!("/proc/self/fd/{}/{SHIM_SOCKET}", dir.as_fd().as_raw_fd());
+    Ok((SocketAddrUnix::new(path)?, dir))
 }

@@ -1,6 +1,6 @@
-//! Making an image of a container: what it changed, on top of its image, with its settings.
+//! Commit: creates an image from a container's file changes and settings.
 //!
-//! Called for users. Its processes are stopped for the while unless the caller wants otherwise; they go on in any case.
+//! The container is paused during the commit unless the caller opts out, and is always resumed afterwards.
 
 use std::path::PathBuf;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -8,136 +8,136 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use shoal_run_dir::layout::{self, RunDir};
 use shoal_run_dir::request::Cgroup;
 
-use crate::building::{BuildingError, HistoryStep, Kept, Layered};
+use crate::building::{BuildingError, CommittedImage, HistoryStep, ImageRecipe};
 use crate::container::id::ContainerId;
 use crate::container::spec::ContainerSpec;
 use crate::image::{ChangeError, ContainerConfig, ImageConfig, Reference, apply_change};
 
 use super::{Runtime, bundle, files, freezer};
 
-/// In the run directory of a container that is paused for this.
-const MARK: &str = "committing";
+/// Marker file in the run directory of a container that is paused for a commit.
+const MARKER_FILE: &str = "committing";
 
-/// Labels that say whose a container is; they are not an image's.
-const OWNERS: &str = "shoal.";
+/// Prefix of the labels that identify a container's owner. They are not copied to the image.
+const OWNER_LABEL_PREFIX: &str = "shoal.";
 
-/// What a new image is to be.
+/// Options for a commit.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct CommitSpec {
-    /// Its name; none for an image that only has an id.
+    /// The image's name. `None` creates an untagged image.
     pub name: Option<Reference>,
-    /// Who made it.
+    /// The image's author.
     pub author: String,
-    /// What is said of it in its history.
+    /// Comment for the image's history.
     pub message: String,
-    /// Dockerfile instructions for its settings, as `docker commit --change` takes them.
+    /// Dockerfile instructions to apply to the image's config, as in `docker commit --change`.
     pub changes: Vec<String>,
-    /// What the container was made with, for one that is stopped: only its files are still there.
-    pub made_with: Option<ContainerSpec>,
-    /// Whether the container's processes go on meanwhile: files that they write may be cut off.
+    /// The spec of a stopped container, of which only the files remain.
+    pub container_spec: Option<ContainerSpec>,
+    /// Whether the container keeps running. Files that it is writing may then be committed incomplete.
     pub without_pause: bool,
 }
 
-/// A container was not made into an image.
+/// Error from committing a container.
 #[derive(Debug, thiserror::Error)]
 pub enum CommitError {
-    /// There is no such container.
+    /// The container does not exist.
     #[error("no container {0}")]
     NotFound(ContainerId),
-    /// A name with a digest cannot be given to something new.
-    #[error("{0} has a digest: a new image gets a name and a tag")]
+    /// The requested name contains a digest.
+    #[error("cannot commit to {0}: use NAME[:TAG], without a digest")]
     Digest(String),
-    /// A change is not usable.
+    /// An instruction in `changes` is invalid.
     #[error(transparent)]
     Change(#[from] ChangeError),
-    /// Its processes could not be stopped.
+    /// The container could not be paused.
     #[error("pausing container {id}")]
     Pause {
-        /// The container.
+        /// The container ID.
         id: ContainerId,
-        /// Why.
+        /// The underlying error.
         #[source]
         source: std::io::Error,
     },
-    /// The image could not be made.
+    /// The image could not be built.
     #[error(transparent)]
     Building(#[from] BuildingError),
 }
 
 impl Runtime {
-    /// Makes an image of a container. What is mounted in it is not part of the image.
-    pub async fn commit(&self, id: &ContainerId, wanted: CommitSpec) -> Result<Kept, CommitError> {
-        if let Some(name) = wanted.name.as_ref().filter(|name| name.digest().is_some()) {
+    /// Creates an image from a container, excluding the contents of its mounts.
+    pub async fn commit(&self, id: &ContainerId, options: CommitSpec) -> Result<CommittedImage, CommitError> {
+        if let Some(name) = options.name.as_ref().filter(|name| name.digest().is_some()) {
             return Err(CommitError::Digest(name.familiar()));
         }
         let entry = self.inner.entry(id);
-        // It is not removed meanwhile.
-        let _turn = entry.turn().await;
+        // Hold the lock so that the container is not removed during the commit.
+        let _guard = entry.lock().await;
         let directory = self.inner.run_dir(id);
-        let layer = self.files_of(id);
-        let below = match self.inner.snapshots.layers(layer.as_str()).await {
+        let layer = self.snapshot_id(id);
+        let base = match self.inner.snapshots.layers(layer.as_str()).await {
             Ok(Some(layers)) => layers.digest,
             Ok(None) => return Err(CommitError::NotFound(id.clone())),
             Err(error) => return Err(CommitError::Building(error.into())),
         };
-        let image = self.inner.images.config(&below).await;
+        let image = self.inner.images.config(&base).await;
         let image = image.map_err(|error| CommitError::Building(error.into()))?;
         let spec = bundle::read_json::<ContainerSpec>(&directory.join(layout::SPEC)).ok();
-        let spec = spec.or(wanted.made_with);
+        let spec = spec.or(options.container_spec);
         let name = spec.as_ref().map(|spec| spec.image.reference.clone());
         let mut config = match &spec {
-            Some(spec) => settings(spec, image),
+            Some(spec) => merge_config(spec, image),
             None => image,
         };
-        let run_with = ContainerConfig {
+        let container_config = ContainerConfig {
             image: name.unwrap_or_default(),
             config: config.clone(),
         };
-        for change in &wanted.changes {
+        for change in &options.changes {
             apply_change(&mut config, change)?;
         }
-        let layered = Layered {
-            below: Some(below.clone()),
-            container: Some((layer.clone(), run_with)),
+        let layered = ImageRecipe {
+            base: Some(base.clone()),
+            container: Some((layer.clone(), container_config)),
             changes: Some(layer),
-            mounted: files::mounted(&directory).into_iter().collect(),
+            mounted: files::mount_points(&directory).into_iter().collect(),
             history: vec![HistoryStep {
                 created_by: command(&config),
                 layer: true,
             }],
             config,
-            author: wanted.author,
-            comment: Some(wanted.message).filter(|message| !message.is_empty()),
+            author: options.author,
+            comment: Some(options.message).filter(|message| !message.is_empty()),
             created: now(),
-            history_of: Some(below),
-            names: wanted.name.into_iter().collect(),
-            ..Layered::default()
+            history_base: Some(base),
+            names: options.name.into_iter().collect(),
+            ..ImageRecipe::default()
         };
-        let _pause = match wanted.without_pause {
+        let _pause = match options.without_pause {
             true => None,
             false => self.pause_for_commit(id, &directory).await?,
         };
-        Ok(self.inner.images.keep(layered).await?)
+        Ok(self.inner.images.commit_image(layered).await?)
     }
 }
 
 impl Runtime {
-    /// None if nothing runs in it, or if it is paused already.
+    /// Pauses the container. Returns `None` if it is not running or is already paused.
     async fn pause_for_commit(
         &self,
         id: &ContainerId,
         directory: &RunDir,
-    ) -> Result<Option<Pause>, CommitError> {
-        let runs = directory.join(layout::STARTED).exists() && !directory.join(layout::EXIT).exists();
-        if !runs || self.is_paused(id) {
+    ) -> Result<Option<PauseGuard>, CommitError> {
+        let is_running = directory.join(layout::STARTED).exists() && !directory.join(layout::EXIT).exists();
+        if !is_running || self.is_paused(id) {
             return Ok(None);
         }
-        let pause = Pause {
-            place: self.place(id),
-            mark: directory.join(MARK),
+        let pause = PauseGuard {
+            cgroup: self.cgroup(id),
+            marker: directory.join(MARKER_FILE),
         };
-        let frozen = match std::fs::write(&pause.mark, "") {
-            Ok(()) => freezer::freeze(&pause.place).await,
+        let frozen = match std::fs::write(&pause.marker, "") {
+            Ok(()) => freezer::freeze(&pause.cgroup).await,
             Err(error) => Err(error),
         };
         frozen.map_err(|source| CommitError::Pause {
@@ -147,41 +147,41 @@ impl Runtime {
         Ok(Some(pause))
     }
 
-    /// Lets a container go on that a daemon had paused for this when it died.
-    pub(super) fn end_commit(&self, id: &ContainerId, directory: &RunDir) {
-        let mark = directory.join(MARK);
-        if mark.exists() {
-            drop(Pause {
-                place: self.place(id),
-                mark,
+    /// Resumes a container that a previous daemon left paused for a commit.
+    pub(super) fn resume_after_commit(&self, id: &ContainerId, directory: &RunDir) {
+        let marker = directory.join(MARKER_FILE);
+        if marker.exists() {
+            drop(PauseGuard {
+                cgroup: self.cgroup(id),
+                marker,
             });
         }
     }
 }
 
-/// A container that is paused while this value lives.
-struct Pause {
-    place: Cgroup,
-    /// Says to the next daemon that nobody else wanted the pause.
-    mark: PathBuf,
+/// Guard that resumes the container on drop.
+struct PauseGuard {
+    cgroup: Cgroup,
+    /// Marker that lets the next daemon distinguish this pause from one requested by a user.
+    marker: PathBuf,
 }
 
-impl Drop for Pause {
+impl Drop for PauseGuard {
     fn drop(&mut self) {
-        let resumed = freezer::thaw(&self.place).and_then(|()| std::fs::remove_file(&self.mark));
+        let resumed = freezer::thaw(&self.cgroup).and_then(|()| std::fs::remove_file(&self.marker));
         if let Err(error) = resumed {
-            let mark = self.mark.display();
-            tracing::error!(%mark, %error, "a container was not resumed after it was made into an image");
+            let marker = self.marker.display();
+            tracing::error!(%marker, %error, "failed to resume container after commit");
         }
     }
 }
 
-/// What the container was started with, over what its image says.
-fn settings(spec: &ContainerSpec, image: ImageConfig) -> ImageConfig {
+/// Returns the image config with the container's overrides applied.
+fn merge_config(spec: &ContainerSpec, image: ImageConfig) -> ImageConfig {
     let mut config = image;
     if let Some(entrypoint) = &spec.entrypoint {
         config.entrypoint = Some(entrypoint.clone());
-        // The image's command was one for its own entrypoint.
+        // The image's command only applies to the image's entrypoint.
         config.cmd = None;
     }
     if let Some(command) = &spec.command {
@@ -189,13 +189,16 @@ fn settings(spec: &ContainerSpec, image: ImageConfig) -> ImageConfig {
     }
     for (name, value) in &spec.env {
         let prefix = format!("{name}=");
-        config.env.retain(|known| !known.starts_with(&prefix));
+        config.env.retain(|existing| !existing.starts_with(&prefix));
         config.env.push(format!("{name}={value}"));
     }
-    let own = spec.labels.iter().filter(|(name, _)| !name.starts_with(OWNERS));
+    let user_labels = spec
+        .labels
+        .iter()
+        .filter(|(name, _)| !name.starts_with(OWNER_LABEL_PREFIX));
     config
         .labels
-        .extend(own.map(|(name, value)| (name.clone(), value.clone())));
+        .extend(user_labels.map(|(name, value)| (name.clone(), value.clone())));
     if let Some(workdir) = &spec.workdir {
         config.working_dir.clone_from(workdir);
     }
@@ -208,7 +211,7 @@ fn settings(spec: &ContainerSpec, image: ImageConfig) -> ImageConfig {
     config
 }
 
-/// The line of the image's history.
+/// Returns the command line for the image's history entry.
 fn command(config: &ImageConfig) -> String {
     let words = config.entrypoint.iter().chain(&config.cmd).flatten();
     words.cloned().collect::<Vec<_>>().join(" ")
@@ -225,7 +228,7 @@ mod tests {
     use crate::container::spec::{Network, PinnedImage};
 
     #[test]
-    fn an_image_keeps_what_its_container_was_started_with() {
+    fn image_config_includes_container_overrides() {
         let words = |text: &str| Some(text.split(' ').map(str::to_owned).collect::<Vec<_>>());
         let image = ImageConfig {
             env: vec!["PATH=/bin".to_owned(), "A=1".to_owned()],
@@ -244,7 +247,7 @@ mod tests {
         for name in ["shoal.task.id", "mine"] {
             spec.labels.insert(name.to_owned(), "x".to_owned());
         }
-        let config = settings(&spec, image.clone());
+        let config = merge_config(&spec, image.clone());
         assert_eq!(
             (&config.entrypoint, &config.cmd),
             (&words("start"), &words("other"))
@@ -256,7 +259,7 @@ mod tests {
         assert_eq!(config.labels.into_keys().collect::<Vec<_>>(), ["mine"]);
         spec.entrypoint = words("sh");
         spec.command = None;
-        let config = settings(&spec, image);
+        let config = merge_config(&spec, image);
         assert_eq!((&config.entrypoint, &config.cmd), (&words("sh"), &None));
         assert_eq!(command(&config), "sh");
     }

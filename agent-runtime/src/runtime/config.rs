@@ -1,35 +1,34 @@
-//! What the daemon tells the runtime: where things live and what it is called.
-//!
-//! Validated by its maker; never changed while the runtime is open.
+//! Configuration of the runtime. The daemon validates it, and it is fixed while the runtime is open.
 
 use std::path::PathBuf;
 
 use crate::image::RegistrySettings;
 
-/// The directories of the CDI specification.
+/// Default directories from the CDI specification.
 pub const CDI_DIRS: [&str; 2] = ["/etc/cdi", "/var/run/cdi"];
 
 /// Validated settings of the runtime.
 #[derive(Debug, Clone)]
 pub struct RuntimeConfig {
-    /// Images, snapshots and metadata; survives a reboot.
+    /// Directory for images, snapshots and metadata. Survives a reboot.
     pub state_dir: PathBuf,
-    /// Run directories; `containers/` is made inside.
+    /// Parent of `containers/`, which holds the run directories.
     pub run_dir: PathBuf,
-    /// Containers' logs, a directory each.
+    /// Directory for logs, with one subdirectory per container.
     pub logs_dir: PathBuf,
-    /// Named volumes.
+    /// Directory for named volumes.
     pub volumes_dir: PathBuf,
-    /// The mark of this daemon's data directory in every cgroup and name: eight hexadecimal characters.
+    /// Eight hexadecimal characters that identify this daemon's data directory in cgroup and other names.
     pub tag: String,
     /// The `shoal-shim` binary.
     pub shim: PathBuf,
     /// The `shoal-spawn` binary; opened once, and copied into a sealed memfd for the first container.
     pub spawn: PathBuf,
-    /// How registries are reached.
+    /// Registry connection settings.
     pub registries: RegistrySettings,
-    /// Where CDI files are; a later directory wins. Usually [`CDI_DIRS`].
+    /// Directories with CDI files; later ones take precedence. Usually [`CDI_DIRS`].
     pub cdi_dirs: Vec<PathBuf>,
-    /// Whether cgroup2 is remounted with `favordynmods`: cheaper cgroup moves for the whole machine.
+    /// Whether to remount cgroup2 with `favordynmods`, which makes cgroup migrations cheaper for the whole
+    /// machine.
     pub favordynmods: bool,
 }

@@ -1,6 +1,7 @@
-//! Creating a container: snapshot, run directory, shim, and everything but the start of its program.
+//! Creates a container: its snapshot, run directory and shim, up to the point where the program can be
+//! started.
 //!
-//! Called by the worker; may be repeated with the same spec, and undoes what it made if it fails.
+//! Idempotent for the same spec, and rolls back on failure.
 
 use std::process::Stdio;
 use std::sync::Arc;
@@ -8,7 +9,7 @@ use std::sync::Arc;
 use shoal_run_dir::layout::{self, RunDir};
 use shoal_run_dir::message::{FailureKind, Reply, Request};
 
-use crate::cdi::Applied;
+use crate::cdi::AppliedCdi;
 use crate::container::id::ContainerId;
 use crate::container::spec::ContainerSpec;
 use crate::image::Digest;
@@ -16,36 +17,36 @@ use crate::oci_spec::SpecError;
 use crate::payloads::PayloadFiles;
 use crate::snapshot::{Rootfs, SnapshotError};
 
-use super::bundle::{self, Parts, failed};
+use super::bundle::{self, BundleInputs, io_error};
 use super::client::{self, ShimClient, unexpected};
 use super::{Inner, Runtime};
 
-/// A container could not be created. Nothing of it is left.
+/// Error from creating a container. Any partial state is rolled back.
 #[derive(Debug, thiserror::Error)]
 pub enum CreateError {
-    /// The id is taken by a container with another spec.
+    /// The ID belongs to a container with a different spec.
     #[error("container {0} exists with another spec")]
     Exists(ContainerId),
     /// The image is not on this node.
     #[error("image {reference} ({digest}) is not on this node")]
     ImageMissing {
-        /// What the user called it.
+        /// The reference as the user wrote it.
         reference: String,
-        /// Its digest.
+        /// The image's digest.
         digest: String,
     },
-    /// The spec asks for what cannot be had.
+    /// The spec is invalid or cannot be satisfied.
     #[error("{field}: {message}")]
     Spec {
-        /// The field of the spec.
+        /// The invalid field.
         field: String,
-        /// What is wrong and what to do.
+        /// The problem and how to fix it.
         message: String,
     },
     /// The program cannot be run: not found (127) or not executable (126), as Docker reports them.
     #[error("{message}")]
     Command {
-        /// What is wrong with it.
+        /// The error message.
         message: String,
         /// 126 or 127.
         exit_code: i32,
@@ -53,27 +54,27 @@ pub enum CreateError {
     /// The root file system could not be prepared.
     #[error("preparing the root file system of container {id}: {message}")]
     Snapshot {
-        /// The container.
+        /// The container ID.
         id: ContainerId,
-        /// Why.
+        /// The error message.
         message: String,
     },
-    /// `shoal-spawn` could not make the container.
+    /// `shoal-spawn` failed to set up the container.
     #[error("creating container {id}: {message}")]
     Spawn {
-        /// The container.
+        /// The container ID.
         id: ContainerId,
-        /// What went wrong.
+        /// The error message.
         message: String,
     },
-    /// A file, directory or process of the container could not be made.
-    #[error("creating container {id}: {what}")]
+    /// A file, directory or process could not be created.
+    #[error("creating container {id}: {action}")]
     Io {
-        /// The container.
+        /// The container ID.
         id: ContainerId,
-        /// What could not be done.
-        what: String,
-        /// Why.
+        /// The step that failed.
+        action: String,
+        /// The underlying error.
         #[source]
         source: std::io::Error,
     },
@@ -88,42 +89,43 @@ impl CreateError {
     }
 }
 
-/// What is already there under an id.
-enum Found {
-    Nothing,
-    Same,
-    Other,
-    /// A creation that did not come to its end.
-    Remains,
+/// The existing state for a container ID.
+enum Existing {
+    Absent,
+    SameSpec,
+    OtherSpec,
+    /// Leftovers of an interrupted creation.
+    Incomplete,
 }
 
 impl Runtime {
-    /// Makes a container whose program is not started. Idempotent for the same id and spec.
+    /// Creates a container without starting its program. Idempotent for the same ID and spec.
     pub async fn create(&self, spec: ContainerSpec) -> Result<(), CreateError> {
         self.create_with(spec, None).await
     }
 
-    /// The same for a container that has secrets and configs. Files that a container was made with are in no other one.
+    /// Like [`Self::create`], with secrets and configs. One [`PayloadFiles`] must not be used for two
+    /// containers.
     pub async fn create_with(
         &self,
         spec: ContainerSpec,
         payloads: Option<&PayloadFiles>,
     ) -> Result<(), CreateError> {
         let entry = self.inner.entry(&spec.id);
-        let _turn = entry.turn().await;
+        let _guard = entry.lock().await;
         self.inner.crash_point("shoald.create.1-locked");
         let directory = self.inner.run_dir(&spec.id);
-        match found(&directory, &spec) {
-            Found::Nothing => {}
-            Found::Same => return Ok(()),
-            Found::Other => return Err(CreateError::Exists(spec.id)),
-            Found::Remains => self.undo(&spec.id).await,
+        match check_existing(&directory, &spec) {
+            Existing::Absent => {}
+            Existing::SameSpec => return Ok(()),
+            Existing::OtherSpec => return Err(CreateError::Exists(spec.id)),
+            Existing::Incomplete => self.roll_back(&spec.id).await,
         }
         let id = spec.id.clone();
         let created = self.create_new(spec, &directory, payloads).await;
         match created {
             Ok(()) => self.inner.monitor(&entry, &id),
-            Err(_) => self.undo(&id).await,
+            Err(_) => self.roll_back(&id).await,
         }
         created
     }
@@ -134,34 +136,34 @@ impl Runtime {
         directory: &RunDir,
         payloads: Option<&PayloadFiles>,
     ) -> Result<(), CreateError> {
-        if !payloads.map_or(spec.payloads.is_empty(), |payloads| payloads.are_of(&spec)) {
+        if !payloads.map_or(spec.payloads.is_empty(), |payloads| payloads.matches_spec(&spec)) {
             return Err(CreateError::Spec {
                 field: "payloads".to_owned(),
-                message: "the contents of its secrets and configs were not given".to_owned(),
+                message: "the contents of its secrets and configs were not provided".to_owned(),
             });
         }
-        let rootfs = self.prepare(&spec).await?;
+        let rootfs = self.prepare_rootfs(&spec).await?;
         self.inner.crash_point("shoald.create.2-snapshot-prepared");
-        bundle::make_directory(directory, &spec)?;
+        bundle::create_run_dir(directory, &spec)?;
         self.inner.crash_point("shoald.create.3-directory-made");
         let spec = Arc::new(spec);
         let rootfs = self.write_bundle(&spec, directory, rootfs).await?;
         self.inner.crash_point("shoald.create.4-bundle-written");
         let spawn = self.inner.spawn.descriptor();
-        let spawn = spawn.map_err(failed(&spec, "copying shoal-spawn into memory"))?;
-        launch_shim(&self.inner, &spec, directory, rootfs).map_err(failed(&spec, "starting its shim"))?;
+        let spawn = spawn.map_err(io_error(&spec, "copying shoal-spawn into memory"))?;
+        launch_shim(&self.inner, &spec, directory, rootfs).map_err(io_error(&spec, "starting its shim"))?;
         self.inner.crash_point("shoald.create.5-shim-running");
         let shim = ShimClient::connect(directory.path())
             .await
-            .map_err(failed(&spec, "reaching its shim"))?;
+            .map_err(io_error(&spec, "connecting to its shim"))?;
         let mut descriptors = vec![spawn];
         descriptors.extend(
             payloads
                 .filter(|_| !spec.payloads.is_empty())
                 .map(PayloadFiles::mount),
         );
-        let answer = shim.call(&Request::Create, &descriptors).await;
-        match answer.map_err(failed(&spec, "waiting for its shim"))? {
+        let reply = shim.call(&Request::Create, &descriptors).await;
+        match reply.map_err(io_error(&spec, "waiting for its shim"))? {
             Reply::Created { .. } => {}
             Reply::Failed {
                 kind: FailureKind::Command,
@@ -179,14 +181,14 @@ impl Runtime {
                     message,
                 });
             }
-            other => return Err(failed(&spec, "waiting for its shim")(unexpected(&other))),
+            other => return Err(io_error(&spec, "waiting for its shim")(unexpected(&other))),
         }
         super::sharing::check_joined(&self.inner, &spec)?;
         self.inner.crash_point("shoald.create.6-created");
         Ok(())
     }
 
-    async fn prepare(&self, spec: &ContainerSpec) -> Result<Rootfs, CreateError> {
+    async fn prepare_rootfs(&self, spec: &ContainerSpec) -> Result<Rootfs, CreateError> {
         let parsed = |digest: &str, field: &str| {
             digest.parse::<Digest>().map_err(|error| CreateError::Spec {
                 field: field.to_owned(),
@@ -207,7 +209,7 @@ impl Runtime {
                 },
                 other => CreateError::Snapshot {
                     id: spec.id.clone(),
-                    message: chain(&other),
+                    message: error_chain(&other),
                 },
             })
     }
@@ -220,7 +222,7 @@ impl Runtime {
     ) -> Result<Rootfs, CreateError> {
         let snapshot = |error: &dyn std::error::Error| CreateError::Snapshot {
             id: spec.id.clone(),
-            message: chain(error),
+            message: error_chain(error),
         };
         let digest: Digest = spec.image.digest.parse().map_err(|error| snapshot(&error))?;
         let image = self
@@ -229,15 +231,15 @@ impl Runtime {
             .config(&digest)
             .await
             .map_err(|error| snapshot(&error))?;
-        let apparmor = self.inner.apparmor.of_container(spec).await;
+        let apparmor = self.inner.apparmor.profile_for(spec).await;
         let apparmor = apparmor.map_err(CreateError::from_spec)?;
         let volumes = super::volumes::ensure(&self.inner, spec, &rootfs).await?;
         let (inner, spec, directory) = (Arc::clone(&self.inner), Arc::clone(spec), directory.clone());
         let id = spec.id.clone();
         let filled = tokio::task::spawn_blocking(move || {
-            let Applied { spec, devices, hooks } =
-                Applied::to(&spec, &inner.config.cdi_dirs).map_err(CreateError::from_spec)?;
-            let parts = Parts {
+            let AppliedCdi { spec, devices, hooks } =
+                AppliedCdi::new(&spec, &inner.config.cdi_dirs).map_err(CreateError::from_spec)?;
+            let inputs = BundleInputs {
                 inner: &inner,
                 spec: &spec,
                 devices,
@@ -247,7 +249,7 @@ impl Runtime {
                 volumes,
                 apparmor,
             };
-            bundle::fill(&parts, &directory)?;
+            bundle::write_files(&inputs, &directory)?;
             Ok(rootfs)
         });
         filled.await.unwrap_or_else(|error| {
@@ -258,29 +260,31 @@ impl Runtime {
         })
     }
 
-    /// Takes away what a failed creation left. What cannot be taken away now is swept at the next start.
-    async fn undo(&self, id: &ContainerId) {
-        if let Err(error) = self.take_away(id).await {
-            tracing::warn!(container = %id, error = %chain(&error), "remains of a container stay for now");
+    /// Rolls back a failed creation. Anything that cannot be removed now is cleaned up at the next daemon
+    /// start.
+    async fn roll_back(&self, id: &ContainerId) {
+        if let Err(error) = self.tear_down(id).await {
+            tracing::warn!(container = %id, error = %error_chain(&error), "failed to clean up partly created container");
         }
     }
 }
 
-fn found(directory: &RunDir, spec: &ContainerSpec) -> Found {
+fn check_existing(directory: &RunDir, spec: &ContainerSpec) -> Existing {
     if !directory.path().exists() {
-        return Found::Nothing;
+        return Existing::Absent;
     }
     let complete = [layout::INIT_PID, layout::EXIT]
         .iter()
         .any(|name| directory.join(name).exists());
     match bundle::read_json::<ContainerSpec>(&directory.join(layout::SPEC)) {
-        Ok(there) if complete && there == *spec => Found::Same,
-        Ok(_) if complete => Found::Other,
-        _ => Found::Remains,
+        Ok(stored) if complete && stored == *spec => Existing::SameSpec,
+        Ok(_) if complete => Existing::OtherSpec,
+        _ => Existing::Incomplete,
     }
 }
 
-/// Starts the shim in its directory, with the socket as standard input and the snapshot's lock as standard output.
+/// Starts the shim in the run directory, passing the listening socket as stdin and the snapshot's lock as
+/// stdout.
 fn launch_shim(
     inner: &Inner,
     spec: &ContainerSpec,
@@ -297,13 +301,13 @@ fn launch_shim(
         .stdout(Stdio::from(rootfs.lock))
         .stderr(Stdio::null())
         .spawn()?;
-    // It outlives us; while we live, somebody has to reap it.
+    // The shim outlives the daemon, but the daemon must reap it if it exits first.
     tokio::spawn(async move { child.wait().await });
     Ok(())
 }
 
-/// An error with its causes, for messages that cross a boundary as text.
-pub(super) fn chain(error: &dyn std::error::Error) -> String {
+/// Formats an error with its sources, for errors that are passed on as text.
+pub(super) fn error_chain(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut cause = error.source();
     while let Some(error) = cause {

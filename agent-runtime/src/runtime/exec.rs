@@ -1,6 +1,6 @@
-//! Starting a further process in a running container.
+//! Starts an exec process in a running container, for users and health checks.
 //!
-//! Called for users and health checks; the process is confined like the first one or not started.
+//! The process gets the same confinement as the main process, or is not started.
 
 use std::collections::VecDeque;
 use std::fs::File;
@@ -33,13 +33,13 @@ use crate::sys;
 use crate::user::{self, Accounts};
 
 use super::client::{ShimClient, unexpected};
-use super::create::chain;
+use super::create::error_chain;
 use super::{Runtime, bundle, cgroup};
 
-/// Signals that wait to be sent: a caller that sends more waits.
-const MAX_SIGNALS: usize = 8;
+/// Capacity of the signal queue. Senders wait when it is full.
+const MAX_PENDING_SIGNALS: usize = 8;
 
-/// Our ends of an exec's streams, and the ends that it gets.
+/// Both ends of an exec's streams: `ours` for the daemon and `theirs` for the process.
 enum Streams {
     Pipes {
         ours: [OwnedFd; 3],
@@ -52,7 +52,7 @@ enum Streams {
 }
 
 impl Runtime {
-    /// Starts a process in a running container, confined exactly as its first one.
+    /// Starts a process in a running container, with the same confinement as the main process.
     pub async fn exec(&self, id: &ContainerId, spec: ExecSpec) -> Result<ExecSession, ExecError> {
         let directory = self.inner.run_dir(id);
         if !directory.path().exists() {
@@ -70,17 +70,17 @@ impl Runtime {
         };
         let process = self.exec_process(id, &directory, &spec).await?;
         if process.apparmor.is_some() {
-            // Loaded again if somebody unloaded it: the process would not be started without it.
+            // Reload the profile if it was unloaded; the process would not start without it.
             self.inner.apparmor.profile().await;
         }
         let request = ExecRequest {
             version: shoal_run_dir::VERSION,
             process,
-            cgroup: cgroup::place(&self.inner.facts.cgroups, &self.inner.config.tag, id.as_str()),
+            cgroup: cgroup::for_container(&self.inner.facts.cgroups, &self.inner.config.tag, id.as_str()),
             stdin: spec.stdin,
             terminal_size: spec.tty.map(|size| (size.columns, size.rows)),
         };
-        let request = in_memory(&request).map_err(io_error)?;
+        let request = write_to_memfd(&request).map_err(io_error)?;
         let streams = Streams::new(spec.tty.is_some()).map_err(io_error)?;
         self.inner.crash_point("shoald.exec.1-asked");
         let shim = ShimClient::connect(directory.path())
@@ -92,10 +92,10 @@ impl Runtime {
             Streams::Pipes { theirs, .. } => descriptors.extend(theirs.iter().map(AsFd::as_fd)),
             Streams::Terminal { theirs, .. } => descriptors.push(theirs.as_fd()),
         }
-        let answer = shim.call(&Request::Exec, &descriptors).await.map_err(io_error)?;
+        let reply = shim.call(&Request::Exec, &descriptors).await.map_err(io_error)?;
         self.inner.crash_point("shoald.exec.2-started");
-        match answer {
-            Reply::ExecStarted { .. } => session(id, shim, streams, spec.stdin).map_err(io_error),
+        match reply {
+            Reply::ExecStarted { .. } => new_session(id, shim, streams, spec.stdin).map_err(io_error),
             Reply::Failed {
                 kind: FailureKind::Command,
                 code,
@@ -116,7 +116,7 @@ impl Runtime {
         }
     }
 
-    /// The process, its user looked up in the container as it is now.
+    /// Builds the exec process, resolving its user against the container's current files.
     async fn exec_process(
         &self,
         id: &ContainerId,
@@ -125,7 +125,7 @@ impl Runtime {
     ) -> Result<FinalProcess, ExecError> {
         let (id, directory, exec) = (id.clone(), directory.clone(), exec.clone());
         let failed_id = id.clone();
-        let known = self.inner.kernel.capabilities;
+        let available_caps = self.inner.kernel.capabilities;
         let built = tokio::task::spawn_blocking(move || {
             let io_error = |source| ExecError::Shim {
                 id: id.clone(),
@@ -133,7 +133,7 @@ impl Runtime {
             };
             let spec: ContainerSpec = bundle::read_json(&directory.join(layout::SPEC)).map_err(io_error)?;
             let image: ImageConfig = bundle::read_json(&directory.join(layout::IMAGE)).map_err(io_error)?;
-            let first: FinalProcess =
+            let main_process: FinalProcess =
                 bundle::read_json(&directory.join(layout::PROCESS)).map_err(io_error)?;
             let user = match exec.user.as_deref().filter(|user| !user.is_empty()) {
                 None => None,
@@ -141,15 +141,15 @@ impl Runtime {
                     let root = open_root(&directory)
                         .map_err(io_error)?
                         .ok_or(ExecError::NotRunning(id.clone()))?;
-                    let wrong = |message| ExecError::Spec {
+                    let user_error = |message| ExecError::Spec {
                         field: "user".to_owned(),
                         message,
                     };
-                    let accounts =
-                        Accounts::from_directory(root.as_fd()).map_err(|error| wrong(chain(&error)))?;
+                    let accounts = Accounts::from_directory(root.as_fd())
+                        .map_err(|error| user_error(error_chain(&error)))?;
                     Some(
                         user::resolve(Some(name), &spec.groups, &accounts)
-                            .map_err(|error| wrong(chain(&error)))?,
+                            .map_err(|error| user_error(error_chain(&error)))?,
                     )
                 }
             };
@@ -157,9 +157,9 @@ impl Runtime {
                 exec: &exec,
                 spec: &spec,
                 image: &image,
-                first: &first,
+                main_process: &main_process,
                 user: user.as_ref(),
-                known,
+                available_caps,
             };
             build_exec(&inputs).map_err(|error| ExecError::Spec {
                 field: error.field,
@@ -175,23 +175,24 @@ impl Runtime {
     }
 }
 
-/// The container's root directory; `None` if the container has ended.
+/// Opens the container's root directory. Returns `None` if the container has exited.
 pub(super) fn open_root(directory: &RunDir) -> io::Result<Option<OwnedFd>> {
-    let Some(first) = PidRecord::read(&directory.join(layout::INIT_PID)).map_err(io::Error::other)? else {
+    let Some(main_process) = PidRecord::read(&directory.join(layout::INIT_PID)).map_err(io::Error::other)?
+    else {
         return Ok(None);
     };
-    let path = format!("/proc/{}/root", first.pid);
+    let path = format!("/proc/{}/root", main_process.pid);
     let root = openat(
         CWD,
         path,
         OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC,
         Mode::empty(),
     );
-    // Compared after it was opened: another process's root is not looked into.
-    Ok(root.ok().filter(|_held| first.is_current()))
+    // Check the PID after opening, so that a reused PID never exposes another process's root.
+    Ok(root.ok().filter(|_held| main_process.is_current()))
 }
 
-fn in_memory(request: &ExecRequest) -> io::Result<OwnedFd> {
+fn write_to_memfd(request: &ExecRequest) -> io::Result<OwnedFd> {
     let mut file = File::from(memfd_create("shoal-exec", MemfdFlags::CLOEXEC)?);
     file.write_all(&serde_json::to_vec(request)?)?;
     file.rewind()?;
@@ -215,7 +216,7 @@ impl Streams {
     }
 }
 
-fn session(
+fn new_session(
     id: &ContainerId,
     shim: ShimClient,
     streams: Streams,
@@ -238,9 +239,9 @@ fn session(
             )
         }
     };
-    let (signals, requests) = mpsc::channel(MAX_SIGNALS);
-    let (outcome, ended) = oneshot::channel();
-    tokio::spawn(attend(shim, requests, outcome));
+    let (signals, requests) = mpsc::channel(MAX_PENDING_SIGNALS);
+    let (outcome, exit_rx) = oneshot::channel();
+    tokio::spawn(supervise(shim, requests, outcome));
     Ok(ExecSession {
         stdin: wants_stdin.then_some(stdin),
         output,
@@ -251,12 +252,12 @@ fn session(
         },
         exit: ExecExit {
             id: id.clone(),
-            outcome: ended,
+            outcome: exit_rx,
         },
     })
 }
 
-/// Sent before the program was started, so it is there.
+/// Receives the terminal master. Does not block, because it was sent before the program started.
 fn receive_terminal(socket: &OwnedFd) -> io::Result<Terminal> {
     let mut byte = [0];
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
@@ -267,45 +268,46 @@ fn receive_terminal(socket: &OwnedFd) -> io::Result<Terminal> {
         RecvAncillaryMessage::ScmRights(mut rights) => rights.next(),
         _ => None,
     });
-    let master = master.ok_or_else(|| io::Error::other("the terminal did not arrive"))?;
+    let master = master.ok_or_else(|| io::Error::other("no terminal was received"))?;
     rustix::io::ioctl_fionbio(&master, true)?;
-    Ok(Terminal::new(sys::watched(
+    Ok(Terminal::new(sys::register_fd(
         master,
         Interest::READABLE | Interest::WRITABLE,
     )?))
 }
 
-/// Holds the connection: while it is open the process lives, and its end is told over it.
-async fn attend(
+/// Owns the exec's shim connection, forwarding signals and receiving the exit code. Closing the connection
+/// kills the process.
+async fn supervise(
     shim: ShimClient,
     mut requests: mpsc::Receiver<SignalRequest>,
     mut outcome: oneshot::Sender<io::Result<i32>>,
 ) {
-    let mut answers = VecDeque::new();
-    let ended = loop {
+    let mut pending = VecDeque::new();
+    let result = loop {
         tokio::select! {
             () = outcome.closed() => return,
-            Some((signal, answer)) = requests.recv() => {
+            Some((signal, reply_tx)) = requests.recv() => {
                 match shim.send(&Request::ExecSignal { signal: signal.number() }, &[]).await {
-                    Ok(()) => answers.push_back(answer),
+                    Ok(()) => pending.push_back(reply_tx),
                     Err(error) => break Err(error),
                 }
             }
             reply = shim.receive() => match reply {
                 Ok(Reply::ExecEnded { code }) => break Ok(code),
-                Ok(Reply::Done) => answer_next(&mut answers, Ok(())),
-                Ok(Reply::Failed { message, .. }) => answer_next(&mut answers, Err(io::Error::other(message))),
+                Ok(Reply::Done) => complete_next(&mut pending, Ok(())),
+                Ok(Reply::Failed { message, .. }) => complete_next(&mut pending, Err(io::Error::other(message))),
                 Ok(other) => break Err(unexpected(&other)),
                 Err(error) => break Err(error),
             },
         }
     };
-    // Whoever asked may have stopped waiting.
-    let _nobody_waits = outcome.send(ended);
+    // The caller may have stopped waiting.
+    let _ignored = outcome.send(result);
 }
 
-fn answer_next(answers: &mut VecDeque<oneshot::Sender<io::Result<()>>>, outcome: io::Result<()>) {
-    if let Some(answer) = answers.pop_front() {
-        let _nobody_waits = answer.send(outcome);
+fn complete_next(pending: &mut VecDeque<oneshot::Sender<io::Result<()>>>, outcome: io::Result<()>) {
+    if let Some(reply_tx) = pending.pop_front() {
+        let _ignored = reply_tx.send(outcome);
     }
 }

@@ -1,7 +1,7 @@
-//! What this host is and has, read once when the runtime opens.
+//! Host properties, probed once when the runtime opens.
 //!
-//! The worker reports it to the cluster; the container's spec depends on it (which cgroup version, which
-//! security modules).
+//! The worker reports them to the cluster, and the OCI spec depends on them (cgroup version, security
+//! modules).
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -10,37 +10,37 @@ use super::cgroup;
 use super::open::OpenError;
 use crate::seccomp::KernelVersion;
 
-/// What this host is and has.
+/// Properties of this host.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HostFacts {
-    /// Cpus this daemon may use.
+    /// Number of CPUs available to the daemon.
     pub cpus: u32,
     /// Memory in bytes.
     pub memory: u64,
     /// Always `linux`.
     pub os: String,
-    /// As image indexes name it: `amd64`, `arm64`.
+    /// Architecture as image indexes name it, such as `amd64` or `arm64`.
     pub architecture: String,
     /// The kernel's release.
     pub kernel: String,
     /// The host's name.
     pub hostname: String,
-    /// How control groups are mounted.
+    /// The cgroup layout.
     pub cgroups: CgroupLayout,
     /// Whether AppArmor is active.
     pub apparmor: bool,
 }
 
-/// How control groups are mounted on this host.
+/// The cgroup hierarchies mounted on this host.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CgroupLayout {
-    /// Which version carries the controllers.
+    /// The cgroup version that has the controllers.
     pub version: CgroupVersion,
-    /// The hierarchies that a container is placed in: one on v2, one per mounted v1 hierarchy else.
+    /// The hierarchies that a container joins: the unified one with v2, otherwise every mounted v1 hierarchy.
     pub hierarchies: Vec<CgroupHierarchy>,
 }
 
-/// Which version of control groups carries the controllers.
+/// The cgroup version that has the controllers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum CgroupVersion {
     /// v1 only.
@@ -54,14 +54,14 @@ pub enum CgroupVersion {
 /// One mounted hierarchy.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CgroupHierarchy {
-    /// Its mount point.
+    /// The mount point.
     pub mount_point: PathBuf,
-    /// Its controllers (`memory`, `cpu`, …); `name=systemd` for systemd's own.
+    /// The controllers (`memory`, `cpu`, …), or `name=systemd` for systemd's hierarchy.
     pub controllers: Vec<String>,
 }
 
 impl CgroupLayout {
-    /// Whether a controller is there to be used.
+    /// Returns whether `controller` is available.
     pub fn has(&self, controller: &str) -> bool {
         self.hierarchies
             .iter()
@@ -70,7 +70,7 @@ impl CgroupLayout {
 }
 
 impl HostFacts {
-    /// Reads them from the kernel.
+    /// Reads the facts from the kernel.
     pub(super) fn probe() -> Result<Self, OpenError> {
         let read = |path: &str| {
             fs::read_to_string(path).map_err(|source| OpenError::Path {
@@ -84,11 +84,11 @@ impl HostFacts {
         let memory = read("/proc/meminfo")?;
         let memory = memory.lines().find_map(|line| line.strip_prefix("MemTotal:"));
         let memory = memory.and_then(|rest| rest.trim().strip_suffix("kB")?.trim().parse::<u64>().ok());
-        let v2_controllers = |place: &Path| {
-            let names = fs::read_to_string(place.join("cgroup.controllers")).unwrap_or_default();
+        let v2_controllers = |dir: &Path| {
+            let names = fs::read_to_string(dir.join("cgroup.controllers")).unwrap_or_default();
             names.split_ascii_whitespace().map(str::to_owned).collect()
         };
-        let mounts = cgroup::in_sight(&read("/proc/self/mountinfo")?);
+        let mounts = cgroup::visible_mounts(&read("/proc/self/mountinfo")?);
         let cgroups = cgroup::probe(&mounts, v2_controllers).ok_or_else(|| OpenError::Host {
             missing: "no control groups are mounted below /sys/fs/cgroup".to_owned(),
             advice: "containers need them: mount cgroup2 there, or boot with them enabled".to_owned(),
@@ -115,24 +115,24 @@ impl HostFacts {
     }
 }
 
-/// The first Linux with mount_setattr(2), by which libcontainer makes every mount. Everything else that containers need is
-/// older.
-const OLDEST_KERNEL: KernelVersion = KernelVersion { major: 5, minor: 12 };
+/// First version with mount_setattr(2), which libcontainer uses for every mount. All other required features
+/// are older.
+const MIN_KERNEL: KernelVersion = KernelVersion { major: 5, minor: 12 };
 
 fn check_kernel(release: &str) -> Result<(), OpenError> {
-    // What calls itself something else may be new enough.
+    // Accept a release string that cannot be parsed: the kernel may be new enough.
     let version = KernelVersion::parse(release);
-    if version.is_none_or(|version| version >= OLDEST_KERNEL) {
+    if version.is_none_or(|version| version >= MIN_KERNEL) {
         return Ok(());
     }
-    let KernelVersion { major, minor } = OLDEST_KERNEL;
+    let KernelVersion { major, minor } = MIN_KERNEL;
     Err(OpenError::Host {
         missing: format!("this machine runs Linux {release}"),
         advice: format!("containers need Linux {major}.{minor} or later: install a newer kernel"),
     })
 }
 
-/// As Go and image indexes name it.
+/// Converts a `uname` machine name to the name used by Go and image indexes.
 fn architecture(machine: &[u8]) -> String {
     match machine {
         b"x86_64" => "amd64".to_owned(),
@@ -146,8 +146,8 @@ mod tests {
     use super::check_kernel;
 
     #[test]
-    fn kernels_without_mount_setattr_are_refused() {
-        for (release, taken) in [
+    fn rejects_kernels_without_mount_setattr() {
+        for (release, accepted) in [
             ("5.10.0-46-cloud-amd64", false),
             ("4.18.0-553.el8_10.x86_64", false),
             ("5.12.0", true),
@@ -155,7 +155,7 @@ mod tests {
             ("6.18.44", true),
             ("something else", true),
         ] {
-            assert_eq!(check_kernel(release).is_ok(), taken, "{release}");
+            assert_eq!(check_kernel(release).is_ok(), accepted, "{release}");
         }
     }
 }

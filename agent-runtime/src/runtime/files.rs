@@ -1,7 +1,7 @@
-//! Reading and writing the files of a container, and what it changed of its image's.
+//! File operations on a container: stat, copy in and out, export and diff.
 //!
-//! Called for users. A container that runs is seen as its processes see it, with everything that is mounted in it; of one
-//! that has ended the layer is mounted for the while. What is read travels in pieces, as fast as its reader takes it.
+//! A running container is accessed as its processes see it, including its mounts. For an exited container,
+//! the layer is mounted temporarily. Archives are streamed in chunks with backpressure.
 
 use std::collections::BTreeSet;
 use std::io::{self, Write};
@@ -23,102 +23,103 @@ use crate::container::id::ContainerId;
 use crate::container::spec::ContainerSpec;
 use crate::content::disk::DiskResult;
 use crate::content::tree::open_directory;
-use crate::files::changes::{Change, changes};
-use crate::files::inside::InsidePath;
-use crate::files::pack::{pack, pack_below};
+use crate::files::changes::{Change, list_changes};
+use crate::files::pack::{pack, pack_contents};
+use crate::files::path::ContainerPath;
 use crate::files::{FilesError, PathStat};
 use crate::image::blocking;
-use crate::snapshot::{Layers, Rootfs, view};
-use crate::unpack::{Over, UnpackLimits, unpack_over};
+use crate::snapshot::{ContainerLayers, Rootfs, view};
+use crate::unpack::{UnpackLimits, UnpackTarget, unpack_over};
 
 use super::{Runtime, bundle, exec};
 
-/// Bytes that travel at once.
-const PIECE_BYTES: usize = 64 << 10;
-/// Pieces that wait for a slow reader.
-const PIECES: usize = 4;
-/// A reader that takes nothing for so long is asked for: a container that has ended meanwhile is not held for it.
-const STALLED: Duration = Duration::from_secs(1);
-/// A container that has ended cannot be started or removed while its files are mounted for a reader.
-const HELD_PATIENCE: Duration = Duration::from_secs(10);
+/// Size of one chunk of an archive stream.
+const CHUNK_BYTES: usize = 64 << 10;
+/// Chunks buffered for a slow reader.
+const MAX_QUEUED_CHUNKS: usize = 4;
+/// Interval at which a stalled stream checks whether the container still exists and whether it has timed out.
+const STALL_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// Maximum stall while an exited container's layer is mounted, since the mount blocks starting and removing
+/// the container.
+const MOUNTED_STALL_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A tar archive on its way. Dropped, it ends the reading.
+/// A streamed tar archive. Dropping it cancels the read.
 pub type FileStream = ReceiverStream<Result<Bytes, FilesError>>;
 
-/// Whose files are meant.
+/// The root that a file operation applies to.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum FilesAt {
-    /// A container's: as its processes see them while it runs.
+pub enum FilesRoot {
+    /// A container's file system, as its processes see it if it is running.
     Container(ContainerId),
-    /// Those of a directory of the node that a container has mounted when it runs.
+    /// A host directory that a container mounts when it runs.
     Directory(PathBuf),
 }
 
-impl From<&ContainerId> for FilesAt {
+impl From<&ContainerId> for FilesRoot {
     fn from(id: &ContainerId) -> Self {
         Self::Container(id.clone())
     }
 }
 
-/// How files come into a container.
+/// Options for copying files into a container.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct PutFiles {
     /// The directory that the archive is unpacked into.
     pub path: String,
-    /// Whether it is refused that a directory and another file take each other's place.
+    /// Whether to reject replacing a directory with a non-directory, or the reverse.
     pub keep_kinds: bool,
-    /// Whether all files become the container's user's; else they have the owners that the archive names.
-    pub own: bool,
+    /// Whether to give all files to the container's user instead of the owners in the archive.
+    pub chown_to_user: bool,
 }
 
-/// The root directory of a container, with what keeps it there.
+/// An open container root, with the layer that backs it if the container has exited.
 struct Root {
     directory: OwnedFd,
-    // Its lock keeps others from mounting the same files.
+    // The layer's lock prevents a second mount of the same files.
     layer: Option<Rootfs>,
 }
 
 impl Runtime {
-    /// What is at a path of the container.
-    pub async fn stat_path(&self, at: impl Into<FilesAt>, path: &str) -> Result<PathStat, FilesError> {
-        let path = InsidePath::parse(path)?;
-        let root = self.root(&at.into()).await?;
-        run(move || path.stat(&root.directory)).await
+    /// Returns the metadata of a path in the container.
+    pub async fn stat_path(&self, at: impl Into<FilesRoot>, path: &str) -> Result<PathStat, FilesError> {
+        let path = ContainerPath::parse(path)?;
+        let root = self.open_root(&at.into()).await?;
+        run_blocking(move || path.stat(&root.directory)).await
     }
 
-    /// The file or directory at a path of the container, and all below it, as a tar archive. Its first entry is named `name`, or
-    /// by the end of the path.
+    /// Streams a file or directory as a tar archive. The first entry is called `name`, which defaults to the
+    /// last path component.
     pub async fn read_path(
         &self,
-        at: impl Into<FilesAt>,
+        at: impl Into<FilesRoot>,
         path: &str,
         name: Option<String>,
     ) -> Result<(PathStat, FileStream), FilesError> {
-        let (path, at) = (InsidePath::parse(path)?, at.into());
-        let root = self.root(&at).await?;
-        let found = run(move || {
+        let (path, at) = (ContainerPath::parse(path)?, at.into());
+        let root = self.open_root(&at).await?;
+        let resolved = run_blocking(move || {
             let stat = path.stat(&root.directory)?;
-            let found = path.locate(&root.directory)?;
-            Ok((root, stat, found))
+            let resolved = path.locate(&root.directory)?;
+            Ok((root, stat, resolved))
         });
-        let (root, stat, found) = found.await?;
+        let (root, stat, resolved) = resolved.await?;
         let name = name.unwrap_or_else(|| stat.name.clone());
-        let reader = match &root.layer {
-            Some(layer) => Reader {
-                lives: layer.upper.clone(),
-                patience: HELD_PATIENCE,
+        let stall = match &root.layer {
+            Some(layer) => StallPolicy {
+                liveness_path: layer.upper.clone(),
+                timeout: MOUNTED_STALL_TIMEOUT,
             },
-            None => Reader {
-                lives: match at {
-                    FilesAt::Container(id) => self.inner.run_dir(&id).path().to_owned(),
-                    FilesAt::Directory(path) => path,
+            None => StallPolicy {
+                liveness_path: match at {
+                    FilesRoot::Container(id) => self.inner.run_dir(&id).path().to_owned(),
+                    FilesRoot::Directory(path) => path,
                 },
-                patience: Duration::MAX,
+                timeout: Duration::MAX,
             },
         };
-        let stream = stream(reader, move |to| {
+        let stream = spawn_stream(stall, move |to| {
             let _held = root;
-            pack(&found, &name, to)
+            pack(&resolved, &name, to)
         });
         Ok((stat, stream))
     }
@@ -126,22 +127,22 @@ impl Runtime {
     /// Unpacks a tar archive, compressed or not, into a directory of the container.
     pub async fn write_path(
         &self,
-        at: impl Into<FilesAt>,
+        at: impl Into<FilesRoot>,
         put: PutFiles,
         archive: impl AsyncRead + Send + Unpin + 'static,
     ) -> Result<(), FilesError> {
-        let path = InsidePath::parse(&format!("{}/", put.path))?;
+        let path = ContainerPath::parse(&format!("{}/", put.path))?;
         let at = at.into();
-        let root = self.root(&at).await?;
+        let root = self.open_root(&at).await?;
         let owner = match &at {
-            FilesAt::Container(id) if put.own => user_of(&self.inner.run_dir(id)),
-            FilesAt::Container(_) | FilesAt::Directory(_) => None,
+            FilesRoot::Container(id) if put.chown_to_user => process_owner(&self.inner.run_dir(id)),
+            FilesRoot::Container(_) | FilesRoot::Directory(_) => None,
         };
         let archive = SyncIoBridge::new(archive);
-        run(move || {
+        run_blocking(move || {
             let target = path.locate(&root.directory)?;
-            let over = Over {
-                base: path.clean,
+            let over = UnpackTarget {
+                base: path.normalized,
                 owner,
                 keep_kinds: put.keep_kinds,
             };
@@ -155,42 +156,45 @@ impl Runtime {
         .await
     }
 
-    /// The container's files as a tar archive, without those of anything that is mounted in it.
+    /// Streams the container's file system as a tar archive, excluding its mounts.
     pub async fn export(&self, id: &ContainerId) -> Result<FileStream, FilesError> {
-        let layers = self.layers_below(id).await?;
-        let (view, upper) = run(move || Ok((layers.container()?, layers.upper))).await?;
-        let gone = id.clone();
-        let reader = Reader {
-            lives: upper.clone(),
-            patience: Duration::MAX,
+        let layers = self.container_layers(id).await?;
+        let (view, upper) = run_blocking(move || Ok((layers.mount_container()?, layers.upper))).await?;
+        let container_id = id.clone();
+        let stall = StallPolicy {
+            liveness_path: upper.clone(),
+            timeout: Duration::MAX,
         };
-        Ok(stream(reader, move |to| {
-            pack_below(&view, to)?;
-            // Files that went with their container would be missing without a word.
-            upper.exists().then_some(()).ok_or(FilesError::Removed(gone))
+        Ok(spawn_stream(stall, move |to| {
+            pack_contents(&view, to)?;
+            // If the container was removed during the export, files would be silently missing.
+            upper
+                .exists()
+                .then_some(())
+                .ok_or(FilesError::Removed(container_id))
         }))
     }
 
-    /// What the container changed of its image's files, by path.
+    /// Returns the container's changes to its image's files, sorted by path.
     pub async fn changes(&self, id: &ContainerId) -> Result<Vec<Change>, FilesError> {
-        let layers = self.layers_below(id).await?;
-        let mounted = mounted(&self.inner.run_dir(id));
-        run(move || {
+        let layers = self.container_layers(id).await?;
+        let mounted = mount_points(&self.inner.run_dir(id));
+        run_blocking(move || {
             let upper = open_directory(rustix::fs::CWD, &layers.upper).on("open", &layers.upper)?;
-            changes(&upper, &layers.image()?, &mounted)
+            list_changes(&upper, &layers.mount_image()?, &mounted)
         })
         .await
     }
 
-    pub(super) async fn layers_below(&self, id: &ContainerId) -> Result<Layers, FilesError> {
-        let layers = self.inner.snapshots.layers(self.files_of(id).as_str()).await?;
+    pub(super) async fn container_layers(&self, id: &ContainerId) -> Result<ContainerLayers, FilesError> {
+        let layers = self.inner.snapshots.layers(self.snapshot_id(id).as_str()).await?;
         layers.ok_or_else(|| FilesError::NotFound(id.clone()))
     }
 
-    async fn root(&self, at: &FilesAt) -> Result<Root, FilesError> {
+    async fn open_root(&self, at: &FilesRoot) -> Result<Root, FilesError> {
         let id = match at {
-            FilesAt::Container(id) => id,
-            FilesAt::Directory(path) => {
+            FilesRoot::Container(id) => id,
+            FilesRoot::Directory(path) => {
                 let path = path.clone();
                 let open = move || {
                     let directory = open_directory(rustix::fs::CWD, &path).on("open", &path)?;
@@ -199,23 +203,23 @@ impl Runtime {
                         layer: None,
                     })
                 };
-                return run(open).await;
+                return run_blocking(open).await;
             }
         };
         let directory = self.inner.run_dir(id);
-        let running = run(move || Ok(exec::open_root(&directory).unwrap_or_default())).await?;
+        let running = run_blocking(move || Ok(exec::open_root(&directory).unwrap_or_default())).await?;
         if let Some(directory) = running {
             return Ok(Root {
                 directory,
                 layer: None,
             });
         }
-        let layer = self.inner.snapshots.reopen(self.files_of(id).as_str()).await?;
+        let layer = self.inner.snapshots.reopen(self.snapshot_id(id).as_str()).await?;
         let layer = layer.ok_or_else(|| FilesError::NotFound(id.clone()))?;
-        run(move || {
+        run_blocking(move || {
             let above = Some((layer.upper.as_path(), layer.work.as_path()));
             Ok(Root {
-                directory: view::merged(&layer.lowers, above, false)?,
+                directory: view::mount_overlay(&layer.lowers, above, false)?,
                 layer: Some(layer),
             })
         })
@@ -223,48 +227,48 @@ impl Runtime {
     }
 }
 
-/// How an archive waits for whoever reads it.
-struct Reader {
-    /// What is there as long as the container is.
-    lives: PathBuf,
-    /// How long a reader may take nothing.
-    patience: Duration,
+/// Conditions under which a stalled archive stream gives up.
+struct StallPolicy {
+    /// A path that exists as long as the container does.
+    liveness_path: PathBuf,
+    /// Maximum time to wait for the reader to take one chunk.
+    timeout: Duration,
 }
 
-/// Runs what writes an archive beside its reader.
-fn stream(
-    reader: Reader,
-    write: impl FnOnce(&mut Pieces) -> Result<(), FilesError> + Send + 'static,
+/// Runs `write` on a blocking thread and returns its output as a stream.
+fn spawn_stream(
+    stall: StallPolicy,
+    write: impl FnOnce(&mut ChunkWriter) -> Result<(), FilesError> + Send + 'static,
 ) -> FileStream {
-    let (sender, receiver) = mpsc::channel(PIECES);
-    let mut pieces = Pieces {
-        reader,
-        threads: Handle::current(),
+    let (sender, receiver) = mpsc::channel(MAX_QUEUED_CHUNKS);
+    let mut writer = ChunkWriter {
+        stall,
+        runtime: Handle::current(),
         sender,
-        filled: Vec::with_capacity(PIECE_BYTES),
+        buffer: Vec::with_capacity(CHUNK_BYTES),
     };
     tokio::task::spawn_blocking(move || {
-        if let Err(error) = write(&mut pieces) {
-            // Whoever has gone hears nothing.
-            drop(pieces.sender.blocking_send(Err(error)));
+        if let Err(error) = write(&mut writer) {
+            // Ignore the error if the reader is gone.
+            drop(writer.sender.blocking_send(Err(error)));
         }
     });
     ReceiverStream::new(receiver)
 }
 
-async fn run<T: Send + 'static>(
+async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, FilesError> + Send + 'static,
 ) -> Result<T, FilesError> {
     blocking(work).await.unwrap_or(Err(FilesError::Stopped))
 }
 
-/// The user and group of the container's program.
-fn user_of(directory: &RunDir) -> Option<(u32, u32)> {
+/// Returns the UID and GID of the container's main process.
+fn process_owner(directory: &RunDir) -> Option<(u32, u32)> {
     let process = bundle::read_json::<FinalProcess>(&directory.join(layout::PROCESS)).ok()?;
     Some((process.uid, process.gid))
 }
 
-/// Where every container has something mounted.
+/// Mount points that every container has.
 const ALWAYS_MOUNTED: [&str; 6] = [
     "dev",
     "proc",
@@ -274,8 +278,9 @@ const ALWAYS_MOUNTED: [&str; 6] = [
     "etc/resolv.conf",
 ];
 
-/// Where something is mounted in a container, without a slash in front. Of one that has ended only what all have is known.
-pub(super) fn mounted(directory: &RunDir) -> BTreeSet<PathBuf> {
+/// Returns a container's mount points, without a leading slash. Without a run directory, only the default
+/// ones are known.
+pub(super) fn mount_points(directory: &RunDir) -> BTreeSet<PathBuf> {
     let spec = bundle::read_json::<ContainerSpec>(&directory.join(layout::SPEC)).ok();
     let config = directory.join(layout::BUNDLE).join(layout::CONFIG);
     let config = bundle::read_json::<oci_spec::runtime::Spec>(&config).ok();
@@ -290,50 +295,52 @@ pub(super) fn mounted(directory: &RunDir) -> BTreeSet<PathBuf> {
     targets.map(relative).chain(always).collect()
 }
 
-/// Sends what is written in pieces.
-struct Pieces {
-    reader: Reader,
-    threads: Handle,
+/// A writer that sends its data to a channel in chunks.
+struct ChunkWriter {
+    stall: StallPolicy,
+    runtime: Handle,
     sender: mpsc::Sender<Result<Bytes, FilesError>>,
-    filled: Vec<u8>,
+    buffer: Vec<u8>,
 }
 
-impl Pieces {
+impl ChunkWriter {
     fn send(&mut self) -> io::Result<()> {
-        let filled = std::mem::replace(&mut self.filled, Vec::with_capacity(PIECE_BYTES));
-        let mut piece = Ok(Bytes::from(filled));
-        let began = Instant::now();
+        let buffer = std::mem::replace(&mut self.buffer, Vec::with_capacity(CHUNK_BYTES));
+        let mut chunk = Ok(Bytes::from(buffer));
+        let started = Instant::now();
         loop {
-            let sent = self.threads.block_on(self.sender.send_timeout(piece, STALLED));
-            piece = match sent {
+            let sent = self
+                .runtime
+                .block_on(self.sender.send_timeout(chunk, STALL_CHECK_INTERVAL));
+            chunk = match sent {
                 Ok(()) => return Ok(()),
                 Err(SendTimeoutError::Closed(_)) => return Err(io::ErrorKind::BrokenPipe.into()),
-                Err(SendTimeoutError::Timeout(piece)) => piece,
+                Err(SendTimeoutError::Timeout(chunk)) => chunk,
             };
-            if !self.reader.lives.exists() {
-                return Err(io::Error::other("the container was removed meanwhile"));
+            if !self.stall.liveness_path.exists() {
+                return Err(io::Error::other("the container was removed during the copy"));
             }
-            if began.elapsed() >= self.reader.patience {
-                let slow = "the container has ended, and its files were not taken in time";
-                return Err(io::Error::new(io::ErrorKind::TimedOut, slow));
+            if started.elapsed() >= self.stall.timeout {
+                let message = "timed out waiting for the client to read the stopped container's files";
+                return Err(io::Error::new(io::ErrorKind::TimedOut, message));
             }
         }
     }
 }
 
-impl Write for Pieces {
+impl Write for ChunkWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let room = PIECE_BYTES - self.filled.len();
+        let room = CHUNK_BYTES - self.buffer.len();
         let taken = bytes.get(..room).unwrap_or(bytes);
-        self.filled.extend_from_slice(taken);
-        if self.filled.len() == PIECE_BYTES {
+        self.buffer.extend_from_slice(taken);
+        if self.buffer.len() == CHUNK_BYTES {
             self.send()?;
         }
         Ok(taken.len())
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        match self.filled.is_empty() {
+        match self.buffer.is_empty() {
             true => Ok(()),
             false => self.send(),
         }

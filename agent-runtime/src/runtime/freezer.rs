@@ -1,7 +1,7 @@
-//! Freezing a container's control group: none of its processes runs until it is thawed.
+//! Freezes and thaws a container's cgroup.
 //!
-//! The state is the kernel's alone, so it outlives the daemon. A frozen process of cgroup v1 does not even end by SIGKILL:
-//! whoever ends a container thaws it.
+//! The state is stored only in the kernel, so it survives a daemon restart. With cgroup v1, even SIGKILL has
+//! no effect on a frozen process, so killing a container must also thaw it.
 
 use std::fs;
 use std::io;
@@ -11,64 +11,64 @@ use std::time::Duration;
 use shoal_run_dir::request::Cgroup;
 use tokio::time::Instant;
 
-/// A process freezes when its system call returns; one that a dead file system holds may never.
-const LIMIT: Duration = Duration::from_secs(10);
-const PAUSE: Duration = Duration::from_millis(2);
+/// A process freezes when its system call returns, which may never happen on a hung file system.
+const FREEZE_TIMEOUT: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
-/// Whether the group is frozen or about to be.
-pub(super) fn is_frozen(place: &Cgroup) -> bool {
-    let state = control(place).and_then(|file| fs::read_to_string(file).ok());
+/// Returns whether the cgroup is frozen or freezing.
+pub(super) fn is_frozen(cgroup: &Cgroup) -> bool {
+    let state = control_file(cgroup).and_then(|file| fs::read_to_string(file).ok());
     state.is_some_and(|state| matches!(state.trim(), "1" | "FROZEN" | "FREEZING"))
 }
 
-/// Returns once every process of the group has stopped. Where one does not, all go on.
-pub(super) async fn freeze(place: &Cgroup) -> io::Result<()> {
-    freeze_within(place, LIMIT).await
+/// Freezes the cgroup and waits until all its processes have stopped. On timeout, thaws it again.
+pub(super) async fn freeze(cgroup: &Cgroup) -> io::Result<()> {
+    freeze_within(cgroup, FREEZE_TIMEOUT).await
 }
 
-async fn freeze_within(place: &Cgroup, limit: Duration) -> io::Result<()> {
-    let file = control(place).ok_or_else(|| {
+async fn freeze_within(cgroup: &Cgroup, timeout: Duration) -> io::Result<()> {
+    let file = control_file(cgroup).ok_or_else(|| {
         let missing = "this host has no freezer for control groups: mount its cgroup hierarchy";
         io::Error::new(io::ErrorKind::Unsupported, missing)
     })?;
-    let until = Instant::now() + limit;
+    let deadline = Instant::now() + timeout;
     loop {
-        // Written again and again: on v1 a process that was born meanwhile may have been missed.
-        fs::write(&file, if place.v2 { "1" } else { "FROZEN" })?;
-        if has_stopped(place, &file)? {
+        // Write on every iteration: v1 may miss a process that was forked in the meantime.
+        fs::write(&file, if cgroup.v2 { "1" } else { "FROZEN" })?;
+        if has_stopped(cgroup, &file)? {
             return Ok(());
         }
-        if Instant::now() >= until {
-            thaw(place)?;
-            let stuck = "a process of it does not stop: it may hang in the kernel";
+        if Instant::now() >= deadline {
+            thaw(cgroup)?;
+            let stuck = "timed out freezing a process: it may be stuck in the kernel";
             return Err(io::Error::new(io::ErrorKind::TimedOut, stuck));
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-/// Lets a frozen group go on; any other is left alone.
-pub(super) fn thaw(place: &Cgroup) -> io::Result<()> {
-    match control(place).filter(|_| is_frozen(place)) {
-        Some(file) => fs::write(file, if place.v2 { "0" } else { "THAWED" }),
+/// Thaws the cgroup if it is frozen.
+pub(super) fn thaw(cgroup: &Cgroup) -> io::Result<()> {
+    match control_file(cgroup).filter(|_| is_frozen(cgroup)) {
+        Some(file) => fs::write(file, if cgroup.v2 { "0" } else { "THAWED" }),
         None => Ok(()),
     }
 }
 
-fn control(place: &Cgroup) -> Option<PathBuf> {
-    if place.v2 {
-        return place
+fn control_file(cgroup: &Cgroup) -> Option<PathBuf> {
+    if cgroup.v2 {
+        return cgroup
             .directories()
             .next()
             .map(|group| group.join("cgroup.freeze"));
     }
-    place
+    cgroup
         .directory("freezer")
         .map(|group| group.join("freezer.state"))
 }
 
-fn has_stopped(place: &Cgroup, control: &std::path::Path) -> io::Result<bool> {
-    if !place.v2 {
+fn has_stopped(cgroup: &Cgroup, control: &std::path::Path) -> io::Result<bool> {
+    if !cgroup.v2 {
         return Ok(fs::read_to_string(control)?.trim() == "FROZEN");
     }
     let events = fs::read_to_string(control.with_file_name("cgroup.events"))?;
@@ -80,8 +80,8 @@ mod tests {
     use super::*;
     use shoal_run_dir::request::Hierarchy;
 
-    /// A directory that stands for a hierarchy, with the files of one group.
-    fn place(root: &std::path::Path, v2: bool, files: &[(&str, &str)]) -> Cgroup {
+    /// Creates a fake hierarchy with one cgroup that contains `files`.
+    fn fake_cgroup(root: &std::path::Path, v2: bool, files: &[(&str, &str)]) -> Cgroup {
         fs::create_dir_all(root.join("g")).unwrap();
         for (name, text) in files {
             fs::write(root.join("g").join(name), text).unwrap();
@@ -97,36 +97,36 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn both_versions_are_spoken_to_in_their_words() {
+    async fn freezes_and_thaws_v1_and_v2() {
         for (v2, file, events, frozen, thawed) in [
             (true, "cgroup.freeze", "populated 1\nfrozen 1\n", "1", "0"),
             (false, "freezer.state", "", "FROZEN", "THAWED"),
         ] {
             let root = tempfile::tempdir().unwrap();
-            let place = place(root.path(), v2, &[(file, thawed), ("cgroup.events", events)]);
-            let said = || fs::read_to_string(root.path().join("g").join(file)).unwrap();
-            assert!(!is_frozen(&place));
-            freeze(&place).await.unwrap();
-            assert_eq!((said().as_str(), is_frozen(&place)), (frozen, true));
-            thaw(&place).unwrap();
-            assert_eq!((said().as_str(), is_frozen(&place)), (thawed, false));
+            let cgroup = fake_cgroup(root.path(), v2, &[(file, thawed), ("cgroup.events", events)]);
+            let state = || fs::read_to_string(root.path().join("g").join(file)).unwrap();
+            assert!(!is_frozen(&cgroup));
+            freeze(&cgroup).await.unwrap();
+            assert_eq!((state().as_str(), is_frozen(&cgroup)), (frozen, true));
+            thaw(&cgroup).unwrap();
+            assert_eq!((state().as_str(), is_frozen(&cgroup)), (thawed, false));
         }
     }
 
     #[tokio::test]
-    async fn a_process_that_does_not_stop_leaves_all_of_them_running() {
+    async fn freeze_timeout_thaws_the_cgroup() {
         let root = tempfile::tempdir().unwrap();
         let files = [("cgroup.freeze", "0"), ("cgroup.events", "frozen 0\n")];
-        let place = place(root.path(), true, &files);
+        let cgroup = fake_cgroup(root.path(), true, &files);
         assert_eq!(
-            freeze_within(&place, Duration::ZERO).await.unwrap_err().kind(),
+            freeze_within(&cgroup, Duration::ZERO).await.unwrap_err().kind(),
             io::ErrorKind::TimedOut
         );
-        assert!(!is_frozen(&place));
+        assert!(!is_frozen(&cgroup));
     }
 
     #[tokio::test]
-    async fn a_host_without_a_freezer_says_so() {
+    async fn missing_freezer_is_unsupported() {
         let none = Cgroup {
             path: "/g".to_owned(),
             v2: false,

@@ -1,6 +1,4 @@
-//! Sending a signal to a container's first process.
-//!
-//! Called by the worker; never signals a process that is not known to be the container's.
+//! Sends a signal to a container's main process, after verifying that the PID still belongs to it.
 
 use shoal_run_dir::layout;
 use shoal_run_dir::pid::PidRecord;
@@ -11,33 +9,36 @@ use crate::container::signal::Signal;
 use super::process::Process;
 use super::{Runtime, freezer, list};
 
-/// A signal could not be sent.
+/// Error from signalling a container.
 #[derive(Debug, thiserror::Error)]
 pub enum KillError {
-    /// There is no such container.
+    /// The container does not exist.
     #[error("no container {0}")]
     NotFound(ContainerId),
-    /// It has ended.
+    /// The container has exited.
     #[error("container {0} is not running")]
     NotRunning(ContainerId),
-    /// The kernel refused.
+    /// A system call failed.
     #[error("sending {signal} to container {id}")]
     Signal {
-        /// The container.
+        /// The container ID.
         id: ContainerId,
-        /// Which signal.
+        /// The signal.
         signal: Signal,
-        /// Why.
+        /// The underlying error.
         #[source]
         source: std::io::Error,
     },
 }
 
 impl Runtime {
-    /// Sends a signal to the container's first process. By pidfd: a shim that hangs cannot keep it alive, and a
-    /// reused pid is never hit. A paused container goes on if the signal is one that ends it, SIGKILL or its own stop
-    /// signal; it hears any other when it is resumed.
-    #[expect(clippy::unused_async, reason = "a runtime behind a socket would wait here")]
+    /// Sends a signal to the container's main process. Uses a pidfd, so it works even if the shim hangs and
+    /// never hits a reused PID. SIGKILL and the container's stop signal also resume a paused container; other
+    /// signals are delivered when it is resumed.
+    #[expect(
+        clippy::unused_async,
+        reason = "async so that a remote runtime could offer the same API"
+    )]
     pub async fn kill(&self, id: &ContainerId, signal: Signal) -> Result<(), KillError> {
         let directory = self.inner.run_dir(id);
         let failed = |source| KillError::Signal {
@@ -54,12 +55,12 @@ impl Runtime {
         if directory.join(layout::EXIT).exists() {
             return Err(not_running());
         }
-        let first = Process::of_record(&record)
+        let process = Process::from_record(&record)
             .map_err(failed)?
             .ok_or_else(not_running)?;
-        first.signal(signal.number()).map_err(failed)?;
+        process.signal(signal.number()).map_err(failed)?;
         if signal == Signal::KILL || signal == list::stop_signal(&directory).unwrap_or(Signal::TERM) {
-            freezer::thaw(&self.place(id)).map_err(failed)?;
+            freezer::thaw(&self.cgroup(id)).map_err(failed)?;
         }
         Ok(())
     }

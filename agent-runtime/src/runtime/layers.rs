@@ -1,6 +1,6 @@
-//! Files of containers that outlive them, for the next container of the same layer.
+//! Persistent writable layers, which outlive a container so that its successor can reuse them.
 //!
-//! Called by the worker, which knows how long a layer is of use. Without its word a layer stays, also over a restart.
+//! A layer stays, even across daemon restarts, until the worker removes it.
 
 use std::path::PathBuf;
 
@@ -13,25 +13,26 @@ use crate::snapshot::SnapshotError;
 use super::{Runtime, bundle};
 
 impl Runtime {
-    /// The layers that are kept, whether a container has them or not.
+    /// Returns all persistent layers, whether or not a container is using them.
     ///
     /// # Errors
-    /// When they cannot be listed.
-    pub async fn kept_layers(&self) -> Result<Vec<ContainerId>, SnapshotError> {
-        let kept = self.inner.snapshots.kept().await?;
+    /// Fails if the layers cannot be listed.
+    pub async fn persistent_layers(&self) -> Result<Vec<ContainerId>, SnapshotError> {
+        let kept = self.inner.snapshots.persistent_ids().await?;
         Ok(kept.into_iter().filter_map(|id| id.parse().ok()).collect())
     }
 
     /// Removes a layer. Idempotent.
     ///
     /// # Errors
-    /// When a container still has it, or the disk fails.
+    /// Fails if a container is still using the layer, or on a disk error.
     pub async fn remove_layer(&self, layer: &ContainerId) -> Result<(), SnapshotError> {
         self.inner.snapshots.release(layer.as_str()).await
     }
 
-    /// Under which id a container's files are: that of its layer, or its own. An id without a container is taken for a layer's.
-    pub(super) fn files_of(&self, id: &ContainerId) -> ContainerId {
+    /// Returns the ID under which a container's files are stored: its layer's, or else its own. An unknown ID
+    /// is treated as a layer ID.
+    pub(super) fn snapshot_id(&self, id: &ContainerId) -> ContainerId {
         let directory = self.inner.run_dir(id);
         let spec = bundle::read_json::<ContainerSpec>(&directory.join(layout::SPEC));
         spec.ok()
@@ -39,9 +40,9 @@ impl Runtime {
             .unwrap_or_else(|| id.clone())
     }
 
-    /// Where the files are that a container has written, over those of its image.
-    pub(super) fn written_files(&self, id: &ContainerId) -> PathBuf {
+    /// Returns the container's overlay upper directory.
+    pub(super) fn upper_dir(&self, id: &ContainerId) -> PathBuf {
         let files = self.images().store().containers_dir();
-        files.join(self.files_of(id).as_str()).join("upper")
+        files.join(self.snapshot_id(id).as_str()).join("upper")
     }
 }

@@ -1,7 +1,6 @@
-//! Changing the limits of a running container: memory, cpus and processes.
+//! Updates the memory, CPU and PID limits of a running container.
 //!
-//! Called by whoever knows what its limits shall be. They hold until the container ends: what it was made with stays written
-//! down as it was.
+//! The new limits apply until the container exits. The stored spec is not changed.
 
 use std::fs;
 use std::io;
@@ -11,56 +10,57 @@ use shoal_run_dir::layout;
 
 use crate::container::id::ContainerId;
 use crate::container::limits::Limits;
-use crate::oci_spec::{Bounds, SpecError, check_limits};
+use crate::oci_spec::{LimitInputs, SpecError, check_limits};
 
 use super::Runtime;
 use super::facts::CgroupVersion;
 
-/// What a cpu share is on v2, where weights go from 1 to 10000 and 100 is the default.
+/// Cgroup v2 CPU weights range from 1 to 10000, with a default of 100.
 const MAX_WEIGHT: u64 = 10_000;
 const DEFAULT_WEIGHT: u64 = 100;
 const DEFAULT_SHARES: u64 = 1024;
 const DEFAULT_PERIOD: u64 = 100_000;
 
-/// The limits of a container were not changed.
+/// Error from updating a container's limits.
 #[derive(Debug, thiserror::Error)]
 pub enum LimitsError {
-    /// There is no such container.
+    /// The container does not exist.
     #[error("no container {0}")]
     NotFound(ContainerId),
-    /// It has ended.
+    /// The container has exited.
     #[error("container {0} is not running")]
     NotRunning(ContainerId),
-    /// A limit cannot be had.
+    /// A limit is invalid or cannot be enforced.
     #[error("{field}: {message}")]
     Limit {
-        /// The field of the limits.
+        /// The invalid field.
         field: String,
-        /// What is wrong and what to do.
+        /// The problem and how to fix it.
         message: String,
     },
-    /// The kernel refused, for example since more memory is in use than the new limit. All limits are as they were.
+    /// The kernel rejected a value, for example a memory limit below current usage. All limits were rolled
+    /// back.
     #[error("setting {} to {value}", file.display())]
     Write {
-        /// The file of the control group.
+        /// The cgroup file.
         file: PathBuf,
-        /// What was written.
+        /// The rejected value.
         value: String,
-        /// Why.
+        /// The underlying error.
         #[source]
         source: io::Error,
     },
 }
 
-/// A file of a controller, and its new contents.
+/// A cgroup write: controller, file name and value.
 type Setting = (&'static str, &'static str, String);
 
 impl Runtime {
-    /// Gives a running container the limits of memory, swap, cpus and processes that `limits` has. What is absent there is
-    /// unlimited from now on; all other limits stay.
+    /// Sets a running container's memory, swap, CPU and PID limits. An unset one becomes unlimited. Other
+    /// kinds of limits are unchanged.
     pub async fn update_limits(&self, id: &ContainerId, limits: &Limits) -> Result<(), LimitsError> {
         let entry = self.inner.entry(id);
-        let _turn = entry.turn().await;
+        let _guard = entry.lock().await;
         let directory = self.inner.run_dir(id);
         if !directory.path().exists() {
             return Err(LimitsError::NotFound(id.clone()));
@@ -68,72 +68,72 @@ impl Runtime {
         if !directory.join(layout::INIT_PID).exists() || directory.join(layout::EXIT).exists() {
             return Err(LimitsError::NotRunning(id.clone()));
         }
-        let bounds = Bounds {
+        let inputs = LimitInputs {
             limits,
             host: &self.inner.facts,
             kernel: self.inner.kernel,
         };
-        let settings = settings(&bounds).map_err(|error| LimitsError::Limit {
+        let settings = settings(&inputs).map_err(|error| LimitsError::Limit {
             field: error.field,
             message: error.message,
         })?;
-        let place = self.place(id);
+        let cgroup = self.cgroup(id);
         let files = settings.into_iter().filter_map(|(controller, name, value)| {
-            let group = place.directory(controller)?;
+            let group = cgroup.directory(controller)?;
             Some((group.join(name), value))
         });
         write_all(files)
     }
 }
 
-/// Writes all of them, or leaves them as they were.
+/// Writes all files, restoring their old values if any write fails.
 fn write_all(files: impl Iterator<Item = (PathBuf, String)>) -> Result<(), LimitsError> {
-    let mut before: Vec<(PathBuf, String)> = Vec::new();
+    let mut previous: Vec<(PathBuf, String)> = Vec::new();
     for (file, value) in files {
         let old = fs::read_to_string(&file).unwrap_or_default();
         if let Err(source) = fs::write(&file, &value) {
-            for (file, old) in before.iter().rev() {
-                // It was so a moment ago; what the kernel says to the new value says more.
+            for (file, old) in previous.iter().rev() {
+                // Best effort: the old value was valid a moment ago, and the original error is more useful.
                 drop(fs::write(file, old.trim()));
             }
             return Err(LimitsError::Write { file, value, source });
         }
-        before.push((file, old));
+        previous.push((file, old));
     }
     Ok(())
 }
 
-/// In the order in which they can be written.
-fn settings(bounds: &Bounds<'_>) -> Result<Vec<Setting>, SpecError> {
-    let (memory, cpu, pids) = check_limits(bounds)?;
+/// Returns the cgroup writes in an order that the kernel accepts.
+fn settings(inputs: &LimitInputs<'_>) -> Result<Vec<Setting>, SpecError> {
+    let (memory, cpu, pids) = check_limits(inputs)?;
     let memory = memory.unwrap_or_default();
     let (limit, swap) = (memory.limit(), memory.swap().filter(|swap| *swap >= 0));
     let cpu = cpu.unwrap_or_default();
     let quota = cpu.quota();
     let pids = pids.map_or_else(|| "max".to_owned(), |pids| pids.limit().to_string());
     let mut settings: Vec<Setting> = Vec::new();
-    if bounds.host.cgroups.version == CgroupVersion::V2 {
+    if inputs.host.cgroups.version == CgroupVersion::V2 {
         let or_max =
             |number: Option<i64>| number.map_or_else(|| "max".to_owned(), |number| number.to_string());
         settings.push(("memory", "memory.max", or_max(limit)));
-        if bounds.kernel.swap_limit {
+        if inputs.kernel.swap_limit {
             let swap = swap.zip(limit).map(|(both, memory)| both - memory);
             settings.push(("memory", "memory.swap.max", or_max(swap)));
         }
         settings.push(("cpu", "cpu.max", format!("{} {DEFAULT_PERIOD}", or_max(quota))));
         settings.push(("cpu", "cpu.weight", weight(cpu.shares()).to_string()));
     } else {
-        let or_none = |number: Option<i64>| number.unwrap_or(-1).to_string();
-        // The limit of both together may never be below that of memory alone: it goes away first.
-        if bounds.kernel.swap_limit {
-            settings.push(("memory", "memory.memsw.limit_in_bytes", or_none(None)));
+        let or_unlimited = |number: Option<i64>| number.unwrap_or(-1).to_string();
+        // The memory-plus-swap limit must never be below the memory limit, so lift it first.
+        if inputs.kernel.swap_limit {
+            settings.push(("memory", "memory.memsw.limit_in_bytes", or_unlimited(None)));
         }
-        settings.push(("memory", "memory.limit_in_bytes", or_none(limit)));
-        if bounds.kernel.swap_limit && swap.is_some() {
-            settings.push(("memory", "memory.memsw.limit_in_bytes", or_none(swap)));
+        settings.push(("memory", "memory.limit_in_bytes", or_unlimited(limit)));
+        if inputs.kernel.swap_limit && swap.is_some() {
+            settings.push(("memory", "memory.memsw.limit_in_bytes", or_unlimited(swap)));
         }
         settings.push(("cpu", "cpu.cfs_period_us", DEFAULT_PERIOD.to_string()));
-        settings.push(("cpu", "cpu.cfs_quota_us", or_none(quota)));
+        settings.push(("cpu", "cpu.cfs_quota_us", or_unlimited(quota)));
         let shares = cpu.shares().unwrap_or(DEFAULT_SHARES);
         settings.push(("cpu", "cpu.shares", shares.to_string()));
     }
@@ -144,7 +144,7 @@ fn settings(bounds: &Bounds<'_>) -> Result<Vec<Setting>, SpecError> {
     Ok(settings)
 }
 
-/// As runc converts 2 to 262144 shares.
+/// Converts CPU shares (2 to 262144) to a v2 weight, as runc does.
 fn weight(shares: Option<u64>) -> u64 {
     shares.map_or(DEFAULT_WEIGHT, |shares| {
         1 + (shares.saturating_sub(2) * (MAX_WEIGHT - 1)) / 262_142
@@ -180,12 +180,12 @@ mod tests {
             capabilities: CapabilitySet::default(),
             swap_limit: true,
         };
-        let bounds = Bounds {
+        let inputs = LimitInputs {
             limits,
             host: &host,
             kernel,
         };
-        match settings(&bounds) {
+        match settings(&inputs) {
             Ok(settings) => settings
                 .into_iter()
                 .map(|(_, name, value)| format!("{name}={value}"))
@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn limits_are_written_in_an_order_that_the_kernel_takes() {
+    fn limits_are_written_in_valid_order() {
         let limits = Limits {
             memory: Some(64 << 20),
             cpu_nanos: Some(1_500_000_000),
@@ -236,10 +236,10 @@ mod tests {
             "pids.max=max",
         ];
         assert_eq!(written(CgroupVersion::V2, &Limits::default()), none);
-        let little = Limits {
+        let too_small = Limits {
             memory: Some(1),
             ..Limits::default()
         };
-        assert!(written(CgroupVersion::V1, &little)[0].contains("6 MiB"));
+        assert!(written(CgroupVersion::V1, &too_small)[0].contains("6 MiB"));
     }
 }

@@ -1,6 +1,5 @@
-//! Listing the containers of this daemon's tag.
-//!
-//! Called by the worker and the node; never shows what another data directory owns.
+//! Lists the containers that carry this daemon's tag. Containers of other data directories are never
+//! included.
 
 use std::fs;
 use std::path::PathBuf;
@@ -14,31 +13,34 @@ use crate::container::spec::ContainerSpec;
 use crate::container::status::{ContainerState, ContainerStatus};
 use crate::image::ImageConfig;
 
-use super::{Inner, Runtime, bundle, freezer, settle};
+use super::{Inner, Runtime, bundle, exit_monitor, freezer};
 
-/// The containers could not be listed.
+/// Error from listing containers.
 #[derive(Debug, thiserror::Error)]
 pub enum ListError {
     /// The run directory could not be read.
     #[error("reading {path}")]
     Read {
-        /// Which.
+        /// The directory.
         path: PathBuf,
-        /// Why.
+        /// The underlying error.
         #[source]
         source: std::io::Error,
     },
 }
 
 impl Runtime {
-    /// Every container of this tag, ended ones included until they are removed, by id; without those that are
-    /// somebody's own.
-    #[expect(clippy::unused_async, reason = "a runtime behind a socket would wait here")]
+    /// Returns all containers sorted by ID, including exited ones that have not been removed. Omits internal
+    /// containers.
+    #[expect(
+        clippy::unused_async,
+        reason = "async so that a remote runtime could offer the same API"
+    )]
     pub async fn list(&self) -> Result<Vec<ContainerStatus>, ListError> {
-        let mut ids = self.inner.known()?;
+        let mut ids = self.inner.container_ids()?;
         {
-            let own = self.inner.own();
-            ids.retain(|id| !own.contains(id));
+            let internal = self.inner.internal();
+            ids.retain(|id| !internal.contains(id));
         }
         ids.iter()
             .filter_map(|id| self.inner.status(id).transpose())
@@ -47,8 +49,8 @@ impl Runtime {
 }
 
 impl Inner {
-    /// The containers that have a run directory, by id.
-    pub(super) fn known(&self) -> Result<Vec<ContainerId>, ListError> {
+    /// Returns the sorted IDs of all containers that have a run directory.
+    pub(super) fn container_ids(&self) -> Result<Vec<ContainerId>, ListError> {
         let path = self.config.run_dir.join(CONTAINERS);
         let failed = |source| ListError::Read {
             path: path.clone(),
@@ -63,45 +65,47 @@ impl Inner {
         Ok(ids)
     }
 
-    /// `None` for one that is still being created, or gone meanwhile.
+    /// Returns a container's status, or `None` if it is still being created or has just been removed.
     fn status(&self, id: &ContainerId) -> Result<Option<ContainerStatus>, ListError> {
         let directory = self.run_dir(id);
         let failed = |source| ListError::Read {
             path: directory.path().to_owned(),
             source,
         };
-        let first = PidRecord::read(&directory.join(layout::INIT_PID))
+        let main_process = PidRecord::read(&directory.join(layout::INIT_PID))
             .map_err(|e| failed(std::io::Error::other(e)))?;
-        let exit = settle::read(&directory).map_err(failed)?;
-        let started_at = settle::started_at(&directory);
-        // A spec that cannot be read any more says nothing of its container.
+        let exit = exit_monitor::read(&directory).map_err(failed)?;
+        let started_at = exit_monitor::started_at(&directory);
+        // An unreadable spec must not hide the container.
         let spec = bundle::read_json::<ContainerSpec>(&directory.join(layout::SPEC)).ok();
-        let (state, pid) = match (exit, first) {
+        let (state, pid) = match (exit, main_process) {
             (Some(exit), _) => (ContainerState::Exited(exit), None),
-            (None, Some(first)) if started_at.is_some() => (ContainerState::Running, Some(first.pid)),
-            (None, Some(first)) => (ContainerState::Created, Some(first.pid)),
+            (None, Some(main_process)) if started_at.is_some() => {
+                (ContainerState::Running, Some(main_process.pid))
+            }
+            (None, Some(main_process)) => (ContainerState::Created, Some(main_process.pid)),
             (None, None) => return Ok(None),
         };
         Ok(Some(ContainerStatus {
             id: id.clone(),
-            stop_signal: stop_signal_of(spec.as_ref(), &directory),
+            stop_signal: resolve_stop_signal(spec.as_ref(), &directory),
             stop_grace: spec.as_ref().and_then(|spec| spec.stop_grace),
             labels: spec.map(|spec| spec.labels).unwrap_or_default(),
             state,
-            is_paused: pid.is_some() && freezer::is_frozen(&self.place(id)),
+            is_paused: pid.is_some() && freezer::is_frozen(&self.cgroup(id)),
             pid,
             started_at,
         }))
     }
 }
 
-/// What a container is to be stopped with; `None` where neither its spec nor its image say.
+/// Returns a container's stop signal, or `None` if neither its spec nor its image sets one.
 pub(super) fn stop_signal(directory: &RunDir) -> Option<Signal> {
     let spec = bundle::read_json::<ContainerSpec>(&directory.join(layout::SPEC)).ok();
-    stop_signal_of(spec.as_ref(), directory)
+    resolve_stop_signal(spec.as_ref(), directory)
 }
 
-fn stop_signal_of(spec: Option<&ContainerSpec>, directory: &RunDir) -> Option<Signal> {
+fn resolve_stop_signal(spec: Option<&ContainerSpec>, directory: &RunDir) -> Option<Signal> {
     spec.and_then(|spec| spec.stop_signal)
         .or_else(|| image_stop_signal(directory))
 }

@@ -1,5 +1,5 @@
-//! Reading containers' logs, which outlive their containers.
-//! Called by the worker. Knows when a followed log ends: with its container, or at the time that was asked for.
+//! The runtime's log operations. Logs outlive their containers.
+//! A followed log ends when its container exits or the requested `until` time is reached.
 
 use std::time::SystemTime;
 
@@ -11,7 +11,7 @@ use crate::logs::{LogError, LogQuery, LogRecord, Logs};
 use super::Runtime;
 
 impl Runtime {
-    /// Reads a log; with `follow` until the container has ended, or is gone.
+    /// Streams a log. With `follow`, continues until the container exits or is removed.
     pub async fn logs(
         &self,
         query: LogQuery,
@@ -21,20 +21,20 @@ impl Runtime {
         let until = query.filter.until;
         let ended = async move {
             tokio::select! {
-                // A container that nothing is known of writes nothing more either.
-                _however = runtime.wait(&id) => {}
-                () = reached(until) => {}
+                // An error also ends the stream: an unknown container writes nothing more.
+                _result = runtime.wait(&id) => {}
+                () = sleep_until(until) => {}
             }
         };
         self.stored_logs().read(query, Box::pin(ended)).await
     }
 
-    /// The containers whose logs are here, in no order; theirs too that are gone.
-    pub async fn logged(&self) -> std::io::Result<Vec<ContainerId>> {
+    /// Returns the containers that have a log, including removed ones, in arbitrary order.
+    pub async fn containers_with_logs(&self) -> std::io::Result<Vec<ContainerId>> {
         self.stored_logs().list().await
     }
 
-    /// Takes a log away. Nothing to take away is fine.
+    /// Deletes a container's log. Succeeds if there is none.
     pub async fn forget_logs(&self, id: &ContainerId) -> std::io::Result<()> {
         self.stored_logs().forget(id).await
     }
@@ -44,12 +44,12 @@ impl Runtime {
     }
 }
 
-/// Waits for a moment; forever without one.
-async fn reached(until: Option<SystemTime>) {
+/// Sleeps until `until`, or forever if it is `None`.
+async fn sleep_until(until: Option<SystemTime>) {
     match until {
         Some(until) => {
-            let left = until.duration_since(SystemTime::now()).unwrap_or_default();
-            tokio::time::sleep(left).await;
+            let remaining = until.duration_since(SystemTime::now()).unwrap_or_default();
+            tokio::time::sleep(remaining).await;
         }
         None => std::future::pending().await,
     }

@@ -1,6 +1,6 @@
-//! Where the network namespace of a container is, for whoever gives it links.
+//! Looks up a container's namespace files, mainly so that the caller can add network interfaces.
 //!
-//! Called between the creation of a container and its start, and by a daemon that finds containers running.
+//! Called between create and start, and by a restarted daemon that adopts running containers.
 
 use std::path::PathBuf;
 
@@ -11,38 +11,41 @@ use crate::container::id::ContainerId;
 
 use super::{Inner, Runtime};
 
-/// A container's network namespace could not be named.
+/// Error from looking up a container's namespace.
 #[derive(Debug, thiserror::Error)]
 pub enum NamespaceError {
-    /// There is no such container, or its creation has not come to its end.
+    /// The container does not exist or is not fully created.
     #[error("no container {0}")]
     NotFound(ContainerId),
-    /// It has ended, and its namespace with it.
+    /// The container has exited, so its namespace is gone.
     #[error("container {0} is not running")]
     NotRunning(ContainerId),
-    /// Its record could not be read.
-    #[error("reading the first process of container {id}")]
+    /// The PID record could not be read.
+    #[error("reading the PID record of container {id}")]
     Read {
-        /// The container.
+        /// The container ID.
         id: ContainerId,
-        /// Why.
+        /// The underlying error.
         #[source]
         source: shoal_run_dir::RecordError,
     },
 }
 
 impl Runtime {
-    /// The file of the container's network namespace: `/proc/PID/ns/net` of its first process, started or not. On
-    /// [`crate::Network::Host`] it is the host's. Valid while the container lives: open it, then believe it if this
-    /// still answers the same.
-    #[expect(clippy::unused_async, reason = "a runtime behind a socket would wait here")]
+    /// Returns `/proc/PID/ns/net` of the container's main process, whether or not it has started. With
+    /// [`crate::Network::Host`] this is the host's namespace. The path is only valid while the container
+    /// lives: open it, then call this again to check that the PID was not reused.
+    #[expect(
+        clippy::unused_async,
+        reason = "async so that a remote runtime could offer the same API"
+    )]
     pub async fn network_namespace(&self, id: &ContainerId) -> Result<PathBuf, NamespaceError> {
         self.inner.namespace(id, "net")
     }
 }
 
 impl Inner {
-    /// The file of one of the container's namespaces: `net`, `pid`, `ipc` or `mnt`.
+    /// Returns the path of one of the container's namespaces: `net`, `pid`, `ipc` or `mnt`.
     pub(super) fn namespace(&self, id: &ContainerId, kind: &str) -> Result<PathBuf, NamespaceError> {
         let directory = self.run_dir(id);
         let record =
@@ -50,10 +53,10 @@ impl Inner {
                 id: id.clone(),
                 source,
             })?;
-        let first = record.ok_or_else(|| NamespaceError::NotFound(id.clone()))?;
-        if directory.join(layout::EXIT).exists() || !first.is_current() {
+        let main_process = record.ok_or_else(|| NamespaceError::NotFound(id.clone()))?;
+        if directory.join(layout::EXIT).exists() || !main_process.is_current() {
             return Err(NamespaceError::NotRunning(id.clone()));
         }
-        Ok(PathBuf::from(format!("/proc/{}/ns/{kind}", first.pid)))
+        Ok(PathBuf::from(format!("/proc/{}/ns/{kind}", main_process.pid)))
     }
 }

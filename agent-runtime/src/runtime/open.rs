@@ -1,6 +1,6 @@
-//! Opening the runtime: probing the host, opening `shoal-spawn`, taking up what an earlier daemon left.
+//! Opens the runtime: probes the host, opens `shoal-spawn`, and adopts the containers of a previous daemon.
 //!
-//! Called once by the node; removes only what carries its own tag and belongs to no container.
+//! Cleanup only removes resources that carry this daemon's tag and belong to no container.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -19,38 +19,38 @@ use crate::seccomp::{KernelVersion, SeccompFilters};
 use crate::volumes::{VolumeError, Volumes};
 
 use super::config::RuntimeConfig;
-use super::create::chain;
+use super::create::error_chain;
 use super::facts::HostFacts;
 use super::sealed::SealedProgram;
 use super::{Inner, Runtime, cgroup, volumes};
 
-/// The runtime could not be opened.
+/// Error from opening the runtime.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
-    /// Not root.
-    #[error("containers need root: run the daemon as root (rootless operation is not built yet)")]
+    /// The daemon is not running as root.
+    #[error("containers need root: run the daemon as root (rootless operation is not supported yet)")]
     NotRoot,
     /// The tag would not be safe in a path.
     #[error("{tag:?} is not a tag: expected eight hexadecimal characters")]
     Tag {
-        /// What was given.
+        /// The invalid tag.
         tag: String,
     },
     /// A directory or file could not be used.
     #[error("using {path}")]
     Path {
-        /// Which.
+        /// The file or directory.
         path: PathBuf,
-        /// Why.
+        /// The underlying error.
         #[source]
         source: io::Error,
     },
     /// The host lacks something that containers need.
     #[error("{missing}: {advice}")]
     Host {
-        /// What is missing.
+        /// The missing feature.
         missing: String,
-        /// What to do.
+        /// How to fix it.
         advice: String,
     },
     /// The image store could not be opened.
@@ -62,7 +62,7 @@ pub enum OpenError {
 }
 
 impl Runtime {
-    /// Probes the host, opens `shoal-spawn`, and takes up the containers that an earlier daemon left.
+    /// Probes the host, opens `shoal-spawn`, and adopts the containers of a previous daemon.
     pub async fn open(mut config: RuntimeConfig) -> Result<Runtime, OpenError> {
         if !rustix::process::geteuid().is_root() {
             return Err(OpenError::NotRoot);
@@ -70,7 +70,7 @@ impl Runtime {
         if config.tag.len() != 8 || !config.tag.bytes().all(|b| b.is_ascii_hexdigit()) {
             return Err(OpenError::Tag { tag: config.tag });
         }
-        make_directories(&mut config)?;
+        create_dirs(&mut config)?;
         let facts = HostFacts::probe()?;
         let kernel = KernelFacts::probe(&facts.cgroups).map_err(|source| OpenError::Path {
             path: "/proc/self/status".into(),
@@ -109,25 +109,26 @@ impl Runtime {
         Ok(runtime)
     }
 
-    /// Watches over what lives, and sweeps what never came to be or has no run directory: of our tag only.
+    /// Monitors existing containers, and cleans up incomplete ones and leftovers without a run directory.
+    /// Only touches this daemon's tag.
     async fn adopt(&self) {
-        let known = self.inner.known().unwrap_or_default();
-        for id in &known {
+        let existing = self.inner.container_ids().unwrap_or_default();
+        for id in &existing {
             let directory = self.inner.run_dir(id);
             let complete = [layout::INIT_PID, layout::EXIT]
                 .iter()
                 .any(|name| directory.join(name).exists());
             if complete {
-                self.end_commit(id, &directory);
+                self.resume_after_commit(id, &directory);
                 let entry = self.inner.entry(id);
                 self.inner.monitor(&entry, id);
             } else {
-                self.sweep(id).await;
+                self.remove_leftovers(id).await;
             }
         }
-        let placed = cgroup::known(&self.inner.facts.cgroups, &self.inner.config.tag);
-        // A layer that is kept waits for its next container.
-        let kept = self.inner.snapshots.kept().await.unwrap_or_default();
+        let with_cgroup = cgroup::list_containers(&self.inner.facts.cgroups, &self.inner.config.tag);
+        // Persistent layers stay for their next container.
+        let persistent = self.inner.snapshots.persistent_ids().await.unwrap_or_default();
         let leased = self
             .inner
             .snapshots
@@ -136,30 +137,31 @@ impl Runtime {
             .unwrap_or_default()
             .into_iter()
             .map(|(id, _)| id)
-            .filter(|id| !kept.contains(id));
-        let remains: BTreeSet<String> = placed.into_iter().chain(leased).collect();
-        for id in remains
+            .filter(|id| !persistent.contains(id));
+        let leftovers: BTreeSet<String> = with_cgroup.into_iter().chain(leased).collect();
+        for id in leftovers
             .iter()
             .filter_map(|id| id.parse::<ContainerId>().ok())
-            .filter(|id| !known.contains(id))
+            .filter(|id| !existing.contains(id))
         {
-            self.sweep(&id).await;
+            self.remove_leftovers(&id).await;
         }
         volumes::release_unused(&self.inner).await;
     }
 
-    async fn sweep(&self, id: &ContainerId) {
-        match self.take_away(id).await {
-            Ok(()) => tracing::info!(container = %id, "removed what an unfinished step left of a container"),
+    async fn remove_leftovers(&self, id: &ContainerId) {
+        match self.tear_down(id).await {
+            Ok(()) => tracing::info!(container = %id, "removed leftovers of an incomplete container"),
             Err(error) => {
-                tracing::warn!(container = %id, error = %chain(&error), "remains of a container stay for now");
+                tracing::warn!(container = %id, error = %error_chain(&error), "failed to remove leftovers of a container");
             }
         }
     }
 }
 
-/// Makes what is missing, and every path absolute: the shim works in another directory than ours.
-fn make_directories(config: &mut RuntimeConfig) -> Result<(), OpenError> {
+/// Creates missing directories and canonicalizes all paths, because the shim has a different working
+/// directory.
+fn create_dirs(config: &mut RuntimeConfig) -> Result<(), OpenError> {
     let containers = config.run_dir.join(CONTAINERS);
     let failed = |path: &Path| {
         let path = path.to_owned();
@@ -171,8 +173,8 @@ fn make_directories(config: &mut RuntimeConfig) -> Result<(), OpenError> {
         &config.logs_dir,
         &config.volumes_dir,
     ] {
-        let made = fs::DirBuilder::new().recursive(true).mode(0o711).create(path);
-        made.map_err(failed(path))?;
+        let created = fs::DirBuilder::new().recursive(true).mode(0o711).create(path);
+        created.map_err(failed(path))?;
     }
     let paths = [
         &mut config.run_dir,
@@ -187,8 +189,8 @@ fn make_directories(config: &mut RuntimeConfig) -> Result<(), OpenError> {
     Ok(())
 }
 
-/// Makes moving into cgroups cheap on the whole machine (13 ms to 0.3 ms), at a cost for fork and exit that could not
-/// be measured. Older kernels (before 6.0) do not know it.
+/// Remounts cgroup2 with `favordynmods` (Linux 6.0 and later). This cuts the cost of a cgroup migration from
+/// 13 ms to 0.3 ms on the whole machine, with no measurable cost for fork and exit.
 fn favor_dynamic_modifications(facts: &HostFacts) {
     let mounts = fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
     let v2 = mounts
@@ -196,7 +198,9 @@ fn favor_dynamic_modifications(facts: &HostFacts) {
         .filter(|line| line.contains(" - cgroup2 "))
         .find_map(|line| line.split(' ').nth(4));
     let outcome = match v2 {
-        Some(place) => mount_remount(place, MountFlags::empty(), c"favordynmods").map_err(io::Error::from),
+        Some(mount_point) => {
+            mount_remount(mount_point, MountFlags::empty(), c"favordynmods").map_err(io::Error::from)
+        }
         None => Err(io::ErrorKind::NotFound.into()),
     };
     if let Err(error) = outcome {

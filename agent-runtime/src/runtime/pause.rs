@@ -1,6 +1,6 @@
-//! Pausing a container: its processes stop where they are, keep their memory, and go on later.
+//! Pauses and resumes containers with the cgroup freezer.
 //!
-//! Called by the worker. The kernel keeps the state, so a paused container is still paused after a restart of the daemon.
+//! The kernel holds the state, so a container stays paused across a daemon restart.
 
 use shoal_run_dir::layout;
 use shoal_run_dir::request::Cgroup;
@@ -9,65 +9,65 @@ use crate::container::id::ContainerId;
 
 use super::{Inner, Runtime, cgroup, freezer};
 
-/// A container could not be paused or resumed.
+/// Error from pausing or resuming a container.
 #[derive(Debug, thiserror::Error)]
 pub enum PauseError {
-    /// There is no such container.
+    /// The container does not exist.
     #[error("no container {0}")]
     NotFound(ContainerId),
-    /// It has not started, or has ended.
+    /// The container has not started or has exited.
     #[error("container {0} is not running")]
     NotRunning(ContainerId),
-    /// It is to be paused and is.
+    /// The container is already paused.
     #[error("container {0} is already paused")]
     AlreadyPaused(ContainerId),
-    /// It is to go on and does.
+    /// The container is not paused.
     #[error("container {0} is not paused")]
     NotPaused(ContainerId),
-    /// The kernel refused.
+    /// The cgroup freezer failed.
     #[error("freezing the processes of container {id}")]
     Freezer {
-        /// The container.
+        /// The container ID.
         id: ContainerId,
-        /// Why.
+        /// The underlying error.
         #[source]
         source: std::io::Error,
     },
 }
 
 impl Runtime {
-    /// Stops all processes of a running container where they are. No further process can be started in it meanwhile.
+    /// Freezes all processes of a running container. Execs are rejected while it is paused.
     pub async fn pause(&self, id: &ContainerId) -> Result<(), PauseError> {
         let entry = self.inner.entry(id);
-        let _turn = entry.turn().await;
+        let _guard = entry.lock().await;
         self.check_running(id)?;
         if self.is_paused(id) {
             return Err(PauseError::AlreadyPaused(id.clone()));
         }
-        let frozen = freezer::freeze(&self.place(id)).await;
+        let frozen = freezer::freeze(&self.cgroup(id)).await;
         frozen.map_err(|source| PauseError::Freezer {
             id: id.clone(),
             source,
         })
     }
 
-    /// Lets a paused container go on.
+    /// Resumes a paused container.
     pub async fn unpause(&self, id: &ContainerId) -> Result<(), PauseError> {
         let entry = self.inner.entry(id);
-        let _turn = entry.turn().await;
+        let _guard = entry.lock().await;
         self.check_running(id)?;
         if !self.is_paused(id) {
             return Err(PauseError::NotPaused(id.clone()));
         }
-        freezer::thaw(&self.place(id)).map_err(|source| PauseError::Freezer {
+        freezer::thaw(&self.cgroup(id)).map_err(|source| PauseError::Freezer {
             id: id.clone(),
             source,
         })
     }
 
-    /// Whether the container is paused. One that is not there is not.
+    /// Returns whether the container is paused. Returns `false` if it does not exist.
     pub fn is_paused(&self, id: &ContainerId) -> bool {
-        freezer::is_frozen(&self.place(id))
+        freezer::is_frozen(&self.cgroup(id))
     }
 
     fn check_running(&self, id: &ContainerId) -> Result<(), PauseError> {
@@ -81,14 +81,14 @@ impl Runtime {
         Ok(())
     }
 
-    /// The container's control groups.
-    pub(super) fn place(&self, id: &ContainerId) -> Cgroup {
-        self.inner.place(id)
+    /// Returns the container's cgroup.
+    pub(super) fn cgroup(&self, id: &ContainerId) -> Cgroup {
+        self.inner.cgroup(id)
     }
 }
 
 impl Inner {
-    pub(super) fn place(&self, id: &ContainerId) -> Cgroup {
-        cgroup::place(&self.facts.cgroups, &self.config.tag, id.as_str())
+    pub(super) fn cgroup(&self, id: &ContainerId) -> Cgroup {
+        cgroup::for_container(&self.facts.cgroups, &self.config.tag, id.as_str())
     }
 }

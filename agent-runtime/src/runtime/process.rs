@@ -1,6 +1,6 @@
-//! Processes that are not our children, by pidfd: never mistaken for another, and waited for without polling.
+//! Pidfd handles for processes that are not the daemon's children.
 //!
-//! Used by every operation that signals or waits; never by number alone.
+//! Unlike a bare PID, a pidfd never refers to another process and can be awaited without polling.
 
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
@@ -13,7 +13,7 @@ use tokio::io::unix::AsyncFd;
 
 use crate::sys;
 
-/// A living (or not yet reaped) process.
+/// A process that was alive or unreaped when it was opened.
 #[derive(Debug)]
 pub(super) struct Process {
     pub(super) pid: u32,
@@ -21,29 +21,29 @@ pub(super) struct Process {
 }
 
 impl Process {
-    /// The process of a record; `None` if it has gone.
-    pub(super) fn of_record(record: &PidRecord) -> io::Result<Option<Self>> {
-        let process = Self::of_pid(record.pid)?;
-        // Compared after the handle was taken: from here on the pid cannot become another's.
+    /// Opens the process of a PID record. Returns `None` if it no longer exists.
+    pub(super) fn from_record(record: &PidRecord) -> io::Result<Option<Self>> {
+        let process = Self::from_pid(record.pid)?;
+        // Check after opening: from then on the pidfd refers to the same process, even if the PID is reused.
         Ok(process.filter(|_held| record.is_current()))
     }
 
-    /// The process that has this pid now.
-    pub(super) fn of_pid(pid: u32) -> io::Result<Option<Self>> {
+    /// Opens the process that currently has `pid`.
+    pub(super) fn from_pid(pid: u32) -> io::Result<Option<Self>> {
         let Some(number) = i32::try_from(pid).ok().and_then(Pid::from_raw) else {
             return Ok(None);
         };
         match pidfd_open(number, PidfdFlags::NONBLOCK) {
             Ok(handle) => Ok(Some(Self {
                 pid,
-                handle: sys::watched(handle, Interest::READABLE)?,
+                handle: sys::register_fd(handle, Interest::READABLE)?,
             })),
             Err(rustix::io::Errno::SRCH | rustix::io::Errno::INVAL) => Ok(None),
             Err(errno) => Err(errno.into()),
         }
     }
 
-    /// Sends a signal; a process that has ended is no error.
+    /// Sends a signal. Succeeds if the process has already exited.
     pub(super) fn signal(&self, signal: i32) -> io::Result<()> {
         match sys::signal_process(self.handle.get_ref().as_fd(), signal) {
             Err(error) if error.raw_os_error() == Some(libc::ESRCH) => Ok(()),
@@ -51,18 +51,18 @@ impl Process {
         }
     }
 
-    /// Until it has ended.
-    pub(super) async fn ended(&self) -> io::Result<()> {
+    /// Waits for the process to exit.
+    pub(super) async fn wait(&self) -> io::Result<()> {
         self.handle.readable().await.map(|_ready| ())
     }
 
-    /// How it ended, as wait(2) says it: known for a while after it was reaped, where the kernel keeps it.
+    /// Returns the wait(2) status of the reaped process, if the kernel provides it.
     pub(super) fn exit_status(&self) -> Option<i32> {
         sys::exit_status(self.handle.get_ref().as_fd())
     }
 
-    /// Whether it ended in time.
-    pub(super) async fn ended_within(&self, limit: Duration) -> bool {
-        matches!(tokio::time::timeout(limit, self.ended()).await, Ok(Ok(())))
+    /// Waits up to `timeout` and returns whether the process exited.
+    pub(super) async fn exits_within(&self, timeout: Duration) -> bool {
+        matches!(tokio::time::timeout(timeout, self.wait()).await, Ok(Ok(())))
     }
 }

@@ -1,6 +1,7 @@
-//! Removing a container: its processes, cgroup, snapshot and run directory. Its log files stay.
+//! Removes a container's processes, cgroup, snapshot and run directory. Its log is kept.
 //!
-//! Each step may be repeated; the run directory goes last, so that what is left can be found.
+//! Every step is idempotent. The run directory is removed last, so that an interrupted removal can be found
+//! and resumed.
 
 use std::fs;
 use std::io;
@@ -12,82 +13,84 @@ use shoal_run_dir::pid::PidRecord;
 
 use crate::container::id::ContainerId;
 
-use super::create::chain;
+use super::create::error_chain;
 use super::process::Process;
 use super::{Runtime, cgroup, freezer, volumes};
 
-/// A shim whose container has ended writes the rest of the log, and is gone; longer only if its disk hangs.
-const SHIM_LIMIT: Duration = Duration::from_secs(5);
+/// After its container exits, a shim only has to flush the log. This takes long only if the disk hangs.
+const SHIM_EXIT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A container could not be removed; calling again takes up where it stopped.
+/// Error from removing a container. Calling `remove` again resumes the removal.
 #[derive(Debug, thiserror::Error)]
 pub enum RemoveError {
-    /// Its processes did not end although killed.
+    /// A process survived SIGKILL.
     #[error(
-        "a process of container {id} does not end although killed (pid {pid}): it may hang in the kernel"
+        "a process of container {id} (pid {pid}) did not exit after SIGKILL: it may be stuck in the \
+         kernel"
     )]
     Stuck {
-        /// The container.
+        /// The container ID.
         id: ContainerId,
-        /// The process.
+        /// The process's PID.
         pid: u32,
     },
-    /// A part of it could not be taken away.
-    #[error("removing {what} of container {id}")]
+    /// A removal step failed.
+    #[error("removing {resource} of container {id}")]
     Io {
-        /// The container.
+        /// The container ID.
         id: ContainerId,
-        /// Which part.
-        what: String,
-        /// Why.
+        /// The resource that could not be removed.
+        resource: String,
+        /// The underlying error.
         #[source]
         source: io::Error,
     },
 }
 
 impl Runtime {
-    /// Kills the container if it runs and takes away everything but its log. Idempotent; an unknown id is fine.
+    /// Kills the container if it is running and removes everything but its log. Idempotent, and succeeds for
+    /// an unknown ID.
     pub async fn remove(&self, id: &ContainerId) -> Result<(), RemoveError> {
         let entry = self.inner.entry(id);
-        let turn = entry.turn().await;
+        let guard = entry.lock().await;
         self.inner.crash_point("shoald.remove.1-asked");
-        self.take_away(id).await?;
-        entry.removed();
-        drop(turn);
+        self.tear_down(id).await?;
+        entry.mark_removed();
+        drop(guard);
         self.inner.forget(id);
         Ok(())
     }
 
-    /// The steps, for a container in any state.
-    pub(super) async fn take_away(&self, id: &ContainerId) -> Result<(), RemoveError> {
+    /// Runs the removal steps for a container in any state.
+    pub(super) async fn tear_down(&self, id: &ContainerId) -> Result<(), RemoveError> {
         let directory = self.inner.run_dir(id);
-        let place = cgroup::place(&self.inner.facts.cgroups, &self.inner.config.tag, id.as_str());
-        let failed = |what: &str| {
-            let what = what.to_owned();
+        let group = cgroup::for_container(&self.inner.facts.cgroups, &self.inner.config.tag, id.as_str());
+        let failed = |resource: &str| {
+            let resource = resource.to_owned();
             move |source| RemoveError::Io {
                 id: id.clone(),
-                what,
+                resource,
                 source,
             }
         };
-        kill_first(&directory).map_err(failed("the first process"))?;
-        freezer::thaw(&place).map_err(failed("the pause"))?;
-        self.end_shim(id, &directory).await.map_err(failed("the shim"))?;
-        cgroup::kill_all(&place)
+        kill_main_process(&directory).map_err(failed("the main process"))?;
+        freezer::thaw(&group).map_err(failed("the cgroup freeze"))?;
+        self.stop_shim(id, &directory).await.map_err(failed("the shim"))?;
+        cgroup::kill_all(&group)
             .await
             .map_err(|stuck| RemoveError::Stuck {
                 id: id.clone(),
                 pid: stuck.0,
             })?;
         self.inner.crash_point("shoald.remove.2-killed");
-        cgroup::remove(&place).await.map_err(failed("the cgroup"))?;
+        cgroup::remove(&group).await.map_err(failed("the cgroup"))?;
         self.inner.crash_point("shoald.remove.3-cgroup-gone");
         let released = self.inner.snapshots.release(id.as_str()).await;
         released
-            .map_err(|error| io::Error::other(chain(&error)))
+            .map_err(|error| io::Error::other(error_chain(&error)))
             .map_err(failed("the snapshot"))?;
         self.inner.crash_point("shoald.remove.4-snapshot-released");
-        let volumes = volumes::named_in(&directory);
+        let volumes = volumes::volume_names(&directory);
         match fs::remove_dir_all(directory.path()) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             other => other.map_err(failed("the run directory"))?,
@@ -97,22 +100,22 @@ impl Runtime {
         Ok(())
     }
 
-    /// The shim ends with its container, or when nobody asks it for one; it is killed if it does not.
-    async fn end_shim(&self, id: &ContainerId, directory: &RunDir) -> io::Result<()> {
+    /// Waits for the shim to exit with its container, and kills it on timeout or if no container was created.
+    async fn stop_shim(&self, id: &ContainerId, directory: &RunDir) -> io::Result<()> {
         let recorded = PidRecord::read(&directory.join(layout::SHIM_PID)).map_err(io::Error::other)?;
         let created = directory.join(layout::INIT_PID).exists();
         let shim = match recorded {
-            Some(record) => Process::of_record(&record)?,
+            Some(record) => Process::from_record(&record)?,
             None if directory.path().exists() => find_shim(&self.inner.config.tag, id)?,
             None => None,
         };
         let Some(shim) = shim else { return Ok(()) };
-        let ended = created && shim.ended_within(SHIM_LIMIT).await;
-        if !ended {
+        let exited = created && shim.exits_within(SHIM_EXIT_TIMEOUT).await;
+        if !exited {
             shim.signal(libc::SIGKILL)?;
-            if !shim.ended_within(SHIM_LIMIT).await {
+            if !shim.exits_within(SHIM_EXIT_TIMEOUT).await {
                 return Err(io::Error::other(format!(
-                    "the shim (pid {}) does not end although killed",
+                    "the shim (pid {}) did not exit after SIGKILL",
                     shim.pid
                 )));
             }
@@ -121,17 +124,17 @@ impl Runtime {
     }
 }
 
-fn kill_first(directory: &RunDir) -> io::Result<()> {
+fn kill_main_process(directory: &RunDir) -> io::Result<()> {
     let record = PidRecord::read(&directory.join(layout::INIT_PID)).map_err(io::Error::other)?;
-    match record.as_ref().map(Process::of_record).transpose()?.flatten() {
-        Some(first) => first.signal(libc::SIGKILL),
+    match record.as_ref().map(Process::from_record).transpose()?.flatten() {
+        Some(process) => process.signal(libc::SIGKILL),
         None => Ok(()),
     }
 }
 
-/// A shim that has not written down its pid yet: by its command line, which carries our tag.
+/// Finds a shim that has not yet recorded its PID, by the tag and ID on its command line.
 fn find_shim(tag: &str, id: &ContainerId) -> io::Result<Option<Process>> {
-    let wanted = format!("\0{tag}\0{id}\0");
+    let suffix = format!("\0{tag}\0{id}\0");
     for entry in fs::read_dir("/proc")? {
         let Some(pid) = entry?
             .file_name()
@@ -145,8 +148,8 @@ fn find_shim(tag: &str, id: &ContainerId) -> io::Result<Option<Process>> {
         }
         let line = Path::new("/proc").join(pid.to_string()).join("cmdline");
         let line = fs::read(line).unwrap_or_default();
-        if String::from_utf8_lossy(&line).ends_with(&wanted) {
-            return Process::of_pid(pid);
+        if String::from_utf8_lossy(&line).ends_with(&suffix) {
+            return Process::from_pid(pid);
         }
     }
     Ok(None)

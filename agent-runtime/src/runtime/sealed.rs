@@ -1,7 +1,8 @@
-//! `shoal-spawn` as a copy in memory that nobody can change.
+//! An immutable in-memory copy of `shoal-spawn`, in a sealed memfd.
 //!
-//! What enters a container must not be a file of the host that the container could write to (CVE-2019-5736). The copy is made
-//! for the first container: a manager that runs none, and `shoald down`, need neither its time nor its memory.
+//! A program that enters a container must not be a host file that the container could overwrite
+//! (CVE-2019-5736). The copy is made lazily, so that a manager without containers and `shoald down` do not
+//! pay for it.
 
 use std::fs::File;
 use std::io::{self, Seek as _};
@@ -13,7 +14,7 @@ use rustix::fs::{MemfdFlags, SealFlags, fcntl_add_seals, memfd_create};
 
 #[derive(Debug)]
 pub(super) struct SealedProgram {
-    /// Held open, so that it is the daemon's own version that is copied, also after an upgrade has replaced the file.
+    /// Opened at startup, so that the copy matches the running daemon even if an upgrade replaces the file.
     file: Mutex<File>,
     copy: OnceLock<File>,
 }
@@ -26,7 +27,7 @@ impl SealedProgram {
         })
     }
 
-    /// The copy. If it cannot be made, the next call tries again.
+    /// Returns the sealed copy, creating it on first use. After a failure, the next call tries again.
     pub(super) fn descriptor(&self) -> io::Result<BorrowedFd<'_>> {
         let mut file = self.file.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(copy) = self.copy.get() {
@@ -44,13 +45,13 @@ fn seal(program: &mut File) -> io::Result<File> {
     )?);
     program.rewind()?;
     io::copy(program, &mut copy)?;
-    // FUTURE_WRITE rather than WRITE, which fails while any page is still on its way through the kernel's lists: with
-    // nobody holding a writable mapping they say the same.
+    // Use `FUTURE_WRITE` because `WRITE` fails while the kernel still holds transient page references.
+    // Without writable mappings the two are equivalent.
     fcntl_add_seals(
         &copy,
         SealFlags::SEAL | SealFlags::SHRINK | SealFlags::GROW | SealFlags::FUTURE_WRITE,
     )?;
-    // Executed through a read-only descriptor: a writable one would make the kernel say "text file busy".
+    // Reopen read-only: executing a file that is open for writing fails with `ETXTBSY`.
     File::open(format!("/proc/self/fd/{}", copy.as_raw_fd()))
 }
 
@@ -60,9 +61,9 @@ mod tests {
     use std::fs;
 
     #[test]
-    fn the_copy_is_of_the_file_that_was_opened_and_cannot_be_written_to() {
-        let folder = tempfile::tempdir().unwrap();
-        let (path, upgrade) = (folder.path().join("spawn"), folder.path().join("upgrade"));
+    fn copy_is_of_opened_file_and_immutable() {
+        let dir = tempfile::tempdir().unwrap();
+        let (path, upgrade) = (dir.path().join("spawn"), dir.path().join("upgrade"));
         fs::write(&path, "old").unwrap();
         let program = SealedProgram::open(&path).unwrap();
         fs::write(&upgrade, "new").unwrap();

@@ -1,7 +1,7 @@
-//! Containers that have the network, the processes or the IPC of another one, and what else they take from it.
+//! Joins another container's network, PID or IPC namespace at creation.
 //!
-//! Called while such a container is created. The other one must run at that time; who shares the network of one that has
-//! ended keeps a namespace without links, and it is for the caller to end it.
+//! The other container must be running. If it exits later, its network namespace remains without interfaces,
+//! and the caller must stop the containers that share it.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
@@ -15,30 +15,30 @@ use crate::container::spec::{ContainerSpec, Network};
 use super::create::CreateError;
 use super::{Inner, bundle};
 
-/// The network of another container.
+/// Another container's network.
 #[derive(Debug)]
 pub(super) struct SharedNetwork {
     pub(super) namespace: PathBuf,
-    /// What the other container was made from.
+    /// The spec of the container that owns the network.
     owner: ContainerSpec,
 }
 
 impl SharedNetwork {
-    /// The network that the spec asks to share, if it does.
-    pub(super) fn of(inner: &Inner, spec: &ContainerSpec) -> Result<Option<Self>, CreateError> {
+    /// Resolves `spec.network_of`, if it is set.
+    pub(super) fn resolve(inner: &Inner, spec: &ContainerSpec) -> Result<Option<Self>, CreateError> {
         let Some(other) = &spec.network_of else {
             return Ok(None);
         };
-        let refused = |error: &dyn std::error::Error| refused("network_of", &error.to_string());
-        let namespace = inner.namespace(other, "net").map_err(|error| refused(&error))?;
+        let invalid = |error: &dyn std::error::Error| spec_error("network_of", &error.to_string());
+        let namespace = inner.namespace(other, "net").map_err(|error| invalid(&error))?;
         let owner =
-            bundle::read_json(&inner.run_dir(other).join(layout::SPEC)).map_err(|error| refused(&error))?;
+            bundle::read_json(&inner.run_dir(other).join(layout::SPEC)).map_err(|error| invalid(&error))?;
         Ok(Some(Self { namespace, owner }))
     }
 
-    /// The spec with the names and addresses of the container whose network it is. As with Docker it has that one's host
-    /// name too, unless it has its own.
-    pub(super) fn seen_by(&self, spec: &ContainerSpec) -> ContainerSpec {
+    /// Returns `spec` with the owner's network mode, addresses and DNS settings. As in Docker, it also
+    /// inherits the hostname unless it sets one.
+    pub(super) fn apply_to(&self, spec: &ContainerSpec) -> ContainerSpec {
         let owner = &self.owner;
         let own_name = spec.hostname.clone().filter(|name| !name.is_empty());
         let short = || (owner.network != Network::Host).then(|| owner.id.short().to_owned());
@@ -58,20 +58,20 @@ impl SharedNetwork {
     }
 }
 
-/// One kind of namespace that the spec asks to share, if it does.
+/// Returns the path of `other`'s namespace of the given kind, if `other` is set.
 pub(super) fn namespace(
     inner: &Inner,
     (field, other): (&str, Option<&ContainerId>),
     kind: &str,
 ) -> Result<Option<PathBuf>, CreateError> {
-    let found = other.map(|other| inner.namespace(other, kind)).transpose();
-    found.map_err(|error| refused(field, &error.to_string()))
+    let path = other.map(|other| inner.namespace(other, kind)).transpose();
+    path.map_err(|error| spec_error(field, &error.to_string()))
 }
 
-/// Is the container in the namespaces that it was to share? Their owner may have ended while this one was created, and
-/// another process may have got its id.
+/// Checks that the container joined the intended namespaces. Their owner may have exited during creation, and
+/// its PID may have been reused.
 pub(super) fn check_joined(inner: &Inner, spec: &ContainerSpec) -> Result<(), CreateError> {
-    let number = |id: &ContainerId, kind: &str| {
+    let inode = |id: &ContainerId, kind: &str| {
         let path = inner.namespace(id, kind).ok()?;
         Some(fs::metadata(path).ok()?.ino())
     };
@@ -81,15 +81,15 @@ pub(super) fn check_joined(inner: &Inner, spec: &ContainerSpec) -> Result<(), Cr
         ("ipc_of", "ipc", &spec.ipc_of),
     ] {
         let Some(other) = other else { continue };
-        match (number(&spec.id, kind), number(other, kind)) {
+        match (inode(&spec.id, kind), inode(other, kind)) {
             (Some(own), Some(shared)) if own == shared => {}
-            _ => return Err(refused(field, &format!("container {other} has ended"))),
+            _ => return Err(spec_error(field, &format!("container {other} has ended"))),
         }
     }
     Ok(())
 }
 
-fn refused(field: &str, message: &str) -> CreateError {
+fn spec_error(field: &str, message: &str) -> CreateError {
     CreateError::Spec {
         field: field.to_owned(),
         message: message.to_owned(),

@@ -1,6 +1,4 @@
-//! Starting the program of a created container.
-//!
-//! Called by the worker; may be repeated, and never starts a program twice.
+//! Starts the program of a created container. Idempotent: the program never starts twice.
 
 use std::time::SystemTime;
 
@@ -11,58 +9,58 @@ use shoal_run_dir::pid::PidRecord;
 use crate::container::id::ContainerId;
 
 use super::client::{ShimClient, unexpected};
-use super::{Runtime, settle};
+use super::{Runtime, exit_monitor};
 
-/// A container's program runs.
+/// The result of starting a container.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Started {
-    /// Its pid in the host's namespace.
+pub struct StartInfo {
+    /// Host PID of the main process.
     pub pid: u32,
-    /// When it was started.
+    /// The start time.
     pub at: SystemTime,
 }
 
-/// A container's program could not be started.
+/// Error from starting a container.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    /// There is no such container.
+    /// The container does not exist.
     #[error("no container {0}")]
     NotFound(ContainerId),
-    /// It has already ended.
+    /// The container has already exited.
     #[error("container {0} has already ended")]
     Ended(ContainerId),
     /// The program cannot be run: not found (127) or not executable (126), as Docker reports them.
     #[error("{message}")]
     Command {
-        /// What is wrong with it.
+        /// The error message.
         message: String,
         /// 126 or 127.
         exit_code: i32,
     },
-    /// The runtime could not start it.
+    /// The runtime failed to start the program.
     #[error("starting container {id}: {message}")]
     Spawn {
-        /// The container.
+        /// The container ID.
         id: ContainerId,
-        /// What went wrong.
+        /// The error message.
         message: String,
     },
-    /// The container's shim could not be reached or broke off.
+    /// The shim was unreachable or closed the connection.
     #[error("talking to the shim of container {id}")]
     Shim {
-        /// The container.
+        /// The container ID.
         id: ContainerId,
-        /// Why.
+        /// The underlying error.
         #[source]
         source: std::io::Error,
     },
 }
 
 impl Runtime {
-    /// Starts the program. Idempotent: started already, it says when.
-    pub async fn start(&self, id: &ContainerId) -> Result<Started, StartError> {
+    /// Starts the program. If it is already running, returns the original PID and start time.
+    pub async fn start(&self, id: &ContainerId) -> Result<StartInfo, StartError> {
         let entry = self.inner.entry(id);
-        let _turn = entry.turn().await;
+        let _guard = entry.lock().await;
         let directory = self.inner.run_dir(id);
         if !directory.join(layout::INIT_PID).exists() {
             return Err(StartError::NotFound(id.clone()));
@@ -70,7 +68,7 @@ impl Runtime {
         if directory.join(layout::EXIT).exists() {
             return Err(StartError::Ended(id.clone()));
         }
-        if let Some(started) = already(&directory) {
+        if let Some(started) = read_start_info(&directory) {
             return Ok(started);
         }
         self.inner.crash_point("shoald.start.1-asked");
@@ -79,12 +77,12 @@ impl Runtime {
             source,
         };
         let shim = ShimClient::connect(directory.path()).await.map_err(shim_error)?;
-        let answer = shim.call(&Request::Start, &[]).await.map_err(shim_error)?;
+        let reply = shim.call(&Request::Start, &[]).await.map_err(shim_error)?;
         self.inner.crash_point("shoald.start.2-started");
-        match answer {
-            Reply::Started { pid, at_ns } => Ok(Started {
+        match reply {
+            Reply::Started { pid, at_ns } => Ok(StartInfo {
                 pid,
-                at: settle::time_of(at_ns),
+                at: exit_monitor::time_from_ns(at_ns),
             }),
             Reply::Failed {
                 kind: FailureKind::Command,
@@ -103,10 +101,13 @@ impl Runtime {
     }
 }
 
-fn already(directory: &RunDir) -> Option<Started> {
-    let at = settle::started_at(directory)?;
-    let first = PidRecord::read(&directory.join(layout::INIT_PID))
+fn read_start_info(directory: &RunDir) -> Option<StartInfo> {
+    let at = exit_monitor::started_at(directory)?;
+    let main_process = PidRecord::read(&directory.join(layout::INIT_PID))
         .ok()
         .flatten()?;
-    Some(Started { pid: first.pid, at })
+    Some(StartInfo {
+        pid: main_process.pid,
+        at,
+    })
 }

@@ -1,5 +1,4 @@
-//! What a container uses right now.
-//! Called by the worker. Nothing is kept between two readings.
+//! The runtime's resource usage operations. Each call reads the cgroup afresh.
 
 use std::path::Path;
 
@@ -14,7 +13,7 @@ use crate::stats::{Stats, StatsError};
 use super::{Runtime, bundle};
 
 impl Runtime {
-    /// Reads the container's control groups. A controller that this host lacks leaves its numbers out.
+    /// Reads the container's resource usage. Values from unavailable controllers are omitted.
     pub async fn stats(&self, id: &ContainerId) -> Result<Stats, StatsError> {
         let layout = self.facts().cgroups.clone();
         let group = format!("/shoal-{}/{id}", self.config().tag);
@@ -27,7 +26,7 @@ impl Runtime {
         })
     }
 
-    /// The same and everything else that is counted. Of a container on the host's network, nothing is said of that.
+    /// Reads all of the container's counters. Network counters are omitted on the host network.
     pub async fn detailed_stats(&self, id: &ContainerId) -> Result<DetailedStats, StatsError> {
         let layout = self.facts().cgroups.clone();
         let group = format!("/shoal-{}/{id}", self.config().tag);
@@ -35,9 +34,13 @@ impl Runtime {
         let read = move || {
             let spec = bundle::read_json::<ContainerSpec>(&directory.join(layout::SPEC)).ok();
             let has_network = spec.is_some_and(|spec| spec.network != Network::Host);
-            let first = PidRecord::read(&directory.join(layout::INIT_PID)).ok().flatten();
-            let first = first.filter(|first| has_network && first.is_current());
-            read_detailed(&layout, Path::new(&group), first.map(|first| first.pid))
+            let main_process = PidRecord::read(&directory.join(layout::INIT_PID)).ok().flatten();
+            let main_process = main_process.filter(|main_process| has_network && main_process.is_current());
+            read_detailed(
+                &layout,
+                Path::new(&group),
+                main_process.map(|main_process| main_process.pid),
+            )
         };
         tokio::task::spawn_blocking(read).await.unwrap_or_else(|error| {
             Err(StatsError::Read {

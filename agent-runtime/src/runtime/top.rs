@@ -1,6 +1,6 @@
-//! The processes of a container, as the host's `ps` shows them.
+//! Lists a container's processes, like `docker top`.
 //!
-//! Called for users. The columns are those that they ask `ps` for, so it is run and its lines are filtered.
+//! Users choose the columns with `ps` options, so this runs the host's `ps` and filters its output by PID.
 
 use std::io;
 use std::process::{Output, Stdio};
@@ -13,43 +13,43 @@ use crate::container::id::ContainerId;
 
 use super::{Runtime, cgroup};
 
-/// It reads some files of each process of the host; one that takes longer hangs.
-const LIMIT: Duration = Duration::from_secs(20);
+/// `ps` reads only a few files per process. If it takes longer, it is hung.
+const PS_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// The column by which lines are known.
+/// Title of the column used to filter rows.
 const PID: &str = "PID";
 
-/// What `ps` says of a container's processes.
+/// The output of `ps` for a container's processes.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ProcessTable {
-    /// The names of the columns.
+    /// The column titles.
     pub titles: Vec<String>,
-    /// A row per process (or thread, where `ps` was asked for those), as long as the titles.
+    /// One row per process, or per thread if requested, with one cell per title.
     pub processes: Vec<Vec<String>>,
 }
 
-/// The processes could not be listed.
+/// Error from listing a container's processes.
 #[derive(Debug, thiserror::Error)]
 pub enum TopError {
-    /// There is no such container.
+    /// The container does not exist.
     #[error("no container {0}")]
     NotFound(ContainerId),
-    /// It has not started, or has ended.
+    /// The container has not started or has exited.
     #[error("container {0} is not running")]
     NotRunning(ContainerId),
-    /// What `ps` was asked for does not show which process is which.
+    /// The options do not produce an unambiguous PID column.
     #[error("{0}")]
     Options(String),
-    /// `ps` does not take the options.
+    /// `ps` rejected the options.
     #[error("ps: {0}")]
-    Refused(String),
-    /// It could not be run.
-    #[error("running ps, the program of the package procps")]
+    PsFailed(String),
+    /// `ps` could not be run.
+    #[error("running ps (from the package procps)")]
     Run(#[source] io::Error),
 }
 
 impl Runtime {
-    /// The processes of a running container, by `ps` with these options (`-ef` if there are none).
+    /// Lists a running container's processes by running `ps` with `options`, which default to `-ef`.
     pub async fn top(&self, id: &ContainerId, options: &[String]) -> Result<ProcessTable, TopError> {
         let directory = self.inner.run_dir(id);
         if !directory.path().exists() {
@@ -57,29 +57,31 @@ impl Runtime {
         }
         let default = ["-ef".to_owned()];
         let options = if options.is_empty() { &default } else { options };
-        check(options)?;
-        let members = cgroup::members(&self.place(id));
+        check_options(options)?;
+        let members = cgroup::members(&self.cgroup(id));
         if members.is_empty() || directory.join(layout::EXIT).exists() {
             return Err(TopError::NotRunning(id.clone()));
         }
         let pids: Vec<String> = members.iter().map(u32::to_string).collect();
-        // Some options exclude a choice of processes: then all are listed.
-        let chosen = ps(["-q".to_owned(), pids.join(",")].iter().chain(options)).await?;
-        let output = match chosen.status.success() {
-            true => chosen,
+        // Some options conflict with `-q`. In that case, list all processes.
+        let filtered = ps(["-q".to_owned(), pids.join(",")].iter().chain(options)).await?;
+        let output = match filtered.status.success() {
+            true => filtered,
             false => ps(options.iter()).await?,
         };
         if !output.status.success() {
-            let said = String::from_utf8_lossy(&output.stderr);
-            let first = said.lines().find(|line| !line.trim().is_empty());
-            return Err(TopError::Refused(first.unwrap_or("it failed").trim().to_owned()));
+            let stderr = String::from_utf8_lossy(&output.stderr);
+            let first = stderr.lines().find(|line| !line.trim().is_empty());
+            return Err(TopError::PsFailed(
+                first.unwrap_or("unknown error").trim().to_owned(),
+            ));
         }
-        table(&String::from_utf8_lossy(&output.stdout), &members)
+        parse_table(&String::from_utf8_lossy(&output.stdout), &members)
     }
 }
 
-/// Another column may not pass for the one of the ids.
-fn check(options: &[String]) -> Result<(), TopError> {
+/// Rejects options that title another column `PID`.
+fn check_options(options: &[String]) -> Result<(), TopError> {
     let words = options
         .iter()
         .flat_map(|word| word.split([',', ' ']))
@@ -98,19 +100,20 @@ async fn ps(arguments: impl Iterator<Item = &String>) -> Result<Output, TopError
     let mut command = Command::new("ps");
     command
         .args(arguments)
-        // Titles and times are to be the same on every host.
+        // Use the same titles and time formats on every host.
         .env("LC_ALL", "C")
         .env_remove("COLUMNS")
         .env_remove("PS_FORMAT")
         .stdin(Stdio::null())
         .kill_on_drop(true);
-    let output = tokio::time::timeout(LIMIT, command.output()).await;
-    let slow = |_elapsed| Err(io::Error::new(io::ErrorKind::TimedOut, "it did not end in time"));
-    output.unwrap_or_else(slow).map_err(TopError::Run)
+    let output = tokio::time::timeout(PS_TIMEOUT, command.output()).await;
+    let timed_out = |_elapsed| Err(io::Error::new(io::ErrorKind::TimedOut, "timed out"));
+    output.unwrap_or_else(timed_out).map_err(TopError::Run)
 }
 
-/// The lines of these processes. What follows the last column's beginning is all its own: a command has blanks in it.
-fn table(text: &str, members: &[u32]) -> Result<ProcessTable, TopError> {
+/// Parses `ps` output and keeps the rows of `members`. The last column takes the rest of the line, since
+/// commands contain spaces.
+fn parse_table(text: &str, members: &[u32]) -> Result<ProcessTable, TopError> {
     let mut lines = text.lines();
     let titles: Vec<String> = lines
         .next()
@@ -119,15 +122,15 @@ fn table(text: &str, members: &[u32]) -> Result<ProcessTable, TopError> {
         .map(str::to_owned)
         .collect();
     let Some(column) = titles.iter().position(|title| title == PID) else {
-        let message = format!("what ps shows has no column {PID}: add `pid` to its options");
+        let message = format!("the output of ps has no column {PID}: add `pid` to its options");
         return Err(TopError::Options(message));
     };
     let mut processes = Vec::new();
     let mut is_member = false;
     for line in lines {
-        let cells = cells(line, titles.len());
+        let cells = split_cells(line, titles.len());
         match cells.get(column).map(String::as_str) {
-            // A thread of the process above it.
+            // A thread of the preceding process.
             Some("-") => {}
             Some(pid) => is_member = pid.parse().is_ok_and(|pid| members.contains(&pid)),
             None => continue,
@@ -139,7 +142,7 @@ fn table(text: &str, members: &[u32]) -> Result<ProcessTable, TopError> {
     Ok(ProcessTable { titles, processes })
 }
 
-fn cells(line: &str, count: usize) -> Vec<String> {
+fn split_cells(line: &str, count: usize) -> Vec<String> {
     let mut rest = line.trim();
     let mut cells = Vec::with_capacity(count);
     while cells.len() + 1 < count && !rest.is_empty() {
@@ -159,12 +162,12 @@ mod tests {
     use super::*;
 
     fn rows(text: &str, members: &[u32]) -> Vec<String> {
-        let table = table(text, members).unwrap();
+        let table = parse_table(text, members).unwrap();
         table.processes.iter().map(|row| row.join("|")).collect()
     }
 
     #[test]
-    fn the_lines_of_the_container_are_kept_and_a_command_is_one_column() {
+    fn keeps_container_rows_and_command_as_one_cell() {
         let text = "UID          PID    PPID  C STIME TTY          TIME CMD\n\
                     root          17       1  0 10:00 ?        00:00:00 sh -c  sleep 9; true\n\
                     root          18      17  0 10:00 ?        00:00:00 sleep 9\n\
@@ -181,11 +184,14 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_say_which_process_is_which_is_refused() {
+    fn rejects_missing_or_ambiguous_pid_column() {
         for text in ["", "CMD\nsleep 9\n", "PIDS CMD\n5 x\n"] {
-            assert!(matches!(table(text, &[5]), Err(TopError::Options(_))), "{text:?}");
+            assert!(
+                matches!(parse_table(text, &[5]), Err(TopError::Options(_))),
+                "{text:?}"
+            );
         }
-        for (words, is_fine) in [
+        for (words, is_valid) in [
             ("-ef", true),
             ("-o pid=PID,comm", true),
             ("-o pid,comm=NAME", true),
@@ -194,7 +200,7 @@ mod tests {
             ("-o pid,comm=PIDS", false),
         ] {
             let words: Vec<String> = words.split(' ').map(str::to_owned).collect();
-            assert_eq!(check(&words).is_ok(), is_fine, "{words:?}");
+            assert_eq!(check_options(&words).is_ok(), is_valid, "{words:?}");
         }
     }
 }

@@ -1,6 +1,4 @@
-//! What containers take up on disk: their own files, and logs, which outlive them.
-//!
-//! Called for `system df` and `system prune`; reads the sizes of files, never their contents.
+//! Disk usage of containers' writable layers and logs, for `system df` and `system prune`.
 
 use std::path::PathBuf;
 use std::time::SystemTime;
@@ -11,55 +9,58 @@ use crate::volumes::usage::bytes_on_disk;
 
 use super::Runtime;
 
-/// The log of a container that is gone.
+/// The log of a removed container.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct LeftLog {
+pub struct OrphanedLog {
     pub id: ContainerId,
     pub bytes: u64,
-    /// When the container ended, or wrote its last line.
+    /// Time of the last write to the log.
     pub last_write: SystemTime,
 }
 
-/// The disk that holds this node's images, as df(1) shows it.
+/// Usage of the file system that holds this node's images, as df(1) reports it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct DiskSpace {
-    /// Bytes.
+    /// Bytes in use.
     pub used: u64,
-    /// Bytes that can still be written.
+    /// Bytes available.
     pub free: u64,
 }
 
 impl Runtime {
-    /// How full the disk is that holds the images.
+    /// Returns the usage of the file system that holds the images.
     ///
     /// # Errors
-    /// When the file system does not say.
+    /// Fails if `statvfs` fails.
     pub fn disk_space(&self) -> std::io::Result<DiskSpace> {
-        let found = rustix::fs::statvfs(&self.config().state_dir)?;
-        let used = found.f_blocks.saturating_sub(found.f_bfree);
+        let stats = rustix::fs::statvfs(&self.config().state_dir)?;
+        let used = stats.f_blocks.saturating_sub(stats.f_bfree);
         Ok(DiskSpace {
-            used: used.saturating_mul(found.f_frsize),
-            free: found.f_bavail.saturating_mul(found.f_frsize),
+            used: used.saturating_mul(stats.f_frsize),
+            free: stats.f_bavail.saturating_mul(stats.f_frsize),
         })
     }
 
-    /// The logs of containers that are gone, in no order.
+    /// Returns the logs of removed containers, in arbitrary order.
     ///
     /// # Errors
-    /// When logs or containers cannot be listed.
-    pub async fn left_logs(&self) -> std::io::Result<Vec<LeftLog>> {
-        // In this order: a container has a run directory before it has a log.
-        let logged = self.logged().await?;
-        let known = self.inner.known().map_err(std::io::Error::other)?;
-        let gone = logged.into_iter().filter(|id| known.binary_search(id).is_err());
-        let places: Vec<_> = gone.map(|id| (self.log_of(&id), id)).collect();
+    /// Fails if the logs or the containers cannot be listed.
+    pub async fn orphaned_logs(&self) -> std::io::Result<Vec<OrphanedLog>> {
+        // List logs first: a new container gets its run directory before its log, so it is never mistaken for
+        // a removed one.
+        let logged = self.containers_with_logs().await?;
+        let existing = self.inner.container_ids().map_err(std::io::Error::other)?;
+        let removed = logged
+            .into_iter()
+            .filter(|id| existing.binary_search(id).is_err());
+        let dirs: Vec<_> = removed.map(|id| (self.log_dir(&id), id)).collect();
         let measured = blocking(move || {
-            let measured = places.into_iter().filter_map(|(place, id)| {
-                let current = shoal_run_dir::log::file(&place, id.as_str(), 0);
-                let metadata = current.metadata().or_else(|_none| place.metadata());
+            let measured = dirs.into_iter().filter_map(|(dir, id)| {
+                let current = shoal_run_dir::log::file(&dir, id.as_str(), 0);
+                let metadata = current.metadata().or_else(|_none| dir.metadata());
                 let last_write = metadata.and_then(|metadata| metadata.modified());
-                Some(LeftLog {
-                    bytes: bytes_on_disk(&place),
+                Some(OrphanedLog {
+                    bytes: bytes_on_disk(&dir),
                     last_write: last_write.ok()?,
                     id,
                 })
@@ -69,15 +70,16 @@ impl Runtime {
         Ok(measured.await.unwrap_or_default())
     }
 
-    /// Bytes of a container's log, and of the files of a container or layer; what is not there counts nothing.
+    /// Returns the bytes used by the log of `id` plus the writable layer of `files`. Missing directories
+    /// count as zero.
     pub async fn disk_usage(&self, id: &ContainerId, files: Option<&ContainerId>) -> u64 {
-        let files = files.map(|files| self.written_files(files));
-        let places: Vec<PathBuf> = files.into_iter().chain([self.log_of(id)]).collect();
-        let measured = blocking(move || places.iter().map(|place| bytes_on_disk(place)).sum());
+        let files = files.map(|files| self.upper_dir(files));
+        let dirs: Vec<PathBuf> = files.into_iter().chain([self.log_dir(id)]).collect();
+        let measured = blocking(move || dirs.iter().map(|dir| bytes_on_disk(dir)).sum());
         measured.await.unwrap_or_default()
     }
 
-    fn log_of(&self, id: &ContainerId) -> PathBuf {
+    fn log_dir(&self, id: &ContainerId) -> PathBuf {
         self.config().logs_dir.join(id.as_str())
     }
 }

@@ -1,7 +1,7 @@
-//! The volumes of a container, by name: made on first use, mounted while containers use them, filled from the image.
+//! Creates, mounts and populates a container's volumes, and unmounts them after their last use.
 //!
-//! Called while a container is created and removed; never removes a named volume. Who uses a volume is read from the run
-//! directories, so that a restart of the daemon changes nothing.
+//! Named volumes are never removed here. A volume's users are derived from the run directories, so they
+//! survive a daemon restart.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -16,22 +16,23 @@ use crate::container::status::ContainerState;
 use crate::image::Digest;
 use crate::snapshot::Rootfs;
 
-use super::create::{CreateError, chain};
+use super::create::{CreateError, error_chain};
 use super::list::ListError;
 use super::{Inner, Runtime, bundle};
 
 impl Runtime {
-    /// The containers that have not ended and name a volume, those of their image included, by volume.
+    /// Maps each volume to the containers that mount it and have not exited, including volumes declared by
+    /// images.
     ///
     /// # Errors
-    /// When the containers cannot be listed.
+    /// Fails if the containers cannot be listed.
     pub async fn volume_users(&self) -> Result<BTreeMap<String, Vec<ContainerId>>, ListError> {
         let mut users: BTreeMap<String, Vec<ContainerId>> = BTreeMap::new();
         for status in self.list().await? {
             if matches!(status.state, ContainerState::Exited(_)) {
                 continue;
             }
-            for volume in named_in(&self.inner.run_dir(&status.id)) {
+            for volume in volume_names(&self.inner.run_dir(&status.id)) {
                 users.entry(volume).or_default().push(status.id.clone());
             }
         }
@@ -39,7 +40,7 @@ impl Runtime {
     }
 }
 
-/// The directory of each volume that a spec names.
+/// Prepares the spec's volumes and returns their directories by name.
 pub(super) async fn ensure(
     inner: &Inner,
     spec: &ContainerSpec,
@@ -54,26 +55,29 @@ pub(super) async fn ensure(
     {
         let failed = |error: &dyn std::error::Error| CreateError::Spec {
             field: format!("mounts[{index}].source"),
-            message: chain(error),
+            message: error_chain(error),
         };
         let name = &mount.source;
-        let wanted = spec.volumes.get(name).cloned().unwrap_or_default();
-        if let Some(seed) = &wanted.seed {
+        let volume_spec = spec.volumes.get(name).cloned().unwrap_or_default();
+        if let Some(seed) = &volume_spec.seed {
             let image: Digest = seed.image.parse().map_err(|error| failed(&error))?;
             let lowers = rootfs.mounted.get(&image).map_or(&[][..], Vec::as_slice);
-            let seeded = inner.volumes.seed(name, wanted.clone(), lowers, &seed.path).await;
+            let seeded = inner
+                .volumes
+                .seed(name, volume_spec.clone(), lowers, &seed.path)
+                .await;
             seeded.map_err(|error| failed(&error))?;
         }
-        let volume = inner.volumes.ensure(name, wanted.clone()).await;
+        let volume = inner.volumes.ensure(name, volume_spec.clone()).await;
         let volume = volume.map_err(|error| failed(&error))?;
-        // A mount without options uses the volume as it is.
-        if !wanted.options.is_empty() && wanted.options != volume.options {
-            let changed = inner.volumes.set_options(name, wanted).await;
+        // A spec without options uses the existing volume unchanged.
+        if !volume_spec.options.is_empty() && volume_spec.options != volume.options {
+            let changed = inner.volumes.set_options(name, volume_spec).await;
             changed.map_err(|error| failed(&error))?;
         }
         inner.volumes.mount(name).await.map_err(|error| failed(&error))?;
         let options = &mount.options;
-        // A folder of a volume is not what the image has there.
+        // Do not populate for a subpath mount: the image's files would not land in the mounted directory.
         if !options
             .iter()
             .any(|option| option == "nocopy" || option.starts_with("volume-subpath="))
@@ -89,33 +93,32 @@ pub(super) async fn ensure(
     Ok(directories)
 }
 
-/// The volumes that a container names in its run directory.
-pub(super) fn named_in(directory: &RunDir) -> BTreeSet<String> {
+/// Returns the volume names in a container's stored spec.
+pub(super) fn volume_names(directory: &RunDir) -> BTreeSet<String> {
     let spec = bundle::read_json::<ContainerSpec>(&directory.join(layout::SPEC));
     let names = spec.iter().flat_map(ContainerSpec::volume_names);
     names.map(str::to_owned).collect()
 }
 
-/// Unmounts those of these volumes that no container names any more.
+/// Unmounts each of the given volumes that no container uses.
 pub(super) async fn release(inner: &Arc<Inner>, names: BTreeSet<String>) {
     for name in names {
-        let (asked, wanted) = (Arc::clone(inner), name.clone());
+        let (runtime, volume) = (Arc::clone(inner), name.clone());
         let is_used = move || {
-            // Where the containers cannot be listed, nothing is taken from them.
-            let known = asked.known();
-            known.map_or(true, |known| {
-                known
-                    .iter()
-                    .any(|id| named_in(&asked.run_dir(id)).contains(&wanted))
+            // If the containers cannot be listed, assume that the volume is in use.
+            let ids = runtime.container_ids();
+            ids.map_or(true, |ids| {
+                ids.iter()
+                    .any(|id| volume_names(&runtime.run_dir(id)).contains(&volume))
             })
         };
         if let Err(error) = inner.volumes.release(&name, is_used).await {
-            tracing::warn!(volume = name, error = %chain(&error), "a volume stays mounted for now");
+            tracing::warn!(volume = name, error = %error_chain(&error), "failed to unmount volume");
         }
     }
 }
 
-/// Unmounts what an earlier daemon could not.
+/// Unmounts unused volumes that a previous daemon left mounted.
 pub(super) async fn release_unused(inner: &Arc<Inner>) {
     let listed = inner.volumes.list().await.unwrap_or_default();
     let mounted = listed.into_iter().filter(|volume| !volume.options.is_empty());

@@ -1,37 +1,35 @@
-//! Waiting for the end of a container.
-//!
-//! Called by the worker, by any number of waiters at a time; never misses an end that has been.
+//! Waits for a container to exit. Supports any number of waiters, and never misses an earlier exit.
 
 use crate::container::id::ContainerId;
 use crate::container::status::Exit;
 
-use super::{Runtime, settle};
+use super::{Runtime, exit_monitor};
 
-/// The end of a container could not be learned.
+/// Error from waiting for a container.
 #[derive(Debug, thiserror::Error)]
 pub enum WaitError {
-    /// There is no such container, or it was removed meanwhile.
+    /// The container does not exist or was removed during the wait.
     #[error("no container {0}")]
     NotFound(ContainerId),
-    /// Its run directory could not be read.
+    /// The run directory could not be read.
     #[error("reading the exit of container {id}")]
     Read {
-        /// The container.
+        /// The container ID.
         id: ContainerId,
-        /// Why.
+        /// The underlying error.
         #[source]
         source: std::io::Error,
     },
 }
 
 impl Runtime {
-    /// Waits until the container has ended, and says how. May be called many times and cancelled at any point.
+    /// Waits for the container to exit and returns its status. Cancel-safe, and may be called repeatedly.
     pub async fn wait(&self, id: &ContainerId) -> Result<Exit, WaitError> {
         let directory = self.inner.run_dir(id);
         if !directory.path().exists() {
             return Err(WaitError::NotFound(id.clone()));
         }
-        if let Some(exit) = settle::read(&directory).map_err(|source| WaitError::Read {
+        if let Some(exit) = exit_monitor::read(&directory).map_err(|source| WaitError::Read {
             id: id.clone(),
             source,
         })? {
@@ -39,6 +37,9 @@ impl Runtime {
         }
         let entry = self.inner.entry(id);
         self.inner.monitor(&entry, id);
-        entry.ended().await.ok_or_else(|| WaitError::NotFound(id.clone()))
+        entry
+            .wait_for_exit()
+            .await
+            .ok_or_else(|| WaitError::NotFound(id.clone()))
     }
 }

@@ -1,7 +1,7 @@
-//! Compiled filters by (profile, capabilities, architecture, kernel), in memory and on disk.
+//! Caches compiled filters in memory and on disk, keyed by profile, capabilities, architecture and kernel.
 //!
-//! Compiling takes tens of milliseconds and a container should start in fewer. The files are a cache only: each
-//! carries its version and a checksum, and one that does not match is made again.
+//! Compiling takes tens of milliseconds, longer than a container start should. Each file has a version and a
+//! checksum, and is regenerated if either does not match.
 
 use std::collections::HashMap;
 use std::fs;
@@ -16,33 +16,33 @@ use super::profile::{Arch, KernelVersion, Profile};
 use super::{Filter, SeccompError, SeccompProfile, docker_default};
 use crate::caps::CapabilitySet;
 
-/// Raised whenever the compiler or the default profile changes what comes out for the same input.
+/// Increment when a change to the compiler or the default profile alters the output for the same input.
 const VERSION: u32 = 1;
 const MAGIC: &[u8; 8] = b"shoalbpf";
 /// Magic, version, flags, checksum.
-const HEADER: usize = 8 + 4 + 4 + 32;
+const HEADER_BYTES: usize = 8 + 4 + 4 + 32;
 /// A program has at most 4,096 instructions of 8 bytes.
-const MAX_FILE: u64 = (HEADER + 4096 * Filter::INSTRUCTION) as u64;
-/// Distinct filters kept in memory: few combinations are in use on one node, and one takes 10 kB.
+const MAX_FILE_BYTES: u64 = (HEADER_BYTES + 4096 * Filter::INSTRUCTION_BYTES) as u64;
+/// A node uses few distinct filters, and each takes about 10 kB.
 const MAX_IN_MEMORY: usize = 64;
-/// Files kept on disk. Beyond it nothing is added; the directory may be emptied at any time.
+/// No more files are added beyond this count. The directory may be emptied at any time.
 const MAX_ON_DISK: usize = 256;
 
 type Key = [u8; 32];
 
-/// Compiles filters and remembers them. One per runtime.
+/// Compiles and caches filters. There is one per runtime.
 #[derive(Debug)]
 pub struct SeccompFilters {
     directory: PathBuf,
     native: Option<Arch>,
     kernel: KernelVersion,
     compiled: Mutex<HashMap<Key, Filter>>,
-    /// Those of the default profile again, by capabilities: making a key reads the whole profile.
+    /// Default-profile filters by capabilities. Avoids hashing the whole profile to compute a key.
     defaults: Mutex<HashMap<CapabilitySet, Filter>>,
 }
 
 impl SeccompFilters {
-    /// Keeps its files in this directory, which is made when it is needed.
+    /// Creates a cache that stores its files in `directory`, which is created on demand.
     pub fn new(directory: PathBuf, kernel: KernelVersion) -> Self {
         Self {
             directory,
@@ -53,9 +53,9 @@ impl SeccompFilters {
         }
     }
 
-    /// The filter for a container with this profile and this bounding set; none where unconfined.
+    /// Returns the filter for a profile and a bounding set, or `None` if unconfined.
     ///
-    /// Blocks for tens of milliseconds the first time.
+    /// Blocks for tens of milliseconds on a cache miss.
     pub fn filter(
         &self,
         profile: &SeccompProfile,
@@ -63,18 +63,18 @@ impl SeccompFilters {
     ) -> Result<Option<Filter>, SeccompError> {
         match profile {
             SeccompProfile::Unconfined => Ok(None),
-            SeccompProfile::Custom(profile) => self.of_profile(profile, capabilities).map(Some),
-            SeccompProfile::Default => self.of_default(capabilities).map(Some),
+            SeccompProfile::Custom(profile) => self.get_or_compile(profile, capabilities).map(Some),
+            SeccompProfile::Default => self.default_filter(capabilities).map(Some),
         }
     }
 
-    fn of_default(&self, capabilities: CapabilitySet) -> Result<Filter, SeccompError> {
-        // Held while compiling, as in `of_profile`.
+    fn default_filter(&self, capabilities: CapabilitySet) -> Result<Filter, SeccompError> {
+        // Hold the lock while compiling, as in `get_or_compile`.
         let mut defaults = self.defaults.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(filter) = defaults.get(&capabilities) {
             return Ok(filter.clone());
         }
-        let filter = self.of_profile(docker_default(), capabilities)?;
+        let filter = self.get_or_compile(docker_default(), capabilities)?;
         if defaults.len() >= MAX_IN_MEMORY {
             defaults.clear();
         }
@@ -82,10 +82,10 @@ impl SeccompFilters {
         Ok(filter)
     }
 
-    fn of_profile(&self, profile: &Profile, capabilities: CapabilitySet) -> Result<Filter, SeccompError> {
+    fn get_or_compile(&self, profile: &Profile, capabilities: CapabilitySet) -> Result<Filter, SeccompError> {
         let native = self.native.ok_or(SeccompError::Architecture)?;
         let key = key(profile, capabilities, native, self.kernel);
-        // Held while compiling, so that containers that start together compile once.
+        // Hold the lock while compiling, so that concurrent starts compile only once.
         let mut compiled = self.compiled.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(filter) = compiled.get(&key) {
             return Ok(filter.clone());
@@ -96,7 +96,7 @@ impl SeccompFilters {
             None => {
                 let filter = compile(profile, capabilities, native, self.kernel)?;
                 if let Err(error) = write(&self.directory, &path, &filter) {
-                    tracing::warn!(path = %path.display(), %error, "seccomp filter not kept on disk");
+                    tracing::warn!(path = %path.display(), %error, "failed to cache seccomp filter on disk");
                 }
                 filter
             }
@@ -111,7 +111,7 @@ impl SeccompFilters {
 
 fn key(profile: &Profile, capabilities: CapabilitySet, native: Arch, kernel: KernelVersion) -> Key {
     let mut hash = Sha256::new();
-    // `Debug` of plain data: stable within one build, and a new build may compile anew.
+    // `Debug` output is stable within one build, and recompiling after an upgrade is acceptable.
     let rules: Vec<_> = profile.rules_for(capabilities, native, kernel).collect();
     let head = (
         VERSION,
@@ -129,17 +129,17 @@ fn read(path: &Path) -> Option<Filter> {
     let mut bytes = Vec::new();
     fs::File::open(path)
         .ok()?
-        .take(MAX_FILE + 1)
+        .take(MAX_FILE_BYTES + 1)
         .read_to_end(&mut bytes)
         .ok()?;
-    let program = bytes.get(HEADER..)?;
-    let sound = bytes.starts_with(MAGIC)
+    let program = bytes.get(HEADER_BYTES..)?;
+    let is_valid = bytes.starts_with(MAGIC)
         && bytes[8..12] == VERSION.to_le_bytes()
-        && program.len() % Filter::INSTRUCTION == 0
+        && program.len() % Filter::INSTRUCTION_BYTES == 0
         && !program.is_empty()
-        && bytes.len() as u64 <= MAX_FILE
-        && bytes[16..HEADER] == checksum(&bytes[8..16], program);
-    if !sound {
+        && bytes.len() as u64 <= MAX_FILE_BYTES
+        && bytes[16..HEADER_BYTES] == checksum(&bytes[8..16], program);
+    if !is_valid {
         return None;
     }
     let flags = u32::from_le_bytes(bytes[12..16].try_into().ok()?);
@@ -158,14 +158,14 @@ fn write(directory: &Path, path: &Path, filter: &Filter) -> std::io::Result<()> 
     if fs::read_dir(directory)?.take(MAX_ON_DISK).count() >= MAX_ON_DISK {
         return Ok(());
     }
-    let mut bytes = Vec::with_capacity(HEADER + filter.program().len());
+    let mut bytes = Vec::with_capacity(HEADER_BYTES + filter.program().len());
     bytes.extend_from_slice(MAGIC);
     bytes.extend_from_slice(&VERSION.to_le_bytes());
     bytes.extend_from_slice(&filter.load_flags().to_le_bytes());
     let sum = checksum(&bytes[8..16], filter.program());
     bytes.extend_from_slice(&sum);
     bytes.extend_from_slice(filter.program());
-    // Renamed into place; not synced, since a torn file fails its checksum and is made again.
+    // No sync is needed: a torn file fails its checksum and is regenerated.
     let temporary = path.with_extension(format!("{}.tmp", std::process::id()));
     fs::write(&temporary, &bytes)?;
     fs::rename(&temporary, path)

@@ -1,5 +1,4 @@
-//! From the rules that hold to the program that the kernel runs, by libseccomp.
-//! Called by the cache only. Loads nothing into the kernel.
+//! Compiles a profile's applicable rules to a BPF program with libseccomp. Loads nothing into the kernel.
 
 use std::io::{Read, Seek};
 use std::sync::{Mutex, PoisonError};
@@ -14,38 +13,40 @@ use crate::caps::CapabilitySet;
 
 /// `BPF_MAXINSNS`.
 const MAX_INSTRUCTIONS: usize = 4096;
-/// libseccomp's attribute for arranging the checks as a binary tree: a third of the time to load and to run.
+/// libseccomp optimization level that arranges checks as a binary tree, which cuts load and run time to a
+/// third.
 const BINARY_TREE: u32 = 2;
 const EPERM: u16 = 1;
 const ENOSYS: u16 = 38;
 
-/// libseccomp finds out what the kernel can do on first use, into globals without a lock.
-static LIBRARY: Mutex<()> = Mutex::new(());
+/// Serializes libseccomp calls: on first use it probes the kernel and stores the result in unsynchronized
+/// globals.
+static LIBSECCOMP_LOCK: Mutex<()> = Mutex::new(());
 
-/// Compiles what holds for one container. Takes tens of milliseconds: call it where blocking is allowed.
+/// Compiles the rules that apply to one container. Blocks for tens of milliseconds.
 pub(super) fn compile(
     profile: &Profile,
     capabilities: CapabilitySet,
     native: Arch,
     kernel: KernelVersion,
 ) -> Result<Filter, SeccompError> {
-    let _alone = LIBRARY.lock().unwrap_or_else(PoisonError::into_inner);
+    let _guard = LIBSECCOMP_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
     let architectures = profile.architectures(native);
-    let mut context =
-        ScmpFilterContext::new(action(profile.default_action)).map_err(failed("make a filter"))?;
+    let mut context = ScmpFilterContext::new(to_scmp_action(profile.default_action))
+        .map_err(library_error("create a filter"))?;
     for arch in &architectures {
         context
             .add_arch(prologue::library_arch(*arch))
-            .map_err(failed("add an architecture"))?;
+            .map_err(library_error("add an architecture"))?;
     }
     context
         .set_ctl_optimize(BINARY_TREE)
-        .map_err(failed("arrange the filter as a tree"))?;
+        .map_err(library_error("arrange the filter as a tree"))?;
     let mut prologue = Prologue::new(&architectures);
     for rule in profile.rules_for(capabilities, native, kernel) {
-        add(&mut context, &mut prologue, profile, rule)?;
+        add_rule(&mut context, &mut prologue, profile, rule)?;
     }
-    let mut program = prologue.program(refuses_newer(profile.default_action));
+    let mut program = prologue.program(needs_enosys_for_newer(profile.default_action));
     program.append(&mut export(&context)?);
     let filter = Filter::new(program, profile.load_flags);
     if filter.instructions() > MAX_INSTRUCTIONS {
@@ -57,23 +58,24 @@ pub(super) fn compile(
     Ok(filter)
 }
 
-/// Where the default lets calls through, or says ENOSYS already, newer calls need no answer of their own.
-fn refuses_newer(default: Action) -> bool {
+/// Returns whether calls newer than the profile need an explicit ENOSYS. They do not if the default action
+/// allows them or already returns ENOSYS.
+fn needs_enosys_for_newer(default: Action) -> bool {
     match default {
         Action::Allow | Action::Log | Action::Trace(_) | Action::Errno(ENOSYS) => false,
         Action::Errno(_) | Action::KillThread | Action::KillProcess | Action::Trap => true,
     }
 }
 
-fn add(
+fn add_rule(
     context: &mut ScmpFilterContext,
     prologue: &mut Prologue,
     profile: &Profile,
     rule: &Rule,
 ) -> Result<(), SeccompError> {
     for name in &rule.names {
-        prologue.knows(name);
-        // libseccomp refuses a rule that says what the default says.
+        prologue.register(name);
+        // libseccomp rejects a rule whose action equals the default.
         if rule.action == profile.default_action {
             continue;
         }
@@ -85,10 +87,10 @@ fn add(
     Ok(())
 }
 
-/// A call that libseccomp does not know; one that nobody knows is skipped, as Docker does: this kernel or
-/// architecture does not have it.
+/// Adds a call that libseccomp does not know. If the prologue does not know it either, it is skipped as in
+/// Docker, since this kernel or architecture lacks it.
 fn add_newer(prologue: &mut Prologue, rule: &Rule, name: &str) -> Result<(), SeccompError> {
-    let Some(number) = prologue::newer(name) else {
+    let Some(number) = prologue::newer_syscall_number(name) else {
         return Ok(());
     };
     if !rule.args.is_empty() {
@@ -98,7 +100,7 @@ fn add_newer(prologue: &mut Prologue, rule: &Rule, name: &str) -> Result<(), Sec
                 .to_owned(),
         });
     }
-    prologue.decide(number, rule.action);
+    prologue.set_action(number, rule.action);
     Ok(())
 }
 
@@ -108,13 +110,13 @@ fn add_call(
     name: &str,
     syscall: ScmpSyscall,
 ) -> Result<(), SeccompError> {
-    let action = action(rule.action);
-    let tests: Vec<ScmpArgCompare> = rule.args.iter().map(test).collect();
-    let refused = |error: libseccomp::error::SeccompError| SeccompError::Rule {
+    let action = to_scmp_action(rule.action);
+    let tests: Vec<ScmpArgCompare> = rule.args.iter().map(to_scmp_compare).collect();
+    let rule_error = |error: libseccomp::error::SeccompError| SeccompError::Rule {
         syscall: name.to_owned(),
         reason: error.to_string(),
     };
-    // Two tests on one argument mean either, not both: runc's reading of Docker's profiles.
+    // As in runc, multiple tests on the same argument are combined with OR instead of AND.
     let repeated = rule
         .args
         .iter()
@@ -124,19 +126,19 @@ fn add_call(
         for test in &tests {
             context
                 .add_rule_conditional(action, syscall, &[*test])
-                .map_err(refused)?;
+                .map_err(rule_error)?;
         }
     } else if tests.is_empty() {
-        context.add_rule(action, syscall).map_err(refused)?;
+        context.add_rule(action, syscall).map_err(rule_error)?;
     } else {
         context
             .add_rule_conditional(action, syscall, &tests)
-            .map_err(refused)?;
+            .map_err(rule_error)?;
     }
     Ok(())
 }
 
-fn test(test: &ArgTest) -> ScmpArgCompare {
+fn to_scmp_compare(test: &ArgTest) -> ScmpArgCompare {
     let operator = match test.compare {
         Compare::Ne => ScmpCompareOp::NotEqual,
         Compare::Lt => ScmpCompareOp::Less,
@@ -149,7 +151,7 @@ fn test(test: &ArgTest) -> ScmpArgCompare {
     ScmpArgCompare::new(test.index, operator, test.value)
 }
 
-fn action(action: Action) -> ScmpAction {
+fn to_scmp_action(action: Action) -> ScmpAction {
     match action {
         Action::Allow => ScmpAction::Allow,
         Action::Errno(errno) => ScmpAction::Errno(i32::from(errno)),
@@ -161,22 +163,24 @@ fn action(action: Action) -> ScmpAction {
     }
 }
 
-/// The default errno of an action that names none.
+/// The errno for an action that specifies none.
 pub(super) const DEFAULT_ERRNO: u16 = EPERM;
 
 fn export(context: &ScmpFilterContext) -> Result<Vec<u8>, SeccompError> {
     let read_back = |source: std::io::Error| SeccompError::ReadBack { source };
     let memory =
         rustix::fs::memfd_create("seccomp", MemfdFlags::CLOEXEC).map_err(|errno| read_back(errno.into()))?;
-    context.export_bpf(&memory).map_err(failed("write the program"))?;
+    context
+        .export_bpf(&memory)
+        .map_err(library_error("write the program"))?;
     let mut file = std::fs::File::from(memory);
     file.rewind().map_err(read_back)?;
     let mut program = Vec::new();
-    let bound = (2 * MAX_INSTRUCTIONS * Filter::INSTRUCTION) as u64;
+    let bound = (2 * MAX_INSTRUCTIONS * Filter::INSTRUCTION_BYTES) as u64;
     file.take(bound).read_to_end(&mut program).map_err(read_back)?;
     Ok(program)
 }
 
-fn failed(step: &'static str) -> impl Fn(libseccomp::error::SeccompError) -> SeccompError {
+fn library_error(step: &'static str) -> impl Fn(libseccomp::error::SeccompError) -> SeccompError {
     move |source| SeccompError::Library { step, source }
 }

@@ -1,7 +1,7 @@
-//! Docker's default profile, as facts in our own table.
+//! Docker's default seccomp profile, as tables.
 //!
-//! Compared against what Docker 26.1.5 gives a running container: with default capabilities, with none
-//! and with all. The calls are grouped by what they are about; the condition of each group is beside it.
+//! Tests compare it with the rules of running Docker 26.1.5 containers, with default, no and all
+//! capabilities.
 
 use super::FLAG_SPEC_ALLOW;
 use super::profile::{Action, Arch, ArgTest, Compare, Conditions, Coverage, KernelVersion, Profile, Rule};
@@ -11,15 +11,15 @@ const EPERM: u16 = 1;
 const ENOSYS: u16 = 38;
 const AF_VSOCK: u64 = 40;
 
-/// `CLONE_NEWCGROUP | NEWUTS | NEWIPC | NEWUSER | NEWPID | NEWNET | NEWNS`: a clone with any of these
-/// makes a namespace.
+/// `CLONE_NEWCGROUP | NEWUTS | NEWIPC | NEWUSER | NEWPID | NEWNET | NEWNS`: the `clone` flags that create a
+/// namespace.
 const NAMESPACE_FLAGS: u64 = 0x7e02_0000;
 
-/// Personalities that change nothing dangerous: Linux, `UNAME26`, both with 32-bit addresses, and the query.
+/// Safe `personality` values: Linux and `UNAME26`, each also in its 32-bit form, and the query value.
 const PERSONALITIES: [u64; 5] = [0x0, 0x2_0000, 0x8, 0x2_0008, 0xffff_ffff];
 
-/// Allowed to every container.
-const ALWAYS: [&str; 11] = [
+/// Calls allowed for every container.
+const ALWAYS_ALLOWED: [&str; 11] = [
     // Files by path.
     "access chdir chmod chown chown32 creat faccessat faccessat2 fchmodat fchmodat2 fchownat \
      fgetxattr flistxattr fremovexattr fsetxattr fstatat64 futimesat getcwd getxattr lchown \
@@ -82,7 +82,7 @@ const ALWAYS: [&str; 11] = [
      set_tid_address sysinfo uname vfork wait4 waitid waitpid",
 ];
 
-/// Allowed with a capability.
+/// Calls allowed only with a capability.
 const WITH_CAPABILITY: [(&str, &str); 14] = [
     ("DAC_READ_SEARCH", "open_by_handle_at"),
     (
@@ -111,8 +111,8 @@ const WITH_CAPABILITY: [(&str, &str); 14] = [
     ("PERFMON", "perf_event_open"),
 ];
 
-/// Allowed on some machines.
-const ON_MACHINE: [(&[&str], &str); 6] = [
+/// Calls allowed only on certain architectures.
+const BY_ARCH: [(&[&str], &str); 6] = [
     (&["ppc64le"], "swapcontext sync_file_range2"),
     (
         &["arm", "arm64"],
@@ -127,42 +127,42 @@ const ON_MACHINE: [(&[&str], &str); 6] = [
     (&["riscv64"], "riscv_flush_icache riscv_hwprobe"),
 ];
 
-/// The whole profile.
+/// Builds the profile.
 pub(super) fn profile() -> Profile {
-    let mut rules: Vec<Rule> = ALWAYS.iter().map(|names| allow(names)).collect();
-    // Before 4.8 a traced process could step around its filter.
-    rules.push(when(
+    let mut rules: Vec<Rule> = ALWAYS_ALLOWED.iter().map(|names| allow(names)).collect();
+    // Before Linux 4.8, ptrace could be used to bypass seccomp.
+    rules.push(with_conditions(
         allow("process_vm_readv process_vm_writev ptrace"),
         Conditions {
             min_kernel: Some(KernelVersion { major: 4, minor: 8 }),
             ..Conditions::default()
         },
     ));
-    // A virtual machine's socket reaches its host past every network namespace.
-    rules.push(test(allow("socket"), 0, Compare::Ne, AF_VSOCK));
+    // `AF_VSOCK` reaches the VM's host regardless of network namespaces.
+    rules.push(with_arg_test(allow("socket"), 0, Compare::Ne, AF_VSOCK));
     for value in PERSONALITIES {
-        rules.push(test(allow("personality"), 0, Compare::Eq, value));
+        rules.push(with_arg_test(allow("personality"), 0, Compare::Eq, value));
     }
-    for (arches, names) in ON_MACHINE {
+    for (arches, names) in BY_ARCH {
         let conditions = Conditions {
             arches: arches.iter().map(|arch| (*arch).to_owned()).collect(),
             ..Conditions::default()
         };
-        rules.push(when(allow(names), conditions));
+        rules.push(with_conditions(allow(names), conditions));
     }
     for (capability, names) in WITH_CAPABILITY {
         let conditions = Conditions {
-            with: set(capability),
+            with: capability_set(capability),
             ..Conditions::default()
         };
-        rules.push(when(allow(names), conditions));
+        rules.push(with_conditions(allow(names), conditions));
     }
     rules.extend(clone_rules());
     Profile {
         default_action: Action::Errno(EPERM),
         coverage: Coverage::ByMachine(
             [Arch::X86_64, Arch::Aarch64]
-                .map(|machine| (machine, machine.companions().to_vec()))
+                .map(|machine| (machine, machine.sub_architectures().to_vec()))
                 .into(),
         ),
         load_flags: FLAG_SPEC_ALLOW,
@@ -170,8 +170,8 @@ pub(super) fn profile() -> Profile {
     }
 }
 
-/// Threads and processes may be made, namespaces may not. `clone3` hides its flags behind a pointer, which
-/// a filter cannot follow: the C library is told that it does not exist and falls back to `clone`.
+/// Allows creating threads and processes, but not namespaces. `clone3` passes its flags by pointer, which a
+/// filter cannot inspect, so it returns ENOSYS and libc falls back to `clone`.
 fn clone_rules() -> [Rule; 2] {
     let conditions = Conditions {
         without: CapabilitySet::EMPTY.with(Capability::SYS_ADMIN),
@@ -180,11 +180,11 @@ fn clone_rules() -> [Rule; 2] {
     let masked = Compare::MaskedEq {
         mask: NAMESPACE_FLAGS,
     };
-    let mut refused = allow("clone3");
-    refused.action = Action::Errno(ENOSYS);
+    let mut clone3 = allow("clone3");
+    clone3.action = Action::Errno(ENOSYS);
     [
-        when(test(allow("clone"), 0, masked, 0), conditions.clone()),
-        when(refused, conditions),
+        with_conditions(with_arg_test(allow("clone"), 0, masked, 0), conditions.clone()),
+        with_conditions(clone3, conditions),
     ]
 }
 
@@ -197,12 +197,12 @@ fn allow(names: &str) -> Rule {
     }
 }
 
-fn when(mut rule: Rule, conditions: Conditions) -> Rule {
+fn with_conditions(mut rule: Rule, conditions: Conditions) -> Rule {
     rule.conditions = conditions;
     rule
 }
 
-fn test(mut rule: Rule, index: u32, compare: Compare, value: u64) -> Rule {
+fn with_arg_test(mut rule: Rule, index: u32, compare: Compare, value: u64) -> Rule {
     rule.args.push(ArgTest {
         index,
         compare,
@@ -211,8 +211,8 @@ fn test(mut rule: Rule, index: u32, compare: Compare, value: u64) -> Rule {
     rule
 }
 
-fn set(capability: &str) -> CapabilitySet {
-    // The names are this file's own, and a test checks each; a wrong one would be a set that nobody has.
+fn capability_set(capability: &str) -> CapabilitySet {
+    // Tests check every name in this file. An invalid name yields a set that no container has.
     Capability::parse(capability).map_or(CapabilitySet::from_bits(u64::MAX), |one| {
         CapabilitySet::EMPTY.with(one)
     })

@@ -1,7 +1,6 @@
-//! Seccomp profiles in Docker's JSON format, the one that `--security-opt seccomp=file` takes.
+//! Parses seccomp profiles in Docker's JSON format, as used by `--security-opt seccomp=file`.
 //!
-//! Stricter than Docker in one way: a key that is not known is an error, because a misspelt condition would
-//! silently widen what is allowed.
+//! Unlike Docker, this rejects unknown keys, because a misspelt condition would silently allow more calls.
 
 use serde::Deserialize;
 
@@ -12,7 +11,7 @@ use crate::caps::{Capability, CapabilitySet};
 
 /// Docker's default profile is 12 kB.
 const MAX_BYTES: usize = 1 << 20;
-/// Far above any profile: each rule becomes several instructions, of which the kernel takes 4,096.
+/// Far above any real profile: each rule needs several of the 4,096 instructions that the kernel allows.
 const MAX_RULES: usize = 4096;
 const MAX_NAMES: usize = 1024;
 const MAX_ARGUMENTS: usize = 6;
@@ -23,21 +22,21 @@ struct Document {
     default_action: String,
     default_errno_ret: Option<u16>,
     architectures: Option<Vec<String>>,
-    arch_map: Option<Vec<Machine>>,
+    arch_map: Option<Vec<ArchMapEntry>>,
     flags: Option<Vec<String>>,
-    syscalls: Option<Vec<Call>>,
+    syscalls: Option<Vec<SyscallRule>>,
 }
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-struct Machine {
+struct ArchMapEntry {
     architecture: String,
     sub_architectures: Option<Vec<String>>,
 }
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-struct Call {
+struct SyscallRule {
     name: Option<String>,
     names: Option<Vec<String>>,
     action: String,
@@ -45,8 +44,8 @@ struct Call {
     args: Option<Vec<Argument>>,
     #[serde(rename = "comment")]
     _comment: Option<String>,
-    includes: Option<Filter>,
-    excludes: Option<Filter>,
+    includes: Option<RuleCondition>,
+    excludes: Option<RuleCondition>,
 }
 
 #[derive(Deserialize)]
@@ -60,13 +59,13 @@ struct Argument {
 
 #[derive(Deserialize, Default)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-struct Filter {
+struct RuleCondition {
     caps: Option<Vec<String>>,
     arches: Option<Vec<String>>,
     min_kernel: Option<String>,
 }
 
-/// Reads and checks a whole profile.
+/// Parses and validates a profile.
 pub(super) fn parse(json: &[u8]) -> Result<Profile, SeccompError> {
     if json.len() > MAX_BYTES {
         return Err(invalid(format!("it is larger than {MAX_BYTES} bytes")));
@@ -77,22 +76,22 @@ pub(super) fn parse(json: &[u8]) -> Result<Profile, SeccompError> {
         return Err(invalid(format!("it has more than {MAX_RULES} rules")));
     }
     Ok(Profile {
-        default_action: action(
+        default_action: parse_action(
             "defaultAction",
             &document.default_action,
             document.default_errno_ret,
         )?,
-        coverage: coverage(document.architectures, document.arch_map)?,
-        load_flags: flags(document.flags)?,
+        coverage: parse_coverage(document.architectures, document.arch_map)?,
+        load_flags: parse_flags(document.flags)?,
         rules: calls
             .into_iter()
             .enumerate()
-            .map(|(index, call)| rule(index, call))
+            .map(|(index, call)| parse_rule(index, call))
             .collect::<Result<_, _>>()?,
     })
 }
 
-fn rule(index: usize, call: Call) -> Result<Rule, SeccompError> {
+fn parse_rule(index: usize, call: SyscallRule) -> Result<Rule, SeccompError> {
     let field = format!("syscalls[{index}]");
     let names = match (
         call.name.filter(|name| !name.is_empty()),
@@ -118,12 +117,12 @@ fn rule(index: usize, call: Call) -> Result<Rule, SeccompError> {
     }
     Ok(Rule {
         names,
-        action: action(&field, &call.action, call.errno_ret)?,
+        action: parse_action(&field, &call.action, call.errno_ret)?,
         args: args
             .iter()
-            .map(|argument| argument_test(&field, argument))
+            .map(|argument| parse_arg_test(&field, argument))
             .collect::<Result<_, _>>()?,
-        conditions: conditions(
+        conditions: parse_conditions(
             &field,
             call.includes.unwrap_or_default(),
             call.excludes.unwrap_or_default(),
@@ -131,7 +130,11 @@ fn rule(index: usize, call: Call) -> Result<Rule, SeccompError> {
     })
 }
 
-fn conditions(field: &str, includes: Filter, excludes: Filter) -> Result<Conditions, SeccompError> {
+fn parse_conditions(
+    field: &str,
+    includes: RuleCondition,
+    excludes: RuleCondition,
+) -> Result<Conditions, SeccompError> {
     if excludes.min_kernel.is_some() {
         return Err(invalid(format!("{field}.excludes.minKernel has no meaning")));
     }
@@ -143,15 +146,15 @@ fn conditions(field: &str, includes: Filter, excludes: Filter) -> Result<Conditi
         ),
     };
     Ok(Conditions {
-        with: capabilities(field, includes.caps)?,
-        without: capabilities(field, excludes.caps)?,
+        with: parse_capabilities(field, includes.caps)?,
+        without: parse_capabilities(field, excludes.caps)?,
         arches: includes.arches.unwrap_or_default(),
         not_arches: excludes.arches.unwrap_or_default(),
         min_kernel,
     })
 }
 
-fn capabilities(field: &str, names: Option<Vec<String>>) -> Result<CapabilitySet, SeccompError> {
+fn parse_capabilities(field: &str, names: Option<Vec<String>>) -> Result<CapabilitySet, SeccompError> {
     let mut set = CapabilitySet::EMPTY;
     for name in names.unwrap_or_default() {
         let one = Capability::parse(&name).map_err(|error| invalid(format!("{field}: {error}")))?;
@@ -160,11 +163,11 @@ fn capabilities(field: &str, names: Option<Vec<String>>) -> Result<CapabilitySet
     Ok(set)
 }
 
-fn argument_test(field: &str, argument: &Argument) -> Result<ArgTest, SeccompError> {
+fn parse_arg_test(field: &str, argument: &Argument) -> Result<ArgTest, SeccompError> {
     let index = argument.index;
     if index as usize >= MAX_ARGUMENTS {
         return Err(invalid(format!(
-            "{field}: argument {index} does not exist, there are six from 0"
+            "{field}: argument {index} does not exist: expected an index from 0 to 5"
         )));
     }
     let (compare, value) = match argument.op.as_str() {
@@ -174,7 +177,7 @@ fn argument_test(field: &str, argument: &Argument) -> Result<ArgTest, SeccompErr
         "SCMP_CMP_EQ" => (Compare::Eq, argument.value),
         "SCMP_CMP_GE" => (Compare::Ge, argument.value),
         "SCMP_CMP_GT" => (Compare::Gt, argument.value),
-        // Here `value` is the mask, and `valueTwo` what is left of the argument under it.
+        // `value` is the mask, and `valueTwo` is the expected value after masking.
         "SCMP_CMP_MASKED_EQ" => (
             Compare::MaskedEq { mask: argument.value },
             argument.value_two.unwrap_or(0),
@@ -188,7 +191,7 @@ fn argument_test(field: &str, argument: &Argument) -> Result<ArgTest, SeccompErr
     })
 }
 
-fn action(field: &str, name: &str, errno: Option<u16>) -> Result<Action, SeccompError> {
+fn parse_action(field: &str, name: &str, errno: Option<u16>) -> Result<Action, SeccompError> {
     let number = errno.unwrap_or(DEFAULT_ERRNO);
     Ok(match name {
         "SCMP_ACT_ALLOW" => Action::Allow,
@@ -201,44 +204,47 @@ fn action(field: &str, name: &str, errno: Option<u16>) -> Result<Action, Seccomp
         "SCMP_ACT_LOG" => Action::Log,
         "SCMP_ACT_NOTIFY" => {
             return Err(invalid(format!(
-                "{field}: SCMP_ACT_NOTIFY needs a listener, which is not built here"
+                "{field}: SCMP_ACT_NOTIFY needs a listener, which is not supported"
             )));
         }
         other => return Err(invalid(format!("{field}: {other:?} is not an action"))),
     })
 }
 
-fn coverage(list: Option<Vec<String>>, map: Option<Vec<Machine>>) -> Result<Coverage, SeccompError> {
+fn parse_coverage(
+    list: Option<Vec<String>>,
+    map: Option<Vec<ArchMapEntry>>,
+) -> Result<Coverage, SeccompError> {
     let list = list.unwrap_or_default();
     let map = map.unwrap_or_default();
     if !list.is_empty() && !map.is_empty() {
         return Err(invalid("expected either architectures or archMap".to_owned()));
     }
     if map.is_empty() {
-        let mut known = Vec::new();
+        let mut arches = Vec::new();
         for name in &list {
-            known.push(
-                arch(name)?
-                    .ok_or_else(|| invalid(format!("{name} is not an architecture of these machines")))?,
+            arches.push(
+                parse_arch(name)?
+                    .ok_or_else(|| invalid(format!("{name} is not a supported architecture")))?,
             );
         }
-        return Ok(Coverage::List(known));
+        return Ok(Coverage::List(arches));
     }
     let mut machines = Vec::new();
     for machine in map {
         let mut others = Vec::new();
         for name in machine.sub_architectures.unwrap_or_default() {
-            others.extend(arch(&name)?);
+            others.extend(parse_arch(&name)?);
         }
-        if let Some(own) = arch(&machine.architecture)? {
-            machines.push((own, others));
+        if let Some(native) = parse_arch(&machine.architecture)? {
+            machines.push((native, others));
         }
     }
     Ok(Coverage::ByMachine(machines))
 }
 
-/// An architecture that filters are made for here, or none for one that exists elsewhere.
-fn arch(name: &str) -> Result<Option<Arch>, SeccompError> {
+/// Parses an architecture name. Returns `None` for a well-formed name that is not supported.
+fn parse_arch(name: &str) -> Result<Option<Arch>, SeccompError> {
     Ok(match name {
         "SCMP_ARCH_X86_64" => Some(Arch::X86_64),
         "SCMP_ARCH_X86" => Some(Arch::X86),
@@ -250,7 +256,7 @@ fn arch(name: &str) -> Result<Option<Arch>, SeccompError> {
     })
 }
 
-fn flags(names: Option<Vec<String>>) -> Result<u32, SeccompError> {
+fn parse_flags(names: Option<Vec<String>>) -> Result<u32, SeccompError> {
     let Some(names) = names else {
         return Ok(FLAG_SPEC_ALLOW);
     };
@@ -259,7 +265,7 @@ fn flags(names: Option<Vec<String>>) -> Result<u32, SeccompError> {
         flags |= match name.as_str() {
             "SECCOMP_FILTER_FLAG_LOG" => FLAG_LOG,
             "SECCOMP_FILTER_FLAG_SPEC_ALLOW" => FLAG_SPEC_ALLOW,
-            // The program that loads the filter has one thread.
+            // No effect: the process that loads the filter is single-threaded.
             "SECCOMP_FILTER_FLAG_TSYNC" => 0,
             other => return Err(invalid(format!("flag {other:?} is not supported"))),
         };

@@ -1,13 +1,13 @@
-//! A seccomp profile as data, and the choice of the rules that hold for one container.
+//! The seccomp profile model, and selection of the rules that apply to a container.
 //!
-//! The shape follows what Docker's profiles can say: rules that depend on capabilities, architecture and
-//! kernel, each naming system calls, tests on their arguments, and what happens.
+//! The model follows Docker's format: each rule has system calls, argument tests and an action, and may
+//! depend on capabilities, architecture and kernel version.
 
 use serde::Serialize;
 
 use crate::caps::CapabilitySet;
 
-/// Architectures that a filter can cover here.
+/// Supported architectures.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
 pub enum Arch {
     /// 64-bit x86.
@@ -23,7 +23,7 @@ pub enum Arch {
 }
 
 impl Arch {
-    /// The architecture that this program was built for, if filters for it can be made.
+    /// Returns the build's architecture, if it is supported.
     pub fn native() -> Option<Self> {
         match std::env::consts::ARCH {
             "x86_64" => Some(Self::X86_64),
@@ -32,7 +32,7 @@ impl Arch {
         }
     }
 
-    /// The name in the `arches` conditions of Docker's profiles.
+    /// Returns the name used in the `arches` conditions of Docker's profiles.
     pub fn docker_name(self) -> &'static str {
         match self {
             Self::X86_64 => "amd64",
@@ -43,8 +43,8 @@ impl Arch {
         }
     }
 
-    /// What else runs on a machine of this architecture, as Docker's default profile has it.
-    pub fn companions(self) -> &'static [Self] {
+    /// Returns the other ABIs that this architecture can run, as listed in Docker's default profile.
+    pub fn sub_architectures(self) -> &'static [Self] {
         match self {
             Self::X86_64 => &[Self::X86, Self::X32],
             Self::Aarch64 => &[Self::Arm],
@@ -53,17 +53,17 @@ impl Arch {
     }
 }
 
-/// A kernel version as far as profiles compare it.
+/// A kernel's major and minor version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
 pub struct KernelVersion {
-    /// The first number.
+    /// The major version.
     pub major: u32,
-    /// The second number.
+    /// The minor version.
     pub minor: u32,
 }
 
 impl KernelVersion {
-    /// Reads the start of a release such as `6.1.0-18-amd64`.
+    /// Parses the start of a release such as `6.1.0-18-amd64`.
     pub fn parse(release: &str) -> Option<Self> {
         let mut numbers = release.trim().splitn(3, '.');
         let major = numbers.next()?.parse().ok()?;
@@ -74,43 +74,43 @@ impl KernelVersion {
     }
 }
 
-/// What happens to a call.
+/// The action taken for a system call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 pub enum Action {
-    /// It is made.
+    /// Allow the call.
     Allow,
-    /// It fails with this errno.
+    /// Fail the call with this errno.
     Errno(u16),
-    /// The thread dies.
+    /// Kill the thread.
     KillThread,
-    /// The process dies.
+    /// Kill the process.
     KillProcess,
-    /// The process gets SIGSYS.
+    /// Send SIGSYS.
     Trap,
-    /// A tracer is asked, with this number.
+    /// Notify a tracer, passing this value.
     Trace(u16),
-    /// It is made and logged.
+    /// Allow and log the call.
     Log,
 }
 
-/// How an argument is compared.
+/// A comparison operator for an argument.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 pub enum Compare {
-    /// Differs from the value.
+    /// Not equal.
     Ne,
-    /// Below the value.
+    /// Less than.
     Lt,
-    /// At most the value.
+    /// Less than or equal.
     Le,
-    /// The value.
+    /// Equal.
     Eq,
-    /// At least the value.
+    /// Greater than or equal.
     Ge,
-    /// Above the value.
+    /// Greater than.
     Gt,
-    /// Equals the value once masked.
+    /// Equal after masking.
     MaskedEq {
-        /// The bits that are looked at.
+        /// The bits to compare.
         mask: u64,
     },
 }
@@ -118,68 +118,68 @@ pub enum Compare {
 /// A test on one argument.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 pub struct ArgTest {
-    /// Which argument, 0 to 5.
+    /// The argument's index, from 0 to 5.
     pub index: u32,
-    /// How.
+    /// The operator.
     pub compare: Compare,
-    /// With what.
+    /// The value to compare with.
     pub value: u64,
 }
 
-/// When a rule holds. Empty conditions always do.
+/// Conditions under which a rule applies. Empty conditions always match.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 pub struct Conditions {
-    /// The container has all of these.
+    /// Capabilities that the container must all have.
     pub with: CapabilitySet,
-    /// The container has none of these.
+    /// Capabilities of which the container must have none.
     pub without: CapabilitySet,
-    /// The machine is one of these (Docker's names); empty means any.
+    /// Host architectures to match, by Docker's names. Empty matches any.
     pub arches: Vec<String>,
-    /// The machine is none of these.
+    /// Host architectures to exclude.
     pub not_arches: Vec<String>,
-    /// The kernel is at least this one.
+    /// Minimum kernel version.
     pub min_kernel: Option<KernelVersion>,
 }
 
 impl Conditions {
-    fn hold(&self, capabilities: CapabilitySet, native: Arch, kernel: KernelVersion) -> bool {
-        let here = native.docker_name();
+    fn matches(&self, capabilities: CapabilitySet, native: Arch, kernel: KernelVersion) -> bool {
+        let native_name = native.docker_name();
         self.with.without(capabilities) == CapabilitySet::EMPTY
             && self.without.without(capabilities) == self.without
-            && (self.arches.is_empty() || self.arches.iter().any(|arch| arch == here))
-            && !self.not_arches.iter().any(|arch| arch == here)
-            && self.min_kernel.is_none_or(|least| kernel >= least)
+            && (self.arches.is_empty() || self.arches.iter().any(|arch| arch == native_name))
+            && !self.not_arches.iter().any(|arch| arch == native_name)
+            && self.min_kernel.is_none_or(|min| kernel >= min)
     }
 }
 
-/// One rule: if all tests pass, the action is taken for each of these calls.
+/// A rule: the action applies to each named call whose arguments pass the tests.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Rule {
-    /// System calls by name; names that this kernel has never heard of are skipped.
+    /// System call names. Unknown names are skipped.
     pub names: Vec<String>,
-    /// What happens.
+    /// The action to take.
     pub action: Action,
     /// Tests on arguments.
     pub args: Vec<ArgTest>,
-    /// When the rule holds at all.
+    /// Conditions under which the rule applies.
     pub conditions: Conditions,
 }
 
-/// Which architectures a filter covers besides the machine's own.
+/// The architectures that a filter covers in addition to the native one.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub(super) enum Coverage {
-    /// Those that run on each machine, by the machine's own.
+    /// Additional architectures for each native one (Docker's `archMap`).
     ByMachine(Vec<(Arch, Vec<Arch>)>),
-    /// Exactly these.
+    /// A fixed list.
     List(Vec<Arch>),
 }
 
-/// A whole profile.
+/// A seccomp profile.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Profile {
-    /// What happens to calls that no rule names.
+    /// The action for calls that match no rule.
     pub default_action: Action,
-    /// Architectures.
+    /// The covered architectures.
     pub(super) coverage: Coverage,
     /// Flags to load the filter with.
     pub load_flags: u32,
@@ -188,7 +188,7 @@ pub struct Profile {
 }
 
 impl Profile {
-    /// The rules that hold for one container.
+    /// Returns the rules that apply to a container.
     pub fn rules_for(
         &self,
         capabilities: CapabilitySet,
@@ -197,10 +197,10 @@ impl Profile {
     ) -> impl Iterator<Item = &Rule> {
         self.rules
             .iter()
-            .filter(move |rule| rule.conditions.hold(capabilities, native, kernel))
+            .filter(move |rule| rule.conditions.matches(capabilities, native, kernel))
     }
 
-    /// The architectures that the filter covers, the machine's own first.
+    /// Returns the covered architectures, the native one first.
     pub fn architectures(&self, native: Arch) -> Vec<Arch> {
         let others: &[Arch] = match &self.coverage {
             Coverage::List(list) => list,

@@ -1,15 +1,15 @@
-//! What goes in front of libseccomp's program: calls newer than the profile, and calls newer than libseccomp.
+//! BPF code that runs before libseccomp's program and handles calls newer than the profile or libseccomp.
 //!
-//! A call above the last one that the profile knows fails with ENOSYS, as under runc: a program then falls back
-//! to an older call, where EPERM would make it give up. A call that the profile names and the installed
-//! libseccomp does not know yet is decided here, by the number that all architectures share since Linux 5.1.
+//! As in runc, a call numbered above the profile's highest fails with ENOSYS, so that programs fall back to
+//! an older call instead of failing on EPERM. A call that the profile names but libseccomp does not know is
+//! matched here by its number, which all architectures share since Linux 5.1.
 
 use libseccomp::{ScmpArch, ScmpSyscall};
 
 use super::profile::{Action, Arch};
 
 /// System calls that libseccomp 2.5 does not know. Numbers of `include/uapi/asm-generic/unistd.h`.
-const NEWER: [(&str, u32); 19] = [
+const NEWER_SYSCALLS: [(&str, u32); 19] = [
     ("cachestat", 451),
     ("fchmodat2", 452),
     ("map_shadow_stack", 453),
@@ -46,25 +46,25 @@ pub(super) const JUMP_GT: u16 = 0x25;
 pub(super) const JUMP_SET: u16 = 0x45;
 pub(super) const RETURN: u16 = 0x06;
 
-/// The number of a call that libseccomp does not know.
-pub(super) fn newer(name: &str) -> Option<u32> {
-    NEWER
+/// Returns the number of a call that libseccomp does not know.
+pub(super) fn newer_syscall_number(name: &str) -> Option<u32> {
+    NEWER_SYSCALLS
         .iter()
         .find(|(known, _)| *known == name)
         .map(|(_, number)| *number)
 }
 
-/// One architecture's part.
+/// The prologue's data for one architecture.
 #[derive(Debug, Default)]
-struct Block {
-    decided: Vec<(u32, u32)>,
-    last: Option<u32>,
+struct ArchChecks {
+    actions: Vec<(u32, u32)>,
+    highest: Option<u32>,
 }
 
-/// Collects what the prologue has to say while the rules are added.
+/// Accumulates the prologue while rules are added.
 #[derive(Debug)]
 pub(super) struct Prologue {
-    blocks: Vec<(Arch, Block)>,
+    blocks: Vec<(Arch, ArchChecks)>,
 }
 
 impl Prologue {
@@ -72,30 +72,31 @@ impl Prologue {
         Self {
             blocks: architectures
                 .iter()
-                .map(|arch| (*arch, Block::default()))
+                .map(|arch| (*arch, ArchChecks::default()))
                 .collect(),
         }
     }
 
-    /// The profile knows this call: it counts for the last number of each architecture that has it.
-    pub(super) fn knows(&mut self, name: &str) {
+    /// Records that the profile names this call, raising the highest known number of each architecture that
+    /// has it.
+    pub(super) fn register(&mut self, name: &str) {
         for (arch, block) in &mut self.blocks {
-            let number = newer(name).or_else(|| number_of(name, *arch));
-            block.last = block.last.max(number);
+            let number = newer_syscall_number(name).or_else(|| syscall_number(name, *arch));
+            block.highest = block.highest.max(number);
         }
     }
 
-    /// Decides a call that libseccomp does not know; the first rule wins.
-    pub(super) fn decide(&mut self, number: u32, action: Action) {
+    /// Sets the action for a call that libseccomp does not know. The first rule wins.
+    pub(super) fn set_action(&mut self, number: u32, action: Action) {
         for (_, block) in &mut self.blocks {
-            if !block.decided.iter().any(|(known, _)| *known == number) {
-                block.decided.push((number, action_value(action)));
+            if !block.actions.iter().any(|(known, _)| *known == number) {
+                block.actions.push((number, action_value(action)));
             }
         }
     }
 
-    /// The instructions; falls through to whatever follows. `refuse_newer`: calls above the last known one get
-    /// ENOSYS.
+    /// Returns the instructions, which fall through to the main program. With `refuse_newer`, calls above the
+    /// highest known number return ENOSYS.
     pub(super) fn program(&self, refuse_newer: bool) -> Vec<u8> {
         let mut program = Vec::new();
         for audit in [AUDIT_X86_64, AUDIT_X86, AUDIT_AARCH64, AUDIT_ARM] {
@@ -103,8 +104,8 @@ impl Prologue {
             if body.is_empty() {
                 continue;
             }
-            // The other architectures step over the body; it is far shorter than the 255 that a jump reaches,
-            // but a long jump needs no such promise.
+            // Other architectures skip the body. Use a long jump, so that the body is not limited to the 255
+            // instructions of a conditional jump.
             program.push(instruction(LOAD_WORD, 0, 0, OFFSET_ARCH));
             program.push(instruction(JUMP_EQ, 1, 0, audit));
             program.push(instruction(JUMP, 0, 0, count(&body)));
@@ -114,17 +115,18 @@ impl Prologue {
     }
 
     fn body(&self, audit: u32, refuse_newer: bool) -> Vec<[u8; 8]> {
-        let of = |wanted: Arch| {
-            let block = self.blocks.iter().find(|(arch, _)| *arch == wanted);
+        let checks_for = |target: Arch| {
+            let block = self.blocks.iter().find(|(arch, _)| *arch == target);
             block.map_or_else(Vec::new, |(arch, block)| block.checks(*arch, refuse_newer))
         };
         let mut body = match audit {
             AUDIT_X86_64 => {
-                let (native, x32) = (of(Arch::X86_64), of(Arch::X32));
+                let (native, x32) = (checks_for(Arch::X86_64), checks_for(Arch::X32));
                 if native.is_empty() && x32.is_empty() {
                     return Vec::new();
                 }
-                // x32 has the same mark and a bit in the number. Its checks come second, over a jump.
+                // x32 has the same audit architecture as x86-64 and sets a bit in the call number. Its checks
+                // follow the native ones.
                 let mut both = vec![
                     instruction(JUMP_SET, 0, 1, X32_BIT),
                     instruction(JUMP, 0, 0, count(&native) + 1),
@@ -134,9 +136,9 @@ impl Prologue {
                 both.extend(x32);
                 both
             }
-            AUDIT_X86 => of(Arch::X86),
-            AUDIT_AARCH64 => of(Arch::Aarch64),
-            _ => of(Arch::Arm),
+            AUDIT_X86 => checks_for(Arch::X86),
+            AUDIT_AARCH64 => checks_for(Arch::Aarch64),
+            _ => checks_for(Arch::Arm),
         };
         if !body.is_empty() {
             body.insert(0, instruction(LOAD_WORD, 0, 0, OFFSET_NR));
@@ -145,16 +147,16 @@ impl Prologue {
     }
 }
 
-impl Block {
+impl ArchChecks {
     fn checks(&self, arch: Arch, refuse_newer: bool) -> Vec<[u8; 8]> {
         let bit = if arch == Arch::X32 { X32_BIT } else { 0 };
         let mut checks = Vec::new();
-        for (number, value) in &self.decided {
+        for (number, value) in &self.actions {
             checks.push(instruction(JUMP_EQ, 0, 1, number | bit));
             checks.push(instruction(RETURN, 0, 0, *value));
         }
-        if let (Some(last), true) = (self.last, refuse_newer) {
-            checks.push(instruction(JUMP_GT, 0, 1, last | bit));
+        if let (Some(highest), true) = (self.highest, refuse_newer) {
+            checks.push(instruction(JUMP_GT, 0, 1, highest | bit));
             checks.push(instruction(RETURN, 0, 0, RET_ERRNO | ENOSYS));
         }
         checks
@@ -168,7 +170,7 @@ const AUDIT_ARM: u32 = 0x4000_0028;
 
 const RET_ERRNO: u32 = 0x0005_0000;
 
-/// What the kernel makes of an action (`SECCOMP_RET_*`).
+/// Returns the `SECCOMP_RET_*` value of an action.
 pub(super) fn action_value(action: Action) -> u32 {
     match action {
         Action::Allow => 0x7fff_0000,
@@ -181,9 +183,9 @@ pub(super) fn action_value(action: Action) -> u32 {
     }
 }
 
-/// The architecture's own number, if it has the call. libseccomp gives calls that exist elsewhere negative
-/// numbers, and those of x32 with the bit set.
-fn number_of(name: &str, arch: Arch) -> Option<u32> {
+/// Returns the call's number on `arch`, if it exists there. libseccomp returns negative numbers for missing
+/// calls and sets `X32_BIT` for x32.
+fn syscall_number(name: &str, arch: Arch) -> Option<u32> {
     let raw = ScmpSyscall::from_name_by_arch(name, library_arch(arch))
         .ok()?
         .as_raw_syscall();

@@ -1,5 +1,5 @@
-//! Tests of the profile, the compiler and the cache. Filters are run by an interpreter.
-//! What the kernel makes of a loaded filter is seen by the comparison with Docker in `tests/runtime`.
+//! Tests of the seccomp profile, compiler and cache. Filters run in an interpreter.
+//! The comparison with Docker in `tests/runtime` covers filters loaded into the kernel.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -16,10 +16,10 @@ const ALLOW: u32 = 0x7fff_0000;
 const EPERM: u32 = 0x0005_0001;
 const ENOSYS: u32 = 0x0005_0026;
 const ALL: CapabilitySet = CapabilitySet::from_bits(0x1ff_ffff_ffff);
-const NEW: KernelVersion = KernelVersion { major: 6, minor: 1 };
+const NEW_KERNEL: KernelVersion = KernelVersion { major: 6, minor: 1 };
 
 fn compiled(profile: &Profile, capabilities: CapabilitySet) -> Filter {
-    compile::compile(profile, capabilities, Arch::X86_64, NEW).unwrap()
+    compile::compile(profile, capabilities, Arch::X86_64, NEW_KERNEL).unwrap()
 }
 
 fn default_filter(capabilities: CapabilitySet) -> Filter {
@@ -27,14 +27,14 @@ fn default_filter(capabilities: CapabilitySet) -> Filter {
 }
 
 fn number(name: &str, arch: Arch) -> u32 {
-    if let Some(number) = prologue::newer(name) {
+    if let Some(number) = prologue::newer_syscall_number(name) {
         return number;
     }
     let call = ScmpSyscall::from_name_by_arch(name, prologue::library_arch(arch)).unwrap();
     u32::try_from(call.as_raw_syscall()).unwrap()
 }
 
-fn ask(filter: &Filter, arch: Arch, name: &str, args: &[u64]) -> u32 {
+fn evaluate(filter: &Filter, arch: Arch, name: &str, args: &[u64]) -> u32 {
     let mut all = [0; 6];
     all[..args.len()].copy_from_slice(args);
     run(
@@ -47,12 +47,16 @@ fn ask(filter: &Filter, arch: Arch, name: &str, args: &[u64]) -> u32 {
     )
 }
 
-/// What Docker 26.1.5 answered to the same calls, see `tests/golden/`.
+/// Expected results are from Docker 26.1.5; see `tests/golden/`.
 #[test]
-fn the_default_profile_answers_as_dockers() {
+fn default_profile_matches_docker() {
     let filter = default_filter(CapabilitySet::DOCKER_DEFAULT);
     let check = |name: &str, args: &[u64], expect: u32| {
-        assert_eq!(ask(&filter, Arch::X86_64, name, args), expect, "{name} {args:?}");
+        assert_eq!(
+            evaluate(&filter, Arch::X86_64, name, args),
+            expect,
+            "{name} {args:?}"
+        );
     };
     for name in [
         "read",
@@ -123,7 +127,7 @@ fn the_default_profile_answers_as_dockers() {
 }
 
 #[test]
-fn calls_newer_than_libseccomp_are_decided_and_newer_than_the_profile_do_not_exist() {
+fn handles_calls_newer_than_libseccomp_or_profile() {
     let filter = default_filter(CapabilitySet::DOCKER_DEFAULT);
     for arch in [Arch::X86_64, Arch::X86] {
         for name in [
@@ -134,10 +138,10 @@ fn calls_newer_than_libseccomp_are_decided_and_newer_than_the_profile_do_not_exi
             "futex_wait",
             "futex_requeue",
         ] {
-            assert_eq!(ask(&filter, arch, name, &[]), ALLOW, "{name} {arch:?}");
+            assert_eq!(evaluate(&filter, arch, name, &[]), ALLOW, "{name} {arch:?}");
         }
         for name in ["statmount", "mseal", "open_tree_attr"] {
-            assert_eq!(ask(&filter, arch, name, &[]), ENOSYS, "{name} {arch:?}");
+            assert_eq!(evaluate(&filter, arch, name, &[]), ENOSYS, "{name} {arch:?}");
         }
     }
     let x32 = |number: u32| {
@@ -149,7 +153,8 @@ fn calls_newer_than_libseccomp_are_decided_and_newer_than_the_profile_do_not_exi
         run(&filter, &call)
     };
     assert_eq!(x32(452), ALLOW);
-    // x32 has calls of its own up to 547; between the shared ones and those, runc too says EPERM.
+    // x32 has its own calls up to 547. For the gap between the shared calls and those, runc also returns
+    // EPERM.
     assert_eq!(x32(462), EPERM);
     assert_eq!(x32(548), ENOSYS);
     assert_eq!(x32(0), ALLOW);
@@ -165,11 +170,11 @@ fn calls_newer_than_libseccomp_are_decided_and_newer_than_the_profile_do_not_exi
 #[test]
 fn other_abis_are_covered_and_foreign_ones_killed() {
     let filter = default_filter(CapabilitySet::DOCKER_DEFAULT);
-    assert_eq!(ask(&filter, Arch::X86, "read", &[]), ALLOW);
-    assert_eq!(ask(&filter, Arch::X86, "mount", &[]), EPERM);
-    assert_eq!(ask(&filter, Arch::X86, "clone", &[0x1000_0000]), EPERM);
-    assert_eq!(ask(&filter, Arch::X86, "clone", &[17]), ALLOW);
-    assert_eq!(ask(&filter, Arch::X86, "clone3", &[]), ENOSYS);
+    assert_eq!(evaluate(&filter, Arch::X86, "read", &[]), ALLOW);
+    assert_eq!(evaluate(&filter, Arch::X86, "mount", &[]), EPERM);
+    assert_eq!(evaluate(&filter, Arch::X86, "clone", &[0x1000_0000]), EPERM);
+    assert_eq!(evaluate(&filter, Arch::X86, "clone", &[17]), ALLOW);
+    assert_eq!(evaluate(&filter, Arch::X86, "clone3", &[]), ENOSYS);
     let foreign = Call {
         arch: Arch::Aarch64,
         number: 0,
@@ -179,7 +184,7 @@ fn other_abis_are_covered_and_foreign_ones_killed() {
 }
 
 #[test]
-fn capabilities_open_their_calls_and_no_others() {
+fn capabilities_allow_only_their_calls() {
     let with =
         |name: &str| default_filter(CapabilitySet::DOCKER_DEFAULT.with(Capability::parse(name).unwrap()));
     let admin = with("SYS_ADMIN");
@@ -190,14 +195,17 @@ fn capabilities_open_their_calls_and_no_others() {
         ("setns", 0),
         ("bpf", 0),
     ] {
-        assert_eq!(ask(&admin, Arch::X86_64, name, &[args]), ALLOW, "{name}");
+        assert_eq!(evaluate(&admin, Arch::X86_64, name, &[args]), ALLOW, "{name}");
     }
-    assert_eq!(ask(&admin, Arch::X86_64, "init_module", &[]), EPERM);
-    assert_eq!(ask(&with("SYS_TIME"), Arch::X86_64, "settimeofday", &[]), ALLOW);
-    assert_eq!(ask(&with("BPF"), Arch::X86_64, "bpf", &[]), ALLOW);
-    assert_eq!(ask(&with("BPF"), Arch::X86_64, "mount", &[]), EPERM);
+    assert_eq!(evaluate(&admin, Arch::X86_64, "init_module", &[]), EPERM);
+    assert_eq!(
+        evaluate(&with("SYS_TIME"), Arch::X86_64, "settimeofday", &[]),
+        ALLOW
+    );
+    assert_eq!(evaluate(&with("BPF"), Arch::X86_64, "bpf", &[]), ALLOW);
+    assert_eq!(evaluate(&with("BPF"), Arch::X86_64, "mount", &[]), EPERM);
     let none = default_filter(CapabilitySet::EMPTY);
-    assert_eq!(ask(&none, Arch::X86_64, "chroot", &[]), EPERM);
+    assert_eq!(evaluate(&none, Arch::X86_64, "chroot", &[]), EPERM);
     let all = default_filter(ALL);
     for name in [
         "reboot",
@@ -208,13 +216,13 @@ fn capabilities_open_their_calls_and_no_others() {
         "open_by_handle_at",
         "set_mempolicy",
     ] {
-        assert_eq!(ask(&all, Arch::X86_64, name, &[]), ALLOW, "{name}");
+        assert_eq!(evaluate(&all, Arch::X86_64, name, &[]), ALLOW, "{name}");
     }
 }
 
-/// The resolved rules of running Docker 26.1.5 containers, reduced to (call, test, action).
+/// Compares with the rules of running Docker 26.1.5 containers, reduced to (call, test, action).
 #[test]
-fn the_resolved_rules_are_dockers() {
+fn resolved_rules_match_docker() {
     let golden = include_str!("../../tests/golden/docker-seccomp.json");
     let golden: BTreeMap<String, Vec<String>> = serde_json::from_str(golden).unwrap();
     for (set, capabilities) in [
@@ -225,7 +233,7 @@ fn the_resolved_rules_are_dockers() {
     ] {
         let profile = docker_default::profile();
         let mut ours: Vec<String> = Vec::new();
-        for rule in profile.rules_for(capabilities, Arch::X86_64, NEW) {
+        for rule in profile.rules_for(capabilities, Arch::X86_64, NEW_KERNEL) {
             let tests: Vec<String> = rule
                 .args
                 .iter()
@@ -242,7 +250,7 @@ fn the_resolved_rules_are_dockers() {
 }
 
 #[test]
-fn old_kernels_and_other_machines_get_their_own_rules() {
+fn rules_depend_on_kernel_and_architecture() {
     let profile = docker_default::profile();
     let names = |native: Arch, kernel: KernelVersion| -> Vec<String> {
         profile
@@ -253,10 +261,11 @@ fn old_kernels_and_other_machines_get_their_own_rules() {
     let has = |list: &[String], name: &str| list.iter().any(|known| known == name);
     let old = names(Arch::X86_64, KernelVersion { major: 4, minor: 7 });
     assert!(!has(&old, "ptrace") && has(&old, "arch_prctl"));
-    let arm = names(Arch::Aarch64, NEW);
+    let arm = names(Arch::Aarch64, NEW_KERNEL);
     assert!(has(&arm, "ptrace") && has(&arm, "arm_fadvise64_64") && !has(&arm, "arch_prctl"));
     assert_eq!(profile.architectures(Arch::Aarch64), [Arch::Aarch64, Arch::Arm]);
-    let filter = compile::compile(&profile, CapabilitySet::DOCKER_DEFAULT, Arch::Aarch64, NEW).unwrap();
+    let filter =
+        compile::compile(&profile, CapabilitySet::DOCKER_DEFAULT, Arch::Aarch64, NEW_KERNEL).unwrap();
     assert!(filter.instructions() > 100);
 }
 
@@ -279,13 +288,17 @@ const CUSTOM: &str = r#"{
 }"#;
 
 #[test]
-fn a_custom_profile_is_read_and_compiled() {
+fn parses_and_compiles_custom_profile() {
     let SeccompProfile::Custom(profile) = SeccompProfile::from_docker_json(CUSTOM.as_bytes()).unwrap() else {
         panic!("expected a custom profile");
     };
     let filter = compiled(&profile, CapabilitySet::DOCKER_DEFAULT);
     let check = |name: &str, args: &[u64], expect: u32| {
-        assert_eq!(ask(&filter, Arch::X86_64, name, args), expect, "{name} {args:?}");
+        assert_eq!(
+            evaluate(&filter, Arch::X86_64, name, args),
+            expect,
+            "{name} {args:?}"
+        );
     };
     check("mkdir", &[], 0x0005_000d);
     check("rmdir", &[], 0x8000_0000);
@@ -298,11 +311,11 @@ fn a_custom_profile_is_read_and_compiled() {
     check("personality", &[0xf07], EPERM);
     check("personality", &[0xf08], ALLOW);
     let admin = compiled(&profile, CapabilitySet::EMPTY.with(Capability::SYS_ADMIN));
-    assert_eq!(ask(&admin, Arch::X86_64, "rmdir", &[]), ALLOW);
+    assert_eq!(evaluate(&admin, Arch::X86_64, "rmdir", &[]), ALLOW);
 }
 
 #[test]
-fn bad_profiles_are_refused_with_the_reason() {
+fn rejects_invalid_profiles() {
     let check = |json: &str, reason: &str| {
         let error = SeccompProfile::from_docker_json(json.as_bytes())
             .unwrap_err()
@@ -351,10 +364,10 @@ fn bad_profiles_are_refused_with_the_reason() {
 }
 
 #[test]
-fn filters_are_kept_in_memory_and_on_disk_and_damage_is_noticed() {
+fn caches_filters_and_detects_corruption() {
     let directory = tempfile::tempdir().unwrap();
-    let kept = directory.path().join("seccomp");
-    let fresh = || SeccompFilters::new(kept.clone(), NEW);
+    let cache_dir = directory.path().join("seccomp");
+    let fresh = || SeccompFilters::new(cache_dir.clone(), NEW_KERNEL);
     let get = |filters: &SeccompFilters| {
         filters
             .filter(&SeccompProfile::Default, CapabilitySet::DOCKER_DEFAULT)
@@ -366,31 +379,31 @@ fn filters_are_kept_in_memory_and_on_disk_and_damage_is_noticed() {
     let first = get(&filters);
     assert_eq!(first.load_flags(), FLAG_SPEC_ALLOW);
     assert!(std::ptr::eq(first.program(), get(&filters).program()));
-    let files: Vec<_> = fs::read_dir(&kept)
+    let files: Vec<_> = fs::read_dir(&cache_dir)
         .unwrap()
         .map(|entry| entry.unwrap().path())
         .collect();
     assert_eq!(files.len(), 1);
-    let sound = fs::read(&files[0]).unwrap();
+    let valid = fs::read(&files[0]).unwrap();
     assert_eq!(get(&fresh()), first);
-    // Any single damage is found, and the file made anew.
-    for at in [0, 9, 13, 20, 60, sound.len() - 1] {
-        let mut bad = sound.clone();
+    // A single flipped bit is detected, and the file is regenerated.
+    for at in [0, 9, 13, 20, 60, valid.len() - 1] {
+        let mut bad = valid.clone();
         bad[at] ^= 1;
         fs::write(&files[0], &bad).unwrap();
         assert_eq!(get(&fresh()), first, "damage at {at}");
-        assert_eq!(fs::read(&files[0]).unwrap(), sound, "damage at {at}");
+        assert_eq!(fs::read(&files[0]).unwrap(), valid, "damage at {at}");
     }
-    fs::write(&files[0], &sound[..100]).unwrap();
+    fs::write(&files[0], &valid[..100]).unwrap();
     assert_eq!(get(&fresh()), first);
-    // A directory that cannot be written costs time only.
+    // An unwritable cache directory is not an error.
     fs::write(directory.path().join("file"), "").unwrap();
-    let nowhere = SeccompFilters::new(directory.path().join("file/below"), NEW);
-    assert_eq!(get(&nowhere), first);
+    let unwritable = SeccompFilters::new(directory.path().join("file/below"), NEW_KERNEL);
+    assert_eq!(get(&unwritable), first);
 }
 
 #[test]
-fn kernel_releases_are_read() {
+fn parses_kernel_releases() {
     let check = |release: &str, expect: Option<(u32, u32)>| {
         let found = KernelVersion::parse(release).map(|version| (version.major, version.minor));
         assert_eq!(found, expect, "{release}");
@@ -430,7 +443,7 @@ proptest! {
             "args":[{{"index":{index},"value":{value},"op":"{op}"}}],"includes":{{"minKernel":"{release}"}}}}]}}"#);
         if let Ok(SeccompProfile::Custom(profile)) = SeccompProfile::from_docker_json(json.as_bytes()) {
             prop_assert!(index < 6 && !name.is_empty());
-            prop_assert!(compile::compile(&profile, CapabilitySet::EMPTY, Arch::X86_64, NEW).is_ok());
+            prop_assert!(compile::compile(&profile, CapabilitySet::EMPTY, Arch::X86_64, NEW_KERNEL).is_ok());
         }
     }
 }

@@ -1,6 +1,4 @@
-//! The files of a container that was made before: to look at while it runs, or to mount once it has ended.
-//!
-//! Called for those who copy, compare and keep them.
+//! Access to an existing container's layers, for copying, diffing and committing.
 
 use std::os::fd::OwnedFd;
 use std::path::PathBuf;
@@ -11,52 +9,52 @@ use super::{Rootfs, SnapshotError, Snapshots, check_id, lower_dirs, open, view};
 use crate::content::disk::DiskError;
 use crate::image::{Digest, blocking};
 
-/// Where the files of a container lie, whether they are mounted or not.
+/// The layer directories of a container, whether mounted or not.
 #[derive(Debug)]
-pub(crate) struct Layers {
-    /// Its own.
+pub(crate) struct ContainerLayers {
+    /// The writable layer.
     pub(crate) upper: PathBuf,
-    /// Those of its image, topmost first.
+    /// The image's layers, topmost first.
     pub(crate) lowers: Vec<PathBuf>,
-    /// The image.
+    /// The image's manifest digest.
     pub(crate) digest: Digest,
     empty: PathBuf,
 }
 
-impl Layers {
-    /// The merged files of the image, to read only.
-    pub(crate) fn image(&self) -> Result<OwnedFd, DiskError> {
-        // The kernel merges two layers at least.
+impl ContainerLayers {
+    /// Mounts the image's layers read-only.
+    pub(crate) fn mount_image(&self) -> Result<OwnedFd, DiskError> {
+        // Overlayfs needs at least two layers.
         let all: Vec<PathBuf> = self.lowers.iter().chain([&self.empty]).cloned().collect();
-        view::merged(&all, None, true)
+        view::mount_overlay(&all, None, true)
     }
 
-    /// The merged files of the container, without what is mounted in it, to read only.
-    pub(crate) fn container(&self) -> Result<OwnedFd, DiskError> {
+    /// Mounts the container's files read-only, without its volumes and other mounts.
+    pub(crate) fn mount_container(&self) -> Result<OwnedFd, DiskError> {
         let all: Vec<PathBuf> = [&self.upper].into_iter().chain(&self.lowers).cloned().collect();
-        view::merged(&all, None, true)
+        view::mount_overlay(&all, None, true)
     }
 }
 
 impl Snapshots {
-    /// Where a container's files lie; none if there is no such container.
-    pub(crate) async fn layers(&self, container: &str) -> Result<Option<Layers>, SnapshotError> {
+    /// Returns a container's layer directories, or `None` if it has no snapshot.
+    pub(crate) async fn layers(&self, container: &str) -> Result<Option<ContainerLayers>, SnapshotError> {
         let (store, id) = (Arc::clone(&self.store), container.to_owned());
-        let found = move || {
+        let lookup = move || {
             check_id(&id)?;
             let dir = store.containers_dir().join(id);
             let lease = Lease::read(&dir)?;
-            Ok(lease.map(|lease| Layers {
+            Ok(lease.map(|lease| ContainerLayers {
                 upper: dir.join("upper"),
                 lowers: lower_dirs(&store, &lease),
                 digest: lease.image,
                 empty: store.empty_dir(),
             }))
         };
-        blocking(found).await.unwrap_or(Err(SnapshotError::Stopped))
+        blocking(lookup).await.unwrap_or(Err(SnapshotError::Stopped))
     }
 
-    /// The directories of a container that does not run, to mount them; none if there is no such container.
+    /// Locks the snapshot of a stopped container for mounting. Returns `None` if it has none.
     pub(crate) async fn reopen(&self, container: &str) -> Result<Option<Rootfs>, SnapshotError> {
         let (store, id) = (Arc::clone(&self.store), container.to_owned());
         let opened = move || {

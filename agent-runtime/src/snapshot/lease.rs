@@ -1,7 +1,8 @@
-//! Which image a container's directories were made from: a file among them, so that both come and go in one rename.
+//! The lease file, which records the images that a snapshot uses. It is stored in the snapshot's directory,
+//! so both appear and disappear in one rename.
 //!
-//! It outlives this process in any form. It is not synced: after a loss of power no container runs, and a directory
-//! whose lease is damaged is only there to be released.
+//! It is synced only for durable snapshots. After a power failure no container is running, and a directory
+//! with a damaged lease is simply released.
 
 use std::fs::File;
 use std::io::Read;
@@ -16,31 +17,31 @@ const FILE: &str = "lease.json";
 
 const VERSION: u32 = 1;
 
-/// Bytes of a lease: some images of 500 layers of 75 bytes.
+/// Maximum size of a lease, enough for many images of 500 layers at 75 bytes each.
 const MAX_BYTES: u64 = 4 << 20;
 
-/// A container's hold on an image.
+/// A container's claim on its images, which protects them from removal.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Lease {
     version: u32,
     pub(crate) image: Digest,
-    /// Chain ids of the layers below it, topmost first.
+    /// Chain IDs of the root file system's layers, topmost first.
     pub(crate) lowers: Vec<Digest>,
-    /// The images that are mounted in it.
+    /// Additional images mounted in the container.
     #[serde(default)]
     pub(crate) mounted: Vec<MountedImage>,
-    /// The directories outlive the containers that have them.
+    /// Whether the snapshot outlives its container.
     #[serde(default)]
     pub(crate) kept: bool,
 }
 
-/// An image that a container mounts beside its own.
+/// An image that a container mounts in addition to its root file system.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct MountedImage {
-    /// The digest that it was asked for by: of its manifest, or of an index with that.
+    /// The requested digest: of the manifest, or of an index that lists it.
     pub(crate) asked: Digest,
     pub(crate) image: Digest,
-    /// Chain ids of its layers, topmost first.
+    /// Chain IDs of the image's layers, topmost first.
     pub(crate) layers: Vec<Digest>,
 }
 
@@ -55,23 +56,23 @@ impl Lease {
         }
     }
 
-    /// Does the container use the image with this manifest?
+    /// Returns whether the container uses the image with this manifest digest.
     pub(crate) fn holds(&self, image: &Digest) -> bool {
         self.image == *image || self.mounted.iter().any(|mounted| mounted.image == *image)
     }
 
-    /// The image that it mounts by this digest.
-    pub(super) fn mounted_as(&self, asked: &Digest) -> Option<&MountedImage> {
-        self.mounted.iter().find(|mounted| mounted.asked == *asked)
+    /// Returns the mounted image that was requested by this digest.
+    pub(super) fn mounted_as(&self, requested: &Digest) -> Option<&MountedImage> {
+        self.mounted.iter().find(|mounted| mounted.asked == *requested)
     }
 
-    /// Chain ids of all layers that it uses.
+    /// Returns the chain IDs of all layers in use.
     pub(crate) fn layers(&self) -> impl Iterator<Item = &Digest> {
         let mounted = self.mounted.iter().flat_map(|mounted| &mounted.layers);
         self.lowers.iter().chain(mounted)
     }
 
-    /// Writes it into a directory that is not visible yet.
+    /// Writes the lease to a staging directory.
     pub(super) fn write(&self, dir: &Path) -> Result<(), DiskError> {
         let path = dir.join(FILE);
         let bytes = serde_json::to_vec(self)
@@ -88,7 +89,7 @@ impl Lease {
             .on("sync", &path)
     }
 
-    /// The lease in a container's directory; none if there is no such directory or its lease is damaged.
+    /// Reads the lease in a snapshot directory. Returns `None` if it is missing or damaged.
     pub(super) fn read(dir: &Path) -> Result<Option<Self>, DiskError> {
         let path = dir.join(FILE);
         let file = match File::open(&path) {
@@ -108,7 +109,7 @@ impl Lease {
                 tracing::warn!(
                     path = %path.display(),
                     error = &error as &dyn std::error::Error,
-                    "a container's hold on its image is damaged"
+                    "a snapshot's lease file is damaged"
                 );
                 Ok(None)
             }
@@ -116,7 +117,7 @@ impl Lease {
     }
 }
 
-/// Every container with its lease.
+/// Returns the ID and lease of every snapshot, sorted by ID.
 pub(crate) fn list(containers: &Path) -> Result<Vec<(String, Lease)>, DiskError> {
     let mut leases = Vec::new();
     for entry in std::fs::read_dir(containers).on("list", containers)? {

@@ -1,8 +1,7 @@
-//! Whether the file system of the state directory can carry containers, found out by doing it once.
+//! Checks that the state directory's file system supports overlay mounts.
 //!
-//! Mounts an overlay that is attached nowhere and looks whether layers, whiteouts, opaque directories, changes and
-//! attributes behave. Run when the daemon starts, so that an unsuitable disk is a message then and not a broken
-//! container later.
+//! Mounts a detached overlay and tests layers, whiteouts, opaque directories and writes. Runs at daemon
+//! startup, so that an unsuitable disk causes a clear error instead of a broken container later.
 
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::MetadataExt;
@@ -13,14 +12,14 @@ use rustix::io::Errno;
 
 use super::view;
 use crate::content::disk::{DiskError, DiskResult, describe_disk};
-use crate::content::tree::{names, open_directory};
-use crate::content::{Content, StageDir};
+use crate::content::tree::{list_names, open_directory};
+use crate::content::{BlobStore, StageDir};
 use crate::unpack::open_in_root;
 
-/// Why containers cannot be kept in a directory.
+/// The reason why a directory cannot hold containers.
 #[derive(Debug, thiserror::Error)]
 pub enum ProbeError {
-    /// The file system cannot do something that an overlay needs.
+    /// The file system lacks a feature that overlayfs needs.
     #[error(
         "containers cannot be kept in {path}: {disk} {problem}; use a directory on ext4, xfs or btrfs for the state",
         path = path.display()
@@ -32,47 +31,50 @@ pub enum ProbeError {
         #[source]
         source: Option<std::io::Error>,
     },
-    /// The kernel cannot do something that unpacking needs.
-    #[error("this kernel lacks {what}, which needs Linux {since} or newer")]
-    Kernel { what: &'static str, since: &'static str },
-    /// Something else failed.
-    #[error("cannot find out whether containers can be kept there")]
+    /// The kernel lacks a feature that unpacking needs.
+    #[error("this kernel lacks {feature}, which needs Linux {since} or newer")]
+    Kernel {
+        feature: &'static str,
+        since: &'static str,
+    },
+    /// The probe itself failed.
+    #[error("cannot check whether the state directory supports containers")]
     Disk(#[from] DiskError),
 }
 
-/// Probes once a kernel and file system: what was found is remembered in `dir`, since the start of the daemon waits
-/// for it.
-pub(crate) fn probe_once(dir: &Path, content: &Content) -> Result<(), ProbeError> {
+/// Runs the probe once per kernel and device. Success is recorded in `dir` to keep daemon startup fast.
+pub(crate) fn probe_once(dir: &Path, content: &BlobStore) -> Result<(), ProbeError> {
     let marker = dir.join("probed");
     let device = std::fs::metadata(dir).on("read", dir)?.dev();
     let kernel = rustix::system::uname();
-    let found = format!(
+    let fingerprint = format!(
         "{} {} {device}\n",
         kernel.release().to_string_lossy(),
         kernel.version().to_string_lossy()
     );
-    if std::fs::read_to_string(&marker).is_ok_and(|known| known == found) {
+    if std::fs::read_to_string(&marker).is_ok_and(|recorded| recorded == fingerprint) {
         return Ok(());
     }
     probe(&content.stage()?)?;
-    std::fs::write(&marker, found).on("write", &marker)?;
+    std::fs::write(&marker, fingerprint).on("write", &marker)?;
     Ok(())
 }
 
-/// Tries everything that layers and containers need, in a directory of its own below `stage`.
+/// Runs all checks in `stage`.
 pub(super) fn probe(stage: &StageDir) -> Result<(), ProbeError> {
     let dir = stage.path();
     let probe = Probe { dir };
-    probe.kernel()?;
-    probe.layers()?;
+    probe.check_kernel()?;
+    probe.create_layers()?;
     let (lower, upper, work) = (dir.join("lower"), dir.join("upper"), dir.join("work"));
     let lowers = [dir.join("middle"), lower];
-    let mounted = view::merged(&lowers, Some((&upper, &work)), false);
-    let root = mounted.map_err(|error| probe.refuse("cannot carry an overlay mount", io_of(error)))?;
-    probe.merged(&root)
+    let mounted = view::mount_overlay(&lowers, Some((&upper, &work)), false);
+    let root =
+        mounted.map_err(|error| probe.unsuitable("does not support overlay mounts", into_io_error(error)))?;
+    probe.check_merged(&root)
 }
 
-fn io_of(error: DiskError) -> Option<std::io::Error> {
+fn into_io_error(error: DiskError) -> Option<std::io::Error> {
     match error {
         DiskError::Io { source, .. } => Some(source),
         full @ DiskError::Full { .. } => Some(std::io::Error::other(full)),
@@ -84,20 +86,20 @@ struct Probe<'a> {
 }
 
 impl Probe<'_> {
-    fn kernel(&self) -> Result<(), ProbeError> {
+    fn check_kernel(&self) -> Result<(), ProbeError> {
         let root =
             rustix::fs::open(self.dir, OFlags::PATH | OFlags::CLOEXEC, Mode::empty()).on("open", self.dir)?;
         match open_in_root(&root, Path::new(""), OFlags::PATH | OFlags::CLOEXEC) {
             Err(Errno::NOSYS) => Err(ProbeError::Kernel {
-                what: "openat2",
+                feature: "openat2",
                 since: "5.6",
             }),
             _ => Ok(()),
         }
     }
 
-    /// Two layers, with everything by which one hides the other.
-    fn layers(&self) -> Result<(), ProbeError> {
+    /// Creates two layers, with a whiteout and an opaque directory in the upper one.
+    fn create_layers(&self) -> Result<(), ProbeError> {
         for name in ["lower/opaque", "middle/opaque", "upper", "work"] {
             let path = self.dir.join(name);
             std::fs::create_dir_all(&path).on("create", &path)?;
@@ -111,26 +113,26 @@ impl Probe<'_> {
             rustix::fs::open(&middle, OFlags::PATH | OFlags::CLOEXEC, Mode::empty()).on("open", &middle)?;
         rustix::fs::mknodat(&opened, "hidden", FileType::CharacterDevice, Mode::empty(), 0).map_err(
             |errno| {
-                self.refuse(
-                    "has no device files, by which layers hide files",
+                self.unsuitable(
+                    "does not support device files, which layers need for whiteouts",
                     Some(errno.into()),
                 )
             },
         )?;
         let opaque = middle.join("opaque");
         rustix::fs::setxattr(&opaque, "trusted.overlay.opaque", b"y", XattrFlags::empty()).map_err(|errno| {
-            self.refuse(
-                "has no trusted attributes, by which layers hide directories",
+            self.unsuitable(
+                "does not support trusted xattrs, which layers need for opaque directories",
                 Some(errno.into()),
             )
         })
     }
 
-    /// What a container would see and do.
-    fn merged(&self, root: &OwnedFd) -> Result<(), ProbeError> {
+    /// Checks reads and writes in the merged tree.
+    fn check_merged(&self, root: &OwnedFd) -> Result<(), ProbeError> {
         let exists = |name: &str| rustix::fs::statat(root, name, AtFlags::SYMLINK_NOFOLLOW).is_ok();
         if !exists("seen") || exists("hidden") || exists("opaque/hidden") {
-            return Err(self.refuse("shows files that upper layers hide", None));
+            return Err(self.unsuitable("shows files that upper layers hide", None));
         }
         let flags = OFlags::WRONLY | OFlags::APPEND | OFlags::CLOEXEC;
         let changed = rustix::fs::openat(root, "seen", flags, Mode::empty())
@@ -138,20 +140,24 @@ impl Probe<'_> {
             .and_then(|()| rustix::fs::unlinkat(root, "seen", AtFlags::empty()))
             .and_then(|()| rustix::fs::mkdirat(root, "seen", Mode::from_raw_mode(0o755)))
             .and_then(|()| rustix::fs::renameat(root, "seen", root, "renamed"));
-        changed
-            .map_err(|errno| self.refuse("cannot carry changes in an overlay mount", Some(errno.into())))?;
-        // Without the kinds of entries in directory listings, whiteouts would be listed as files.
-        let listed = open_directory(root, ".").and_then(|root| names(&root));
+        changed.map_err(|errno| {
+            self.unsuitable(
+                "does not support writes through an overlay mount",
+                Some(errno.into()),
+            )
+        })?;
+        // Without `d_type` support, whiteouts would be listed as files.
+        let listed = open_directory(root, ".").and_then(|root| list_names(&root));
         let mut listed = listed.on("list", self.dir)?;
         listed.sort();
         if listed == [c"opaque".to_owned(), c"renamed".to_owned()] {
             Ok(())
         } else {
-            Err(self.refuse("lists files that upper layers hide", None))
+            Err(self.unsuitable("lists files that upper layers hide", None))
         }
     }
 
-    fn refuse(&self, problem: &'static str, source: Option<std::io::Error>) -> ProbeError {
+    fn unsuitable(&self, problem: &'static str, source: Option<std::io::Error>) -> ProbeError {
         ProbeError::Unsuitable {
             path: self.dir.to_owned(),
             disk: describe_disk(self.dir),

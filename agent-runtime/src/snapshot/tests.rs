@@ -1,4 +1,4 @@
-//! The probe on real file systems, and what a full disk does to every operation.
+//! Tests of the file system probe, and of all operations on a full disk.
 
 use std::path::Path;
 
@@ -6,17 +6,17 @@ use rustix::mount::{MountFlags, UnmountFlags};
 
 use super::probe::ProbeError;
 use super::*;
-use crate::content::Content;
+use crate::content::BlobStore;
 use crate::fixtures::{TarBuilder, docker_save};
 use crate::image::tests::{load, open, stored};
 use crate::image::{Images, ImagesConfig, ImportSpec, Progress};
 
-/// A file system of its own, unmounted with the value.
-pub(crate) struct Disk {
+/// A temporary tmpfs mount, unmounted on drop.
+pub(crate) struct TestDisk {
     scratch: tempfile::TempDir,
 }
 
-impl Disk {
+impl TestDisk {
     pub(crate) fn tmpfs(options: &str) -> Self {
         let scratch = tempfile::tempdir().expect("temporary directory");
         let options = std::ffi::CString::new(options).expect("options");
@@ -35,7 +35,7 @@ impl Disk {
         self.scratch.path()
     }
 
-    /// Takes all room that is left.
+    /// Fills all remaining space.
     pub(crate) fn fill(&self) -> Filler {
         let mut file = File::create(self.path().join("filler")).expect("create");
         while std::io::Write::write(&mut file, &[0; 4096]).is_ok_and(|written| written > 0) {}
@@ -47,32 +47,37 @@ impl Disk {
 pub(crate) struct Filler(File);
 
 impl Filler {
-    /// Removing it would not do: a process that another test is starting has it open until its exec, and keeps its room.
-    pub(crate) fn give_room_back(self) {
+    /// Frees the space by truncating. Unlinking is not enough: a child forked by another test may hold the
+    /// file open until its `exec`.
+    pub(crate) fn release(self) {
         self.0.set_len(0).expect("truncate");
     }
 }
 
-impl Drop for Disk {
+impl Drop for TestDisk {
     fn drop(&mut self) {
         rustix::mount::unmount(self.scratch.path(), UnmountFlags::DETACH).expect("unmount");
     }
 }
 
-/// Runs the calling test in a process of its own, and says so; false in that process. Processes that other tests are starting
-/// have all our files open until their exec, and keep the room of those that the product removes.
-fn ran_alone() -> bool {
+/// Re-runs the calling test in a separate process and returns true; returns false in that process. Children
+/// forked by other tests would otherwise keep removed files open, so that their space is not freed.
+fn ran_in_subprocess() -> bool {
     const ALONE: &str = "SHOAL_TEST_ALONE";
     let thread = std::thread::current();
-    // On the main thread tests run one after the other.
+    // Tests on the main thread already run sequentially.
     let name = thread.name().filter(|name| *name != "main");
     let (Some(name), None) = (name, std::env::var_os(ALONE)) else {
         return false;
     };
-    let mut own = std::process::Command::new(std::env::current_exe().expect("this program"));
-    let ended = own.args(["--exact", name]).env(ALONE, "1").output().expect("run");
-    let said = String::from_utf8_lossy(&ended.stdout);
-    assert!(ended.status.success() && said.contains("1 passed"), "{said}");
+    let mut command = std::process::Command::new(std::env::current_exe().expect("this program"));
+    let output = command
+        .args(["--exact", name])
+        .env(ALONE, "1")
+        .output()
+        .expect("run");
+    let stdout = String::from_utf8_lossy(&output.stdout);
+    assert!(output.status.success() && stdout.contains("1 passed"), "{stdout}");
     true
 }
 
@@ -87,20 +92,20 @@ fn chain(error: &dyn std::error::Error) -> String {
 }
 
 #[test]
-fn this_disk_and_a_tmpfs_will_do() {
-    for disk in [None, Some(Disk::tmpfs("size=4m"))] {
+fn probe_accepts_temp_dir_and_tmpfs() {
+    for disk in [None, Some(TestDisk::tmpfs("size=4m"))] {
         let scratch = tempfile::tempdir().expect("temporary directory");
         let dir = disk.as_ref().map_or(scratch.path(), |disk| disk.path());
-        let content = Content::open(dir).expect("open");
+        let content = BlobStore::open(dir).expect("open");
         probe::probe(&content.stage().expect("stage")).expect("suitable");
         assert_eq!(std::fs::read_dir(dir.join("tmp")).expect("list").count(), 0);
     }
 }
 
 #[test]
-fn a_file_system_without_what_layers_need_is_named() {
-    // Overlay on overlay on overlay is one too many for the kernel; here the file system is an overlay itself.
-    let disk = Disk::tmpfs("size=4m,nr_inodes=200");
+fn probe_names_unsuitable_file_system() {
+    // The state directory is itself on overlayfs, which cannot hold an upper layer.
+    let disk = TestDisk::tmpfs("size=4m,nr_inodes=200");
     for name in [
         "lower", "upper", "work", "lower2", "upper2", "work2", "merged", "merged2",
     ] {
@@ -127,10 +132,10 @@ fn a_file_system_without_what_layers_need_is_named() {
     };
     mount("lower", "upper", "work", "merged");
     let dir = disk.path().join("merged");
-    let content = Content::open(&dir).expect("open");
-    let refused = probe::probe(&content.stage().expect("stage"));
+    let content = BlobStore::open(&dir).expect("open");
+    let result = probe::probe(&content.stage().expect("stage"));
     rustix::mount::unmount(&dir, UnmountFlags::DETACH).expect("unmount");
-    let error = refused.expect_err("an overlay cannot carry the upper layer of another");
+    let error = result.expect_err("an overlay cannot carry the upper layer of another");
     assert!(matches!(error, ProbeError::Unsuitable { .. }), "{error:?}");
     let text = chain(&error);
     assert!(
@@ -141,10 +146,10 @@ fn a_file_system_without_what_layers_need_is_named() {
 
 #[tokio::test]
 async fn removing_an_image_frees_a_full_disk() {
-    if ran_alone() {
+    if ran_in_subprocess() {
         return;
     }
-    let disk = Disk::tmpfs("size=24m");
+    let disk = TestDisk::tmpfs("size=24m");
     let images = open(disk.path()).await;
     let empty = stored(disk.path());
     load(&images, docker_save(&[big(3)], &["big:1"]))
@@ -157,7 +162,7 @@ async fn removing_an_image_frees_a_full_disk() {
         .expect("remove on a full disk");
     assert!(images.list().await.expect("list").is_empty());
     assert_eq!(stored(disk.path()), empty);
-    filler.give_room_back();
+    filler.release();
     load(&images, docker_save(&[big(3)], &["big:1"]))
         .await
         .expect("load again");
@@ -171,11 +176,11 @@ fn big(megabytes: usize) -> Vec<u8> {
 }
 
 #[tokio::test]
-async fn a_full_disk_is_named_and_changes_nothing() {
-    if ran_alone() {
+async fn full_disk_is_reported_and_changes_nothing() {
+    if ran_in_subprocess() {
         return;
     }
-    let disk = Disk::tmpfs("size=24m");
+    let disk = TestDisk::tmpfs("size=24m");
     let images = open(disk.path()).await;
     load(&images, docker_save(&[big(1)], &["known:1"]))
         .await
@@ -189,7 +194,7 @@ async fn a_full_disk_is_named_and_changes_nothing() {
         );
         assert_eq!(stored(disk.path()), before, "{case} left something behind");
     };
-    // While the archive is read, and while a layer is unpacked beside its own archive.
+    // The disk fills up while spooling, and then while unpacking next to the spooled archive.
     let error = load(&images, docker_save(&[big(30)], &["new:1"]))
         .await
         .expect_err("full");
@@ -204,7 +209,7 @@ async fn a_full_disk_is_named_and_changes_nothing() {
         .await
         .expect_err("full");
     check("importing", chain(&error));
-    // What is here goes on working, and the disk heals by itself.
+    // Existing images still work, and the store recovers without a restart.
     assert_eq!(images.list().await.expect("list").len(), 1);
     let again = load(&images, docker_save(&[big(2)], &["new:1"]))
         .await
@@ -217,11 +222,11 @@ async fn a_full_disk_is_named_and_changes_nothing() {
 }
 
 #[tokio::test]
-async fn a_disk_without_inodes_is_full_too() {
-    if ran_alone() {
+async fn inode_exhaustion_counts_as_full() {
+    if ran_in_subprocess() {
         return;
     }
-    let disk = Disk::tmpfs("size=24m,nr_inodes=120");
+    let disk = TestDisk::tmpfs("size=24m,nr_inodes=120");
     let images = open(disk.path()).await;
     let before = stored(disk.path());
     let mut many = TarBuilder::new();
@@ -257,7 +262,7 @@ async fn a_disk_without_inodes_is_full_too() {
 }
 
 #[tokio::test]
-async fn an_unsuitable_disk_is_refused_at_open() {
+async fn open_fails_on_unusable_directory() {
     let config = ImagesConfig {
         dir: "/proc/shoal".into(),
         registries: Default::default(),

@@ -1,6 +1,6 @@
-//! A read-only look at stacked layers through an overlay mount that is attached nowhere.
+//! Merges layers in a detached overlay mount.
 //!
-//! The kernel merges the layers, and the mount goes with its descriptor: the host's mount table never shows it.
+//! The mount lives as long as its descriptor and never appears in the host's mount table.
 
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::path::{Path, PathBuf};
@@ -15,37 +15,41 @@ use rustix::mount::{
 
 use crate::content::disk::DiskError;
 
-/// The layers, topmost first, merged. With `upper` and `work` the result is writable.
-pub(crate) fn merged(
+/// Mounts `lowers`, topmost first. With `writable`, the upper and work directories, the mount can be written.
+pub(crate) fn mount_overlay(
     lowers: &[PathBuf],
-    above: Option<(&Path, &Path)>,
+    writable: Option<(&Path, &Path)>,
     read_only: bool,
 ) -> Result<OwnedFd, DiskError> {
-    let shown = lowers.first().map_or(Path::new("/"), PathBuf::as_path);
+    let display_path = lowers.first().map_or(Path::new("/"), PathBuf::as_path);
     let context = fsopen("overlay", FsOpenFlags::FSOPEN_CLOEXEC)
-        .map_err(|errno| DiskError::new("open an overlay of", shown, errno))?;
-    match by_layer(&context, lowers, above, read_only) {
-        // What a kernel before 6.7 says to options that it does not know; others say it again.
-        Err(Errno::INVAL | Errno::OPNOTSUPP) => by_page(lowers, above, read_only).map_err(|errno| {
-            let because = explained(&context, errno);
-            DiskError::new("mount an overlay of", shown, because)
+        .map_err(|errno| DiskError::new("open an overlay of", display_path, errno))?;
+    match mount_with_fsconfig(&context, lowers, writable, read_only) {
+        // Kernels before 6.7 reject the new options this way. Any other cause recurs in the fallback.
+        Err(Errno::INVAL | Errno::OPNOTSUPP) => mount_legacy(lowers, writable, read_only).map_err(|errno| {
+            let cause = with_kernel_messages(&context, errno);
+            DiskError::new("mount an overlay of", display_path, cause)
         }),
-        done => {
-            done.map_err(|errno| DiskError::new("mount an overlay of", shown, explained(&context, errno)))
-        }
+        done => done.map_err(|errno| {
+            DiskError::new(
+                "mount an overlay of",
+                display_path,
+                with_kernel_messages(&context, errno),
+            )
+        }),
     }
 }
 
-fn by_layer(
+fn mount_with_fsconfig(
     context: &OwnedFd,
     lowers: &[PathBuf],
-    above: Option<(&Path, &Path)>,
+    writable: Option<(&Path, &Path)>,
     read_only: bool,
 ) -> Result<OwnedFd, Errno> {
     for lower in lowers {
         add_lower(context, lower)?;
     }
-    if let Some((upper, work)) = above {
+    if let Some((upper, work)) = writable {
         fsconfig_set_string(context, "upperdir", upper)?;
         fsconfig_set_string(context, "workdir", work)?;
     }
@@ -58,7 +62,7 @@ fn by_layer(
     fsmount(context, FsMountFlags::FSMOUNT_CLOEXEC, attributes)
 }
 
-/// By descriptor where the kernel can, which has no limit on the length of paths (6.13), else by path (6.7).
+/// Adds a layer by descriptor (Linux 6.13), which has no path length limit, or else by path (Linux 6.7).
 fn add_lower(context: &OwnedFd, lower: &Path) -> Result<(), Errno> {
     let opened = open_layer(lower)?;
     match fsconfig_set_fd(context, "lowerdir+", opened.as_fd()) {
@@ -72,34 +76,43 @@ fn open_layer(path: &Path) -> Result<OwnedFd, Errno> {
     rustix::fs::open(path, flags, Mode::empty())
 }
 
-/// Older kernels take one page of options and mount only where something can be seen: a thread mounts in a mount
-/// namespace of its own, and takes the mount out of it.
-fn by_page(lowers: &[PathBuf], above: Option<(&Path, &Path)>, read_only: bool) -> Result<OwnedFd, Errno> {
+/// Mounts with the legacy API, which takes one page of options and needs a mount point. A thread mounts in a
+/// private mount namespace and clones the mount out of it.
+fn mount_legacy(
+    lowers: &[PathBuf],
+    writable: Option<(&Path, &Path)>,
+    read_only: bool,
+) -> Result<OwnedFd, Errno> {
     let mounted = std::thread::scope(|scope| {
-        let work = || detached(lowers, above, read_only);
+        let work = || mount_in_private_namespace(lowers, writable, read_only);
         let thread = std::thread::Builder::new().spawn_scoped(scope, work)?;
         thread.join().unwrap_or_else(|_panic| Err(Errno::IO.into()))
     });
     mounted.map_err(|error| Errno::from_io_error(&error).unwrap_or(Errno::IO))
 }
 
-/// Any directory that every system has will do: only this thread's namespace sees what covers it.
-const COVERED: &str = "/proc";
+/// Temporary mount point. Any directory that always exists works, since only this thread's namespace sees the
+/// mount.
+const TEMP_MOUNT_POINT: &str = "/proc";
 
-fn detached(lowers: &[PathBuf], above: Option<(&Path, &Path)>, read_only: bool) -> std::io::Result<OwnedFd> {
+fn mount_in_private_namespace(
+    lowers: &[PathBuf],
+    writable: Option<(&Path, &Path)>,
+    read_only: bool,
+) -> std::io::Result<OwnedFd> {
     nix::sched::unshare(CloneFlags::CLONE_NEWNS | CloneFlags::CLONE_FS)?;
     mount_change("/", MountPropagationFlags::REC | MountPropagationFlags::PRIVATE)?;
-    // Layers are named by descriptor, so that many fit; opened here, since they must be of this namespace.
-    let mut held = Vec::new();
+    // Name layers by descriptor so that many fit. They must be opened in this namespace.
+    let mut open_layers = Vec::new();
     let mut name = |path: &Path| -> Result<String, Errno> {
         let layer = open_layer(path)?;
         let name = format!("/proc/self/fd/{}", layer.as_raw_fd());
-        held.push(layer);
+        open_layers.push(layer);
         Ok(name)
     };
     let named: Result<Vec<String>, Errno> = lowers.iter().map(|lower| name(lower)).collect();
     let mut options = format!("lowerdir={}", named?.join(":"));
-    if let Some((upper, work)) = above {
+    if let Some((upper, work)) = writable {
         options.push_str(&format!(",upperdir={},workdir={}", name(upper)?, name(work)?));
     }
     let flags = if read_only {
@@ -108,15 +121,15 @@ fn detached(lowers: &[PathBuf], above: Option<(&Path, &Path)>, read_only: bool) 
         MountFlags::empty()
     };
     let options = std::ffi::CString::new(options)?;
-    mount("overlay", COVERED, "overlay", flags, options.as_c_str())?;
+    mount("overlay", TEMP_MOUNT_POINT, "overlay", flags, options.as_c_str())?;
     let tree = OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC;
-    Ok(open_tree(CWD, COVERED, tree)?)
+    Ok(open_tree(CWD, TEMP_MOUNT_POINT, tree)?)
 }
 
-/// The kernel writes what it did not like to the context's descriptor.
-fn explained(context: &OwnedFd, errno: Errno) -> std::io::Error {
+/// Returns the error with the messages that the kernel logged to the `fsopen` context.
+fn with_kernel_messages(context: &OwnedFd, errno: Errno) -> std::io::Error {
     let mut messages = Vec::new();
-    // One message a read, until there is none; the kernel keeps eight.
+    // Each read returns one message. The kernel keeps at most eight.
     for _ in 0..8 {
         let mut buffer = [0; 512];
         match rustix::io::read(context, &mut buffer) {
@@ -139,21 +152,21 @@ mod tests {
     use super::*;
     use rustix::fs::openat;
 
-    /// Kernels before 6.7 are served by a way that newer ones still offer.
+    /// Newer kernels still support the fallback for those before 6.7, so it can be tested anywhere.
     #[test]
-    fn an_older_kernel_gets_the_same_view() {
+    fn legacy_mount_gives_same_view() {
         let dir = tempfile::tempdir().expect("tempdir");
-        let place = |name: &str| dir.path().join(name);
+        let path = |name: &str| dir.path().join(name);
         for (layer, file) in [("one", "first"), ("two:,\\", "second"), ("upper", "third")] {
-            std::fs::create_dir(place(layer)).expect("mkdir");
-            std::fs::write(place(layer).join(file), layer).expect("write");
+            std::fs::create_dir(path(layer)).expect("mkdir");
+            std::fs::write(path(layer).join(file), layer).expect("write");
         }
-        std::fs::create_dir(place("work")).expect("mkdir");
-        let lowers = [place("one"), place("two:,\\")];
-        let (upper, work) = (place("upper"), place("work"));
-        for (above, read_only) in [(None, true), (Some((upper.as_path(), work.as_path())), false)] {
-            let view = by_page(&lowers, above, read_only).expect("mount");
-            for (file, seen) in [("first", true), ("second", true), ("third", above.is_some())] {
+        std::fs::create_dir(path("work")).expect("mkdir");
+        let lowers = [path("one"), path("two:,\\")];
+        let (upper, work) = (path("upper"), path("work"));
+        for (writable, read_only) in [(None, true), (Some((upper.as_path(), work.as_path())), false)] {
+            let view = mount_legacy(&lowers, writable, read_only).expect("mount");
+            for (file, seen) in [("first", true), ("second", true), ("third", writable.is_some())] {
                 let opened = openat(&view, file, OFlags::RDONLY, Mode::empty());
                 assert_eq!(opened.is_ok(), seen, "{file}");
             }

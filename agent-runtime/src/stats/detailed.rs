@@ -1,88 +1,88 @@
-//! Everything that is known of a container's use of its host, as `docker stats` and Docker's API show it.
+//! Detailed resource usage of a container, as shown by `docker stats` and Docker's API.
 //!
-//! Counters count from the container's start; whoever wants a rate reads twice. What a kernel or a version of control
-//! groups does not give is left out.
+//! Counters are cumulative since the container started, so a rate needs two readings. Values that the kernel
+//! or cgroup version does not provide are omitted.
 
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
-use super::{Places, Stats, StatsError, V1_UNLIMITED, read};
+use super::{CgroupDirs, Stats, StatsError, V1_UNLIMITED, read};
 use crate::runtime::facts::{CgroupLayout, CgroupVersion};
 
-/// Of `/proc/stat`: user, nice, system, idle, iowait, irq and softirq, which Docker adds up.
+/// Columns of `/proc/stat` that Docker sums: user, nice, system, idle, iowait, irq and softirq.
 const CPU_COLUMNS: usize = 7;
-/// What the kernel counts cpu time in for programs, whatever it ticks with itself.
+/// Length of a `USER_HZ` tick, which is independent of the kernel's internal tick rate.
 const TICK_NANOS: u64 = 10_000_000;
 
-/// What a container has used until now.
+/// A container's cumulative resource usage.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DetailedStats {
-    /// When it was read.
+    /// Time of the reading.
     pub at: SystemTime,
-    /// Whether the host has cgroup v2, whose `memory_stat` has other names.
+    /// Whether the host uses cgroup v2, where `memory_stat` has different keys.
     pub is_cgroup_v2: bool,
-    /// The numbers that matter most.
+    /// The summary values.
     pub basic: Stats,
-    /// Cpu time in programs, of `basic.cpu`.
+    /// The user-mode part of `basic.cpu`.
     pub user_cpu: Option<Duration>,
-    /// Cpu time in the kernel, of `basic.cpu`.
+    /// The kernel-mode part of `basic.cpu`.
     pub system_cpu: Option<Duration>,
-    /// Cpu time by cpu; empty on cgroup v2.
-    pub each_cpu: Vec<Duration>,
-    /// How its cpu limit held it up.
+    /// CPU time per CPU. Empty with cgroup v2.
+    pub per_cpu: Vec<Duration>,
+    /// CPU throttling counters.
     pub throttling: Throttling,
-    /// Cpu time of the whole host, idle time included.
+    /// Total CPU time of the host, including idle time.
     pub host_cpu: Duration,
-    /// Cpus of the host that run.
+    /// Number of online CPUs on the host.
     pub host_cpus: u32,
     /// Bytes in use, file pages included.
     pub memory_usage: Option<u64>,
-    /// The most that was in use.
+    /// Peak memory usage in bytes.
     pub memory_peak: Option<u64>,
-    /// How often its limit was hit.
+    /// Number of times that the memory limit was hit.
     pub memory_failures: Option<u64>,
-    /// `memory.stat`, by the kernel's names.
+    /// The contents of `memory.stat`.
     pub memory_stat: BTreeMap<String, u64>,
-    /// Processes and threads that it may have; none where unlimited.
+    /// Maximum number of processes and threads. `None` if unlimited.
     pub pids_limit: Option<u64>,
-    /// Bytes read from and written to devices.
+    /// Bytes read and written, per device.
     pub block_bytes: Vec<BlockCount>,
-    /// Reads and writes.
+    /// Read and write operations, per device.
     pub block_operations: Vec<BlockCount>,
-    /// The interfaces of a network of its own, without the loopback device.
+    /// Interfaces in the container's network namespace, except loopback. Empty on the host network.
     pub interfaces: Vec<Interface>,
 }
 
-/// How a cpu limit held a container up.
+/// CPU throttling counters.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Throttling {
-    /// Periods in which it wanted to run.
+    /// Number of periods in which the container was runnable.
     pub periods: u64,
-    /// Those of them in which it used up its share.
+    /// Number of periods in which it exhausted its quota.
     pub throttled_periods: u64,
-    /// For how long it was held up.
+    /// Total time spent throttled.
     pub throttled: Duration,
 }
 
-/// A count of one kind for one device.
+/// One block I/O counter of one device.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BlockCount {
-    /// The device's number.
+    /// The device's major number.
     pub major: u64,
-    /// Its second part.
+    /// The device's minor number.
     pub minor: u64,
-    /// `read`, `write` and the kernel's other words, in small letters.
+    /// The kernel's name for the operation in lowercase, such as `read` or `write`.
     pub operation: String,
     /// Bytes or operations.
     pub value: u64,
 }
 
-/// What went through a network interface.
+/// Traffic counters of a network interface.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Interface {
-    /// Its name in the container.
+    /// The interface name in the container.
     pub name: String,
     /// Received: bytes, packets, errors, dropped.
     pub received: [u64; 4],
@@ -90,87 +90,89 @@ pub struct Interface {
     pub sent: [u64; 4],
 }
 
-/// Reads the control groups at `group`, and the network of the process `first` if the container has one of its own.
-/// Blocking, about a millisecond.
+/// Reads the stats of `group`, and the network counters of `net_pid` if given. Blocks for about a
+/// millisecond.
 pub(crate) fn read_detailed(
     layout: &CgroupLayout,
     group: &Path,
-    first: Option<u32>,
+    net_pid: Option<u32>,
 ) -> Result<DetailedStats, StatsError> {
     let basic = read(layout, group)?;
-    let places = Places { layout, group };
+    let dirs = CgroupDirs { layout, group };
     let host = fs::read_to_string("/proc/stat").unwrap_or_default();
-    let (host_cpu, host_cpus) = host_cpu(&host);
-    let net = first.and_then(|pid| fs::read_to_string(format!("/proc/{pid}/net/dev")).ok());
+    let (host_cpu, host_cpus) = parse_host_cpu(&host);
+    let net = net_pid.and_then(|pid| fs::read_to_string(format!("/proc/{pid}/net/dev")).ok());
     let mut stats = DetailedStats {
         at: SystemTime::now(),
         is_cgroup_v2: layout.version == CgroupVersion::V2,
         basic,
         user_cpu: None,
         system_cpu: None,
-        each_cpu: Vec::new(),
+        per_cpu: Vec::new(),
         throttling: Throttling::default(),
         host_cpu,
         host_cpus,
         memory_usage: None,
         memory_peak: None,
         memory_failures: None,
-        memory_stat: words(places.file("memory", "memory.stat")?.as_deref()),
-        // The word is `max` where there is no limit.
-        pids_limit: places.number("pids", "pids.max")?,
+        memory_stat: parse_counters(dirs.read_file("memory", "memory.stat")?.as_deref()),
+        // Contains `max`, which parses as `None`, if there is no limit.
+        pids_limit: dirs.read_number("pids", "pids.max")?,
         block_bytes: Vec::new(),
         block_operations: Vec::new(),
-        interfaces: interfaces(net.as_deref().unwrap_or_default()),
+        interfaces: parse_interfaces(net.as_deref().unwrap_or_default()),
     };
     match layout.version {
-        CgroupVersion::V2 => add_v2(&mut stats, &places)?,
-        CgroupVersion::V1 | CgroupVersion::Hybrid => add_v1(&mut stats, &places)?,
+        CgroupVersion::V2 => add_v2(&mut stats, &dirs)?,
+        CgroupVersion::V1 | CgroupVersion::Hybrid => add_v1(&mut stats, &dirs)?,
     }
     Ok(stats)
 }
 
-fn add_v1(stats: &mut DetailedStats, places: &Places<'_>) -> Result<(), StatsError> {
-    let cpu = words(places.file("cpu", "cpu.stat")?.as_deref());
+fn add_v1(stats: &mut DetailedStats, dirs: &CgroupDirs<'_>) -> Result<(), StatsError> {
+    let cpu = parse_counters(dirs.read_file("cpu", "cpu.stat")?.as_deref());
     stats.throttling = throttling(&cpu, Duration::from_nanos(count(&cpu, "throttled_time")));
     let time = |name: &str| -> Result<_, StatsError> {
-        Ok(places.number("cpuacct", name)?.map(Duration::from_nanos))
+        Ok(dirs.read_number("cpuacct", name)?.map(Duration::from_nanos))
     };
     stats.user_cpu = time("cpuacct.usage_user")?;
     stats.system_cpu = time("cpuacct.usage_sys")?;
-    let each = places.file("cpuacct", "cpuacct.usage_percpu")?;
-    stats.each_cpu = each
+    let per_cpu_text = dirs.read_file("cpuacct", "cpuacct.usage_percpu")?;
+    stats.per_cpu = per_cpu_text
         .unwrap_or_default()
         .split_ascii_whitespace()
         .filter_map(|time| time.parse().ok().map(Duration::from_nanos))
         .collect();
-    stats.memory_usage = places.number("memory", "memory.usage_in_bytes")?;
-    stats.memory_peak = places.number("memory", "memory.max_usage_in_bytes")?;
-    stats.memory_failures = places.number("memory", "memory.failcnt")?;
-    // "No limit" is not a limit: it is left out.
+    stats.memory_usage = dirs.read_number("memory", "memory.usage_in_bytes")?;
+    stats.memory_peak = dirs.read_number("memory", "memory.max_usage_in_bytes")?;
+    stats.memory_failures = dirs.read_number("memory", "memory.failcnt")?;
+    // Omit limits that mean "unlimited".
     stats
         .memory_stat
         .retain(|name, value| !name.starts_with("hierarchical_") || *value < V1_UNLIMITED);
     let blocks = |name: &str| -> Result<_, StatsError> {
-        Ok(blocks_v1(&places.file("blkio", name)?.unwrap_or_default()))
+        Ok(parse_blkio_v1(
+            &dirs.read_file("blkio", name)?.unwrap_or_default(),
+        ))
     };
     stats.block_bytes = blocks("blkio.throttle.io_service_bytes_recursive")?;
     stats.block_operations = blocks("blkio.throttle.io_serviced_recursive")?;
     Ok(())
 }
 
-fn add_v2(stats: &mut DetailedStats, places: &Places<'_>) -> Result<(), StatsError> {
-    let cpu = words(places.file("cpu", "cpu.stat")?.as_deref());
+fn add_v2(stats: &mut DetailedStats, dirs: &CgroupDirs<'_>) -> Result<(), StatsError> {
+    let cpu = parse_counters(dirs.read_file("cpu", "cpu.stat")?.as_deref());
     let time = |name: &str| cpu.get(name).copied().map(Duration::from_micros);
     stats.throttling = throttling(&cpu, time("throttled_usec").unwrap_or_default());
     stats.user_cpu = time("user_usec");
     stats.system_cpu = time("system_usec");
-    stats.memory_usage = places.number("memory", "memory.current")?;
-    stats.memory_peak = places.number("memory", "memory.peak")?;
-    let events = words(places.file("memory", "memory.events")?.as_deref());
+    stats.memory_usage = dirs.read_number("memory", "memory.current")?;
+    stats.memory_peak = dirs.read_number("memory", "memory.peak")?;
+    let events = parse_counters(dirs.read_file("memory", "memory.events")?.as_deref());
     stats.memory_failures = events.get("max").copied();
-    let io = places.file("io", "io.stat")?.unwrap_or_default();
-    stats.block_bytes = blocks_v2(&io, [("rbytes", "read"), ("wbytes", "write")]);
-    stats.block_operations = blocks_v2(&io, [("rios", "read"), ("wios", "write")]);
+    let io = dirs.read_file("io", "io.stat")?.unwrap_or_default();
+    stats.block_bytes = parse_io_stat_v2(&io, [("rbytes", "read"), ("wbytes", "write")]);
+    stats.block_operations = parse_io_stat_v2(&io, [("rios", "read"), ("wios", "write")]);
     Ok(())
 }
 
@@ -182,12 +184,12 @@ fn throttling(cpu: &BTreeMap<String, u64>, throttled: Duration) -> Throttling {
     }
 }
 
-fn count(words: &BTreeMap<String, u64>, name: &str) -> u64 {
-    words.get(name).copied().unwrap_or(0)
+fn count(counters: &BTreeMap<String, u64>, name: &str) -> u64 {
+    counters.get(name).copied().unwrap_or(0)
 }
 
-/// Lines of a word and a number.
-fn words(text: Option<&str>) -> BTreeMap<String, u64> {
+/// Parses `key VALUE` lines.
+fn parse_counters(text: Option<&str>) -> BTreeMap<String, u64> {
     let lines = text.unwrap_or_default().lines();
     let pairs = lines.filter_map(|line| {
         let (name, value) = line.split_once(' ')?;
@@ -196,8 +198,8 @@ fn words(text: Option<&str>) -> BTreeMap<String, u64> {
     pairs.collect()
 }
 
-/// `8:0 Read 4096`, and a total that names no device.
-fn blocks_v1(text: &str) -> Vec<BlockCount> {
+/// Parses lines such as `8:0 Read 4096`, skipping the total.
+fn parse_blkio_v1(text: &str) -> Vec<BlockCount> {
     let counts = text.lines().filter_map(|line| {
         let mut words = line.split_ascii_whitespace();
         let (major, minor) = words.next()?.split_once(':')?;
@@ -211,8 +213,8 @@ fn blocks_v1(text: &str) -> Vec<BlockCount> {
     counts.collect()
 }
 
-/// `8:0 rbytes=4096 wbytes=0 rios=1 wios=0 dbytes=0 dios=0`.
-fn blocks_v2(text: &str, wanted: [(&str, &str); 2]) -> Vec<BlockCount> {
+/// Parses lines such as `8:0 rbytes=4096 wbytes=0 rios=1 wios=0 dbytes=0 dios=0`.
+fn parse_io_stat_v2(text: &str, keys: [(&str, &str); 2]) -> Vec<BlockCount> {
     let counts = text.lines().filter_map(|line| {
         let (device, numbers) = line.split_once(' ')?;
         let (major, minor) = device.split_once(':')?;
@@ -221,7 +223,7 @@ fn blocks_v2(text: &str, wanted: [(&str, &str); 2]) -> Vec<BlockCount> {
             .split(' ')
             .filter_map(|pair| pair.split_once('='))
             .collect();
-        let of_device = wanted.into_iter().filter_map(move |(key, operation)| {
+        let device_counts = keys.into_iter().filter_map(move |(key, operation)| {
             Some(BlockCount {
                 major,
                 minor,
@@ -229,13 +231,13 @@ fn blocks_v2(text: &str, wanted: [(&str, &str); 2]) -> Vec<BlockCount> {
                 value: numbers.get(key)?.parse().ok()?,
             })
         });
-        Some(of_device)
+        Some(device_counts)
     });
     counts.flatten().collect()
 }
 
-/// The time of all cpus together, and how many there are.
-fn host_cpu(text: &str) -> (Duration, u32) {
+/// Returns the total CPU time and the number of CPUs from `/proc/stat`.
+fn parse_host_cpu(text: &str) -> (Duration, u32) {
     let mut ticks = 0_u64;
     let mut cpus = 0;
     for line in text.lines() {
@@ -252,9 +254,9 @@ fn host_cpu(text: &str) -> (Duration, u32) {
     (Duration::from_nanos(ticks.saturating_mul(TICK_NANOS)), cpus)
 }
 
-/// `/proc/<pid>/net/dev`: two lines of headers, then 8 numbers received and 8 sent of each interface.
-fn interfaces(text: &str) -> Vec<Interface> {
-    let found = text.lines().skip(2).filter_map(|line| {
+/// Parses `/proc/<pid>/net/dev`: two header lines, then 8 receive and 8 transmit counters per interface.
+fn parse_interfaces(text: &str) -> Vec<Interface> {
+    let parsed = text.lines().skip(2).filter_map(|line| {
         let (name, numbers) = line.split_once(':')?;
         let numbers: Vec<u64> = numbers
             .split_ascii_whitespace()
@@ -266,7 +268,7 @@ fn interfaces(text: &str) -> Vec<Interface> {
             sent: numbers.get(8..12)?.try_into().ok()?,
         })
     });
-    found.filter(|interface| interface.name != "lo").collect()
+    parsed.filter(|interface| interface.name != "lo").collect()
 }
 
 #[cfg(test)]
@@ -284,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn v1_is_read() {
+    fn reads_v1() {
         let blocks = "8:16 Read 4096\n8:16 Write 8192\n8:16 Total 12288\nTotal 12288\n";
         let files = [
             (
@@ -318,7 +320,7 @@ mod tests {
             (stats.user_cpu, stats.system_cpu),
             (Some(times[0]), Some(times[1]))
         );
-        assert_eq!(stats.each_cpu, times[2..]);
+        assert_eq!(stats.per_cpu, times[2..]);
         let memory = (stats.memory_usage, stats.memory_peak, stats.memory_failures);
         assert_eq!(memory, (Some(1000), Some(2000), Some(4)));
         assert_eq!(stats.memory_stat, [("cache".to_owned(), 5)].into());
@@ -329,7 +331,7 @@ mod tests {
     }
 
     #[test]
-    fn v2_is_read() {
+    fn reads_v2() {
         let controllers = "cpu,io,memory,pids";
         let files = [
             (
@@ -357,7 +359,7 @@ mod tests {
     }
 
     #[test]
-    fn interfaces_and_cpus_of_the_host() {
+    fn parses_interfaces_and_host_cpu() {
         let text = "Inter-|   Receive      |  Transmit\n face |bytes    packets errs\n\
                     \x20   lo: 9 9 0 0 0 0 0 0 9 9 0 0 0 0 0 0\n\
                     \x20 eth0: 100 5 1 2 0 0 0 0 200 6 3 4 0 0 0 0\n cut: 1 2\n";
@@ -366,8 +368,8 @@ mod tests {
             received: [100, 5, 1, 2],
             sent: [200, 6, 3, 4],
         };
-        assert_eq!(interfaces(text), [expect]);
+        assert_eq!(parse_interfaces(text), [expect]);
         let text = "cpu  10 0 5 80 1 2 2 50 0 0\ncpu0 1\ncpu1 2\nintr 5\n";
-        assert_eq!(host_cpu(text), (Duration::from_secs(1), 2));
+        assert_eq!(parse_host_cpu(text), (Duration::from_secs(1), 2));
     }
 }

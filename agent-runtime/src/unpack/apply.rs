@@ -1,8 +1,9 @@
-//! Writes one entry after the other into the tree: what it replaces, its data, and then its owner, mode and times.
+//! Writes archive entries into the tree: removes what an entry replaces, writes its data, and sets its owner,
+//! mode and times.
 //!
-//! An entry replaces what an earlier one made under the same name, whatever that was; only a directory over a
-//! directory keeps its contents. Whiteouts become what overlayfs reads: a 0/0 character device, or the attribute
-//! of an opaque directory.
+//! An entry replaces any earlier one of the same name, except that a directory over a directory keeps its
+//! contents. Whiteouts are converted to overlayfs format: a 0/0 character device, or the opaque xattr on a
+//! directory.
 
 use std::collections::BTreeSet;
 use std::ffi::{CStr, OsStr};
@@ -15,9 +16,9 @@ use std::path::{Path, PathBuf};
 use rustix::fs::{AtFlags, FileType, Mode, OFlags, Timestamps, XattrFlags};
 use rustix::io::Errno;
 
-use super::entry::{EntryProblem, Item, Kind};
-use super::place::{Place, is_whiteout, owners, stat, times};
-use super::space::Space;
+use super::entry::{EntryProblem, Item, ItemKind};
+use super::location::{EntryLocation, is_whiteout, owners, stat, times};
+use super::space::SpaceBudget;
 use super::sparse::SparseMap;
 use super::stream::TarStream;
 use super::tree::{Tree, TreeError, open_in_root};
@@ -26,49 +27,49 @@ use crate::content::disk::DiskError;
 use crate::content::tree::{open_directory, remove_at};
 use crate::sys::start_writeback;
 
-/// The attribute by which overlayfs marks a directory that hides the ones below it.
-const OPAQUE: &CStr = c"trusted.overlay.opaque";
+/// The xattr that makes a directory hide its counterparts in lower layers.
+const OPAQUE_XATTR: &CStr = c"trusted.overlay.opaque";
 
-/// Bytes of directory names kept in memory until their times are set.
+/// Maximum total size of the directory paths held in memory until their times are set.
 const MAX_DIRECTORY_NAME_BYTES: usize = 256 << 20;
 
 const COPY_BYTES: usize = 128 << 10;
 
-/// Files from this size on go to the disk while the next ones are unpacked, so that the commit has less to wait for. Smaller
-/// ones are left to the kernel, which writes many at once.
+/// Files of at least this size start writeback at once, so that the commit's sync is shorter. Smaller ones
+/// are left for the kernel to batch.
 const WRITEBACK_BYTES: u64 = 128 << 10;
 
-/// What an archive may do to files that somebody uses.
+/// Restrictions for unpacking over an existing tree.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Rules {
-    /// A directory and another file do not take each other's place.
+pub(super) struct OverwriteRules {
+    /// Whether to reject replacing a directory with a non-directory, or vice versa.
     pub(super) keep_kinds: bool,
 }
 
-/// Fills a tree.
-pub(super) struct Writer<'a> {
+/// Writes entries into one tree.
+pub(super) struct EntryWriter<'a> {
     tree: Tree,
     dest: &'a Path,
-    /// The rules of a tree that is in use; none for one that is the archive's own.
-    pub(super) rules: Option<Rules>,
+    /// Set when unpacking over an existing tree; `None` for a new layer.
+    pub(super) rules: Option<OverwriteRules>,
     limits: UnpackLimits,
-    space: Space<'a>,
-    /// Times of directories, set when nothing more is put into them.
+    space: SpaceBudget<'a>,
+    /// Directory times, applied after all entries have been written.
     times: Vec<(PathBuf, Timestamps)>,
     listed: BTreeSet<PathBuf>,
     name_bytes: usize,
     buffer: Vec<u8>,
 }
 
-impl<'a> Writer<'a> {
-    /// `dest` is what the tree is called in errors, and `disk` a place on its disk.
+impl<'a> EntryWriter<'a> {
+    /// Creates a writer. `dest` names the tree in errors, and `disk` is a path for checking its free space.
     pub(super) fn new(root: OwnedFd, (dest, disk): (&'a Path, &'a Path), limits: UnpackLimits) -> Self {
         Self {
             tree: Tree::new(root, limits.entries, MAX_DIRECTORY_NAME_BYTES),
             dest,
             rules: None,
             limits,
-            space: Space::new(disk, limits),
+            space: SpaceBudget::new(disk, limits),
             times: Vec::new(),
             listed: BTreeSet::new(),
             name_bytes: 0,
@@ -78,35 +79,37 @@ impl<'a> Writer<'a> {
 
     pub(super) fn write<R: Read>(&mut self, item: &Item, data: &mut TarStream<R>) -> Result<(), UnpackError> {
         match &item.kind {
-            Kind::Nothing => Ok(()),
-            Kind::Directory => self.directory(item),
-            Kind::Opaque => self.opaque(&item.path),
-            Kind::File(size) => {
+            ItemKind::Ignored => Ok(()),
+            ItemKind::Directory => self.write_directory(item),
+            ItemKind::Opaque => self.mark_opaque(&item.path),
+            ItemKind::File(size) => {
                 let whole = SparseMap {
                     segments: vec![(0, *size)],
                     real_size: *size,
                 };
-                self.file(item, &whole, data)
+                self.write_file(item, &whole, data)
             }
-            Kind::Sparse(map) => self.file(item, map, data),
-            Kind::Whiteout => self.whiteout(item),
-            Kind::Hardlink(target) => self.hardlink(item, target),
-            Kind::Symlink(_) | Kind::Char(_) | Kind::Block(_) | Kind::Fifo => self.node(item),
+            ItemKind::Sparse(map) => self.write_file(item, map, data),
+            ItemKind::Whiteout => self.create_whiteout(item),
+            ItemKind::Hardlink(target) => self.write_hardlink(item, target),
+            ItemKind::Symlink(_) | ItemKind::Char(_) | ItemKind::Block(_) | ItemKind::Fifo => {
+                self.write_node(item)
+            }
         }
     }
 
-    /// Sets the times of directories. Gives the bytes written and the directories that no entry listed.
+    /// Sets the directory times. Returns the bytes written and the directories that had no entry.
     pub(super) fn finish(mut self) -> Result<(u64, Vec<PathBuf>), UnpackError> {
         let root = self
             .tree
-            .directory(Path::new(""))
-            .map_err(|error| self.failed("open", Path::new(""), error))?;
+            .ensure_directory(Path::new(""))
+            .map_err(|error| self.tree_error("open", Path::new(""), error))?;
         for (path, times) in &self.times {
             let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-            // A directory that a later entry replaced has no time to set.
+            // Skip a directory that a later entry replaced.
             if let Ok(directory) = open_in_root(&root, path, flags) {
                 rustix::fs::futimens(&directory, times)
-                    .map_err(|errno| self.disk("set the time of", path, errno))?;
+                    .map_err(|errno| self.disk_error("set the time of", path, errno))?;
             }
         }
         let mut implied: Vec<PathBuf> = std::mem::take(&mut self.tree.implied);
@@ -117,18 +120,18 @@ impl<'a> Writer<'a> {
         Ok((self.space.bytes(), implied))
     }
 
-    fn directory(&mut self, item: &Item) -> Result<(), UnpackError> {
+    fn write_directory(&mut self, item: &Item) -> Result<(), UnpackError> {
         let directory = if item.path.as_os_str().is_empty() {
             let root = self
                 .tree
-                .directory(Path::new(""))
-                .map_err(|error| self.failed("open", &item.path, error))?;
-            open_directory(&*root, c".").map_err(|errno| self.disk("open", &item.path, errno))?
+                .ensure_directory(Path::new(""))
+                .map_err(|error| self.tree_error("open", &item.path, error))?;
+            open_directory(&*root, c".").map_err(|errno| self.disk_error("open", &item.path, errno))?
         } else {
             let (parent, name) = self.parent(&item.path)?;
             self.make_directory(
                 item,
-                &Place {
+                &EntryLocation {
                     parent: &parent,
                     name,
                 },
@@ -140,75 +143,75 @@ impl<'a> Writer<'a> {
                 limit: self.limits.entries,
             });
         }
-        self.dress(&directory, item)?;
+        self.set_metadata(&directory, item)?;
         self.listed.insert(item.path.clone());
         self.times.push((item.path.clone(), times(&item.meta)));
         Ok(())
     }
 
-    fn make_directory(&mut self, item: &Item, place: &Place<'_>) -> Result<OwnedFd, UnpackError> {
+    fn make_directory(&mut self, item: &Item, location: &EntryLocation<'_>) -> Result<OwnedFd, UnpackError> {
         let fail = |errno| DiskError::new("create", &self.dest.join(&item.path), errno);
-        let mut hides_below = false;
-        match rustix::fs::mkdirat(place.parent, place.name, Mode::from_raw_mode(0o700)) {
+        let mut is_opaque = false;
+        match rustix::fs::mkdirat(location.parent, location.name, Mode::from_raw_mode(0o700)) {
             Ok(()) => {}
             Err(Errno::EXIST) => {
-                let stat = stat(place).map_err(fail)?;
+                let stat = stat(location).map_err(fail)?;
                 if FileType::from_raw_mode(stat.st_mode) != FileType::Directory {
                     if self.rules.is_some_and(|rules| rules.keep_kinds) {
-                        return Err(self.refuse(item, EntryProblem::ReplacesFile));
+                        return Err(self.entry_error(item, EntryProblem::ReplacesFile));
                     }
-                    // A directory that follows its own whiteout starts empty.
-                    hides_below = is_whiteout(&stat);
-                    rustix::fs::unlinkat(place.parent, place.name, AtFlags::empty()).map_err(fail)?;
-                    self.tree.forget();
-                    rustix::fs::mkdirat(place.parent, place.name, Mode::from_raw_mode(0o700))
+                    // A directory that replaces its own whiteout must hide the lower directory.
+                    is_opaque = is_whiteout(&stat);
+                    rustix::fs::unlinkat(location.parent, location.name, AtFlags::empty()).map_err(fail)?;
+                    self.tree.invalidate_cache();
+                    rustix::fs::mkdirat(location.parent, location.name, Mode::from_raw_mode(0o700))
                         .map_err(fail)?;
                 }
             }
             Err(errno) => return Err(fail(errno).into()),
         }
-        let directory = open_directory(place.parent, place.name).map_err(fail)?;
-        if hides_below {
-            rustix::fs::fsetxattr(&directory, OPAQUE, b"y", XattrFlags::empty()).map_err(fail)?;
+        let directory = open_directory(location.parent, location.name).map_err(fail)?;
+        if is_opaque {
+            rustix::fs::fsetxattr(&directory, OPAQUE_XATTR, b"y", XattrFlags::empty()).map_err(fail)?;
         }
         Ok(directory)
     }
 
-    fn opaque(&mut self, path: &Path) -> Result<(), UnpackError> {
-        let made = self
+    fn mark_opaque(&mut self, path: &Path) -> Result<(), UnpackError> {
+        let created = self
             .tree
-            .directory(path)
-            .map_err(|error| self.failed("create", path, error))?;
-        // Attributes need a descriptor that is open for reading; the tree's are paths only.
-        let opened = open_directory(&*made, c".").map_err(|errno| self.disk("open", path, errno))?;
-        rustix::fs::fsetxattr(&opened, OPAQUE, b"y", XattrFlags::empty())
-            .map_err(|errno| self.disk("mark as opaque", path, errno))
+            .ensure_directory(path)
+            .map_err(|error| self.tree_error("create", path, error))?;
+        // `fsetxattr` does not accept the tree's `O_PATH` descriptors.
+        let opened = open_directory(&*created, c".").map_err(|errno| self.disk_error("open", path, errno))?;
+        rustix::fs::fsetxattr(&opened, OPAQUE_XATTR, b"y", XattrFlags::empty())
+            .map_err(|errno| self.disk_error("mark as opaque", path, errno))
     }
 
-    fn whiteout(&mut self, item: &Item) -> Result<(), UnpackError> {
+    fn create_whiteout(&mut self, item: &Item) -> Result<(), UnpackError> {
         let (parent, name) = self.parent(&item.path)?;
-        let place = Place {
+        let location = EntryLocation {
             parent: &parent,
             name,
         };
         let fail = |errno| DiskError::new("create the whiteout", &self.dest.join(&item.path), errno);
-        match stat(&place) {
+        match stat(&location) {
             Err(Errno::NOENT) => {
                 let device = FileType::CharacterDevice;
                 rustix::fs::mknodat(&parent, name, device, Mode::empty(), 0).map_err(fail)?;
                 Ok(())
             }
             Err(errno) => Err(fail(errno).into()),
-            // A whiteout is about the layers below: what this layer put there stays, and hides them by itself,
-            // except that a directory would be merged with theirs.
-            Ok(found) if FileType::from_raw_mode(found.st_mode) == FileType::Directory => {
-                self.opaque(&item.path)
+            // A whiteout applies only to lower layers. An entry of this layer stays and hides them by itself,
+            // except that a directory must be made opaque.
+            Ok(existing) if FileType::from_raw_mode(existing.st_mode) == FileType::Directory => {
+                self.mark_opaque(&item.path)
             }
             Ok(_) => Ok(()),
         }
     }
 
-    fn file<R: Read>(
+    fn write_file<R: Read>(
         &mut self,
         item: &Item,
         map: &SparseMap,
@@ -218,31 +221,31 @@ impl<'a> Writer<'a> {
         self.space.charge(stored, map.real_size)?;
         let (parent, name) = self.parent(&item.path)?;
         let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-        let place = Place {
+        let location = EntryLocation {
             parent: &parent,
             name,
         };
         let mode = Mode::from_raw_mode(0o600);
-        let made = self.replace(item, &place, || {
-            rustix::fs::openat(place.parent, place.name, flags, mode)
+        let created = self.replace(item, &location, || {
+            rustix::fs::openat(location.parent, location.name, flags, mode)
         });
-        let file = File::from(match made {
+        let file = File::from(match created {
             Err(error) if self.rules.is_some() && is_mount_point(&error) => {
-                self.open_mounted(item, &place)?
+                self.open_mounted(item, &location)?
             }
-            made => made?,
+            created => created?,
         });
         self.copy(item, map, &file, data)?;
-        self.dress(&file, item)?;
+        self.set_metadata(&file, item)?;
         rustix::fs::futimens(&file, &times(&item.meta))
-            .map_err(|errno| self.disk("set the time of", &item.path, errno))
+            .map_err(|errno| self.disk_error("set the time of", &item.path, errno))
     }
 
-    /// A file on which something is mounted cannot be replaced: what is mounted there is written.
-    fn open_mounted(&self, item: &Item, place: &Place<'_>) -> Result<OwnedFd, UnpackError> {
+    /// Opens a file that is a mount point for overwriting, since it cannot be unlinked.
+    fn open_mounted(&self, item: &Item, location: &EntryLocation<'_>) -> Result<OwnedFd, UnpackError> {
         let flags = OFlags::WRONLY | OFlags::TRUNC | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
-        let opened = rustix::fs::openat(place.parent, place.name, flags, Mode::empty());
-        opened.map_err(|errno| self.disk("write", &item.path, errno))
+        let opened = rustix::fs::openat(location.parent, location.name, flags, Mode::empty());
+        opened.map_err(|errno| self.disk_error("write", &item.path, errno))
     }
 
     fn copy<R: Read>(
@@ -262,7 +265,7 @@ impl<'a> Writer<'a> {
                     .min(self.buffer.len());
                 let read = data
                     .read(&mut self.buffer[..want])
-                    .map_err(|source| data.failed(source))?;
+                    .map_err(|source| data.read_error(source))?;
                 let written = if whole {
                     file_at_end.write_all(&self.buffer[..read])
                 } else {
@@ -282,61 +285,75 @@ impl<'a> Writer<'a> {
         Ok(())
     }
 
-    fn hardlink(&mut self, item: &Item, target: &Path) -> Result<(), UnpackError> {
-        let shown = || target.to_string_lossy().into_owned();
-        let missing = || EntryProblem::LinkMissing { target: shown() };
+    fn write_hardlink(&mut self, item: &Item, target: &Path) -> Result<(), UnpackError> {
+        let target_name_lossy = || target.to_string_lossy().into_owned();
+        let missing = || EntryProblem::LinkMissing {
+            target: target_name_lossy(),
+        };
         let (Some(target_parent), Some(target_name)) = (target.parent(), target.file_name()) else {
-            return Err(self.refuse(item, EntryProblem::LinkToDirectory { target: shown() }));
+            return Err(self.entry_error(
+                item,
+                EntryProblem::LinkToDirectory {
+                    target: target_name_lossy(),
+                },
+            ));
         };
         let from = match self.tree.open_or_root(target_parent) {
             Ok(fd) => fd,
-            Err(TreeError::System(Errno::NOENT)) => return Err(self.refuse(item, missing())),
-            Err(error) => return Err(self.failed("link", &item.path, error)),
+            Err(TreeError::System(Errno::NOENT)) => return Err(self.entry_error(item, missing())),
+            Err(error) => return Err(self.tree_error("link", &item.path, error)),
         };
-        let source = Place {
+        let source = EntryLocation {
             parent: &from,
             name: target_name,
         };
-        let found = match stat(&source) {
-            Ok(found) if !is_whiteout(&found) => found,
-            Ok(_) | Err(Errno::NOENT) => return Err(self.refuse(item, missing())),
-            Err(errno) => return Err(self.disk("link", &item.path, errno)),
+        let existing = match stat(&source) {
+            Ok(existing) if !is_whiteout(&existing) => existing,
+            Ok(_) | Err(Errno::NOENT) => return Err(self.entry_error(item, missing())),
+            Err(errno) => return Err(self.disk_error("link", &item.path, errno)),
         };
-        if FileType::from_raw_mode(found.st_mode) == FileType::Directory {
-            return Err(self.refuse(item, EntryProblem::LinkToDirectory { target: shown() }));
+        if FileType::from_raw_mode(existing.st_mode) == FileType::Directory {
+            return Err(self.entry_error(
+                item,
+                EntryProblem::LinkToDirectory {
+                    target: target_name_lossy(),
+                },
+            ));
         }
         let (parent, name) = self.parent(&item.path)?;
-        let place = Place {
+        let location = EntryLocation {
             parent: &parent,
             name,
         };
-        if stat(&place).is_ok_and(|there| (there.st_dev, there.st_ino) == (found.st_dev, found.st_ino)) {
+        if stat(&location)
+            .is_ok_and(|current| (current.st_dev, current.st_ino) == (existing.st_dev, existing.st_ino))
+        {
             return Ok(());
         }
-        self.replace(item, &place, || {
+        self.replace(item, &location, || {
             rustix::fs::linkat(
                 source.parent,
                 source.name,
-                place.parent,
-                place.name,
+                location.parent,
+                location.name,
                 AtFlags::empty(),
             )
         })
     }
 
-    /// Symbolic links, devices and pipes.
-    fn node(&mut self, item: &Item) -> Result<(), UnpackError> {
+    /// Creates a symlink, device or FIFO.
+    fn write_node(&mut self, item: &Item) -> Result<(), UnpackError> {
         let (parent, name) = self.parent(&item.path)?;
-        let place = Place {
+        let location = EntryLocation {
             parent: &parent,
             name,
         };
         let mode = Mode::from_raw_mode(item.meta.mode);
-        let make = |kind, device| rustix::fs::mknodat(place.parent, place.name, kind, mode, device);
-        self.replace(item, &place, || match &item.kind {
-            Kind::Symlink(target) => rustix::fs::symlinkat(target, place.parent, place.name),
-            Kind::Char(device) => make(FileType::CharacterDevice, *device),
-            Kind::Block(device) => make(FileType::BlockDevice, *device),
+        let make = |kind, device| rustix::fs::mknodat(location.parent, location.name, kind, mode, device);
+        self.replace(item, &location, || match &item.kind {
+            ItemKind::Symlink(target) => rustix::fs::symlinkat(target, location.parent, location.name),
+            ItemKind::Char(device) => make(FileType::CharacterDevice, *device),
+            ItemKind::Block(device) => make(FileType::BlockDevice, *device),
             _ => make(FileType::Fifo, 0),
         })?;
         let fail = |errno| {
@@ -348,58 +365,59 @@ impl<'a> Writer<'a> {
         };
         let (uid, gid) = owners(&item.meta);
         rustix::fs::chownat(&parent, name, uid, gid, AtFlags::SYMLINK_NOFOLLOW).map_err(fail)?;
-        if !matches!(item.kind, Kind::Symlink(_)) {
+        if !matches!(item.kind, ItemKind::Symlink(_)) {
             rustix::fs::chmodat(&parent, name, mode, AtFlags::empty()).map_err(fail)?;
         }
         rustix::fs::utimensat(&parent, name, &times(&item.meta), AtFlags::SYMLINK_NOFOLLOW).map_err(fail)?;
         Ok(())
     }
 
-    /// Makes something new, after removing what is there.
+    /// Runs `make`, first removing any existing file of that name.
     fn replace<T>(
         &mut self,
         item: &Item,
-        place: &Place<'_>,
+        location: &EntryLocation<'_>,
         make: impl Fn() -> Result<T, Errno>,
     ) -> Result<T, UnpackError> {
-        let made = match make() {
+        let created = match make() {
             Err(Errno::EXIST) => {
                 let keeps = self.rules.is_some_and(|rules| rules.keep_kinds);
                 let is_directory =
                     |stat: rustix::fs::Stat| FileType::from_raw_mode(stat.st_mode) == FileType::Directory;
-                if keeps && stat(place).is_ok_and(is_directory) {
-                    return Err(self.refuse(item, EntryProblem::ReplacesDirectory));
+                if keeps && stat(location).is_ok_and(is_directory) {
+                    return Err(self.entry_error(item, EntryProblem::ReplacesDirectory));
                 }
-                self.tree.forget();
-                remove_at(place.parent, place.name)
-                    .map_err(|errno| self.disk("replace", &item.path, errno))?;
+                self.tree.invalidate_cache();
+                remove_at(location.parent, location.name)
+                    .map_err(|errno| self.disk_error("replace", &item.path, errno))?;
                 make()
             }
             other => other,
         };
-        made.map_err(|errno| self.disk("create", &item.path, errno))
+        created.map_err(|errno| self.disk_error("create", &item.path, errno))
     }
 
-    /// Owner, mode and attributes of a file or directory. The owner first, for a change of owner drops the set-id
-    /// bits and the capabilities; the mode before the attributes, for it changes an access list.
-    fn dress(&self, fd: &impl AsFd, item: &Item) -> Result<(), UnpackError> {
+    /// Sets the owner, mode and xattrs, in that order: `chown` clears set-ID bits and capabilities, and
+    /// `chmod` modifies the ACL.
+    fn set_metadata(&self, fd: &impl AsFd, item: &Item) -> Result<(), UnpackError> {
         let (uid, gid) = owners(&item.meta);
-        rustix::fs::fchown(fd, uid, gid).map_err(|errno| self.disk("set the owner of", &item.path, errno))?;
+        rustix::fs::fchown(fd, uid, gid)
+            .map_err(|errno| self.disk_error("set the owner of", &item.path, errno))?;
         rustix::fs::fchmod(fd, Mode::from_raw_mode(item.meta.mode))
-            .map_err(|errno| self.disk("set the mode of", &item.path, errno))?;
+            .map_err(|errno| self.disk_error("set the mode of", &item.path, errno))?;
         for (name, value) in &item.meta.xattrs {
             let name_text = || name.to_string_lossy().into_owned();
             match rustix::fs::fsetxattr(fd, name.as_c_str(), value, XattrFlags::empty()) {
                 Ok(()) => {}
                 Err(Errno::INVAL) => {
-                    return Err(self.refuse(item, EntryProblem::BadXattr { name: name_text() }));
+                    return Err(self.entry_error(item, EntryProblem::BadXattr { name: name_text() }));
                 }
-                // A volume may be on a file system that has none, and gets the file all the same.
+                // A volume's file system may not support xattrs. Copy the file without them.
                 Err(Errno::OPNOTSUPP | Errno::PERM) if self.rules.is_some() => {}
                 Err(Errno::OPNOTSUPP | Errno::PERM) => {
-                    return Err(self.refuse(item, EntryProblem::XattrRefused { name: name_text() }));
+                    return Err(self.entry_error(item, EntryProblem::XattrUnsupported { name: name_text() }));
                 }
-                Err(errno) => return Err(self.disk("set an attribute of", &item.path, errno)),
+                Err(errno) => return Err(self.disk_error("set an attribute of", &item.path, errno)),
             }
         }
         Ok(())
@@ -407,11 +425,11 @@ impl<'a> Writer<'a> {
 
     fn parent<'p>(&mut self, path: &'p Path) -> Result<(std::rc::Rc<OwnedFd>, &'p OsStr), UnpackError> {
         self.tree
-            .parent_of(path)
-            .map_err(|error| self.failed("create", path, error))
+            .open_parent(path)
+            .map_err(|error| self.tree_error("create", path, error))
     }
 
-    fn failed(&self, action: &'static str, path: &Path, error: TreeError) -> UnpackError {
+    fn tree_error(&self, action: &'static str, path: &Path, error: TreeError) -> UnpackError {
         match error {
             TreeError::Entry(problem) => UnpackError::Entry {
                 entry: path.to_string_lossy().into_owned(),
@@ -420,16 +438,19 @@ impl<'a> Writer<'a> {
             TreeError::TooMany => UnpackError::TooManyEntries {
                 limit: self.limits.entries,
             },
-            TreeError::System(errno) => self.disk(action, path, errno),
+            TreeError::System(errno) => self.disk_error(action, path, errno),
         }
     }
 
-    fn disk(&self, action: &'static str, path: &Path, errno: Errno) -> UnpackError {
+    fn disk_error(&self, action: &'static str, path: &Path, errno: Errno) -> UnpackError {
         DiskError::new(action, &self.dest.join(path), errno).into()
     }
 
-    #[expect(clippy::unused_self, reason = "reads like the other ways to fail")]
-    fn refuse(&self, item: &Item, problem: EntryProblem) -> UnpackError {
+    #[expect(
+        clippy::unused_self,
+        reason = "a method for consistency with the other error constructors"
+    )]
+    fn entry_error(&self, item: &Item, problem: EntryProblem) -> UnpackError {
         UnpackError::Entry {
             entry: item.path.to_string_lossy().into_owned(),
             problem,

@@ -1,7 +1,6 @@
-//! What one archive entry asks for, decided and checked before anything is written.
+//! Validates and decodes one archive entry before anything is written.
 //!
-//! Pure: names are cleaned, owners, times and attributes decoded, whiteouts recognised, and everything that no
-//! honest archive holds is refused with the entry's name.
+//! Normalises names, decodes owners, times and xattrs, and recognises whiteouts.
 
 use std::ffi::{CString, OsStr};
 use std::io::Read;
@@ -15,14 +14,14 @@ use super::pax::PaxRecords;
 use super::sparse::{SparseMap, parse_number, pax_sparse};
 use super::stream::{TarEntry, TarStream};
 
-/// The longest name of one path component on every file system that can carry an overlay.
+/// Maximum length of a path component on the file systems that support overlayfs.
 const MAX_NAME_BYTES: usize = 255;
-/// PATH_MAX, the longest path or link target that the kernel takes.
+/// Maximum length of a path or link target: `PATH_MAX` minus the NUL.
 const MAX_PATH_BYTES: usize = 4095;
-/// XATTR_SIZE_MAX of the kernel.
+/// The kernel's `XATTR_SIZE_MAX`.
 const MAX_XATTR_BYTES: usize = 65536;
 
-/// What is wrong with an entry.
+/// The reason why an entry is rejected.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum EntryProblem {
     #[error("its name leaves the archive's root (\"..\")")]
@@ -33,15 +32,15 @@ pub enum EntryProblem {
     NameEmpty,
     #[error("it is a hard link to {target:?}, which leaves the archive's root")]
     LinkEscapes { target: String },
-    #[error("it is a hard link to {target:?}, which is not in this archive before it")]
+    #[error("it is a hard link to {target:?}, which does not precede it in the archive")]
     LinkMissing { target: String },
     #[error("it is a hard link to {target:?}, which is a directory")]
     LinkToDirectory { target: String },
     #[error("its link target is empty, too long, or holds a NUL byte")]
     BadLinkTarget,
-    #[error("{parent:?}, in which it lies, is not a directory")]
+    #[error("its parent {parent:?} is not a directory")]
     ParentNotDirectory { parent: String },
-    #[error("its links lead round in a circle")]
+    #[error("its path has a symbolic link loop")]
     LinkLoop,
     #[error("its type {0:?} is unknown")]
     UnknownType(char),
@@ -52,8 +51,8 @@ pub enum EntryProblem {
     #[error("its extended attribute {name:?} is not valid")]
     BadXattr { name: String },
     #[error("its extended attribute {name:?} cannot be set on this file system")]
-    XattrRefused { name: String },
-    #[error("it is a whiteout of nothing")]
+    XattrUnsupported { name: String },
+    #[error("it is a whiteout without a valid name")]
     BadWhiteout,
     #[error("it is a sparse file with a broken map: {0}")]
     BadSparse(&'static str),
@@ -65,11 +64,11 @@ pub enum EntryProblem {
     ReplacesFile,
 }
 
-/// What is to be made.
+/// The type of file to create.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Kind {
+pub(crate) enum ItemKind {
     Directory,
-    /// A file of this many bytes, or a sparse one.
+    /// A regular file of this size.
     File(u64),
     Sparse(SparseMap),
     Symlink(CString),
@@ -77,15 +76,15 @@ pub(crate) enum Kind {
     Char(u64),
     Block(u64),
     Fifo,
-    /// Hides the name in the layers below.
+    /// Hides this name in the lower layers.
     Whiteout,
-    /// Hides everything that the layers below have in this directory.
+    /// Hides the contents of this directory in the lower layers.
     Opaque,
-    /// Carries nothing for the tree (volume labels, aufs' own files).
-    Nothing,
+    /// An entry to skip, such as a volume label or aufs metadata.
+    Ignored,
 }
 
-/// Owner, mode, time and attributes.
+/// Owner, mode, modification time and xattrs.
 #[derive(Debug, Clone)]
 pub(crate) struct Meta {
     pub(crate) mode: u32,
@@ -95,56 +94,59 @@ pub(crate) struct Meta {
     pub(crate) xattrs: Vec<(CString, Vec<u8>)>,
 }
 
-/// One entry, ready to be written. An empty path is the root itself.
+/// A validated entry. An empty path is the root.
 #[derive(Debug)]
 pub(crate) struct Item {
     pub(crate) path: PathBuf,
-    pub(crate) kind: Kind,
+    pub(crate) kind: ItemKind,
     pub(crate) meta: Meta,
 }
 
 impl Item {
-    /// Decides what `entry` asks for. Sparse files of the PAX forms are left as `File`: their map may lie in the data.
-    pub(crate) fn plan(entry: &TarEntry) -> Result<Self, EntryProblem> {
-        let Self { path, kind, meta } = Self::plain(entry)?;
-        let (path, kind) = whiteout(path, kind)?;
-        Self { path, kind, meta }.checked()
+    /// Decodes a layer entry. PAX sparse files stay `File` until `read_sparse_map`, because their map may be
+    /// in the data.
+    pub(crate) fn from_layer_entry(entry: &TarEntry) -> Result<Self, EntryProblem> {
+        let Self { path, kind, meta } = Self::from_entry(entry)?;
+        let (path, kind) = convert_whiteout(path, kind)?;
+        Self { path, kind, meta }.validate()
     }
 
-    /// The same for an archive that is no layer, in which no name says that something is gone.
-    pub(super) fn plain(entry: &TarEntry) -> Result<Self, EntryProblem> {
+    /// Decodes an entry without interpreting whiteouts, for archives that are not layers.
+    pub(super) fn from_entry(entry: &TarEntry) -> Result<Self, EntryProblem> {
         let raw = entry.pax.get(b"GNU.sparse.name").unwrap_or(&entry.path);
         Ok(Self {
-            path: clean(raw)?,
-            kind: kind(entry, raw)?,
-            meta: meta(entry)?,
+            path: normalize_path(raw)?,
+            kind: parse_kind(entry, raw)?,
+            meta: parse_meta(entry)?,
         })
     }
 
-    /// Looks for the map of a sparse file of the PAX forms, which may begin its data.
-    pub(super) fn find_holes<R: Read>(
+    /// Turns a `File` into `Sparse` if it has a PAX sparse map, which may be at the start of its data.
+    pub(super) fn read_sparse_map<R: Read>(
         &mut self,
         entry: &TarEntry,
         stream: &mut TarStream<R>,
     ) -> Result<(), EntryProblem> {
-        if let Kind::File(size) = self.kind {
+        if let ItemKind::File(size) = self.kind {
             let map = pax_sparse(&entry.pax, size, stream).map_err(EntryProblem::BadSparse)?;
-            self.kind = map.map_or(Kind::File(size), Kind::Sparse);
+            self.kind = map.map_or(ItemKind::File(size), ItemKind::Sparse);
         }
         Ok(())
     }
 
-    pub(super) fn checked(self) -> Result<Self, EntryProblem> {
+    pub(super) fn validate(self) -> Result<Self, EntryProblem> {
         let Self { path, kind, meta } = self;
-        if path.as_os_str().is_empty() && !matches!(kind, Kind::Directory | Kind::Opaque | Kind::Nothing) {
+        if path.as_os_str().is_empty()
+            && !matches!(kind, ItemKind::Directory | ItemKind::Opaque | ItemKind::Ignored)
+        {
             return Err(EntryProblem::ReplacesRoot);
         }
         Ok(Self { path, kind, meta })
     }
 }
 
-/// A path without leading slashes, `.` and doubled slashes; `..` is refused wherever it stands.
-pub(crate) fn clean(raw: &[u8]) -> Result<PathBuf, EntryProblem> {
+/// Normalises a path by removing leading and repeated slashes and `.`. Rejects any `..` component.
+pub(crate) fn normalize_path(raw: &[u8]) -> Result<PathBuf, EntryProblem> {
     if raw.is_empty() || raw.contains(&0) {
         return Err(EntryProblem::NameEmpty);
     }
@@ -163,31 +165,33 @@ pub(crate) fn clean(raw: &[u8]) -> Result<PathBuf, EntryProblem> {
     Ok(path)
 }
 
-fn kind(entry: &TarEntry, raw: &[u8]) -> Result<Kind, EntryProblem> {
+fn parse_kind(entry: &TarEntry, raw: &[u8]) -> Result<ItemKind, EntryProblem> {
     let header = &entry.header;
     Ok(match header.entry_type() {
-        EntryType::Directory => Kind::Directory,
-        // Archives older than POSIX mark directories by a slash at the end of the name.
-        EntryType::Regular if raw.ends_with(b"/") => Kind::Directory,
-        EntryType::Regular | EntryType::Continuous => Kind::File(entry.size),
+        EntryType::Directory => ItemKind::Directory,
+        // Pre-POSIX archives mark directories with a trailing slash.
+        EntryType::Regular if raw.ends_with(b"/") => ItemKind::Directory,
+        EntryType::Regular | EntryType::Continuous => ItemKind::File(entry.size),
         EntryType::GNUSparse => {
             let (segments, real_size) = entry.gnu_sparse.clone().unwrap_or_default();
             let map = SparseMap::checked(segments, real_size, entry.size);
-            Kind::Sparse(map.map_err(EntryProblem::BadSparse)?)
+            ItemKind::Sparse(map.map_err(EntryProblem::BadSparse)?)
         }
-        EntryType::Symlink => Kind::Symlink(link_target(&entry.link)?),
+        EntryType::Symlink => ItemKind::Symlink(link_target(&entry.link)?),
         EntryType::Link => {
-            Kind::Hardlink(clean(&entry.link).map_err(|_refused| EntryProblem::LinkEscapes {
-                target: String::from_utf8_lossy(&entry.link).into_owned(),
-            })?)
+            ItemKind::Hardlink(
+                normalize_path(&entry.link).map_err(|_invalid| EntryProblem::LinkEscapes {
+                    target: String::from_utf8_lossy(&entry.link).into_owned(),
+                })?,
+            )
         }
-        EntryType::Char => Kind::Char(device(entry)?),
-        EntryType::Block => Kind::Block(device(entry)?),
-        EntryType::Fifo => Kind::Fifo,
+        EntryType::Char => ItemKind::Char(parse_device(entry)?),
+        EntryType::Block => ItemKind::Block(parse_device(entry)?),
+        EntryType::Fifo => ItemKind::Fifo,
         other => match other.as_byte() {
-            // GNU: volume label; directory listing of an incremental backup.
-            b'V' => Kind::Nothing,
-            b'D' => Kind::Directory,
+            // GNU extensions: `V` is a volume label, `D` a directory in an incremental backup.
+            b'V' => ItemKind::Ignored,
+            b'D' => ItemKind::Directory,
             byte => return Err(EntryProblem::UnknownType(char::from(byte))),
         },
     })
@@ -200,7 +204,7 @@ fn link_target(link: &[u8]) -> Result<CString, EntryProblem> {
     CString::new(link).map_err(|_nul| EntryProblem::BadLinkTarget)
 }
 
-fn device(entry: &TarEntry) -> Result<u64, EntryProblem> {
+fn parse_device(entry: &TarEntry) -> Result<u64, EntryProblem> {
     let bad = EntryProblem::BadField("device number");
     match (entry.header.device_major(), entry.header.device_minor()) {
         // Linux has 12 bits of major and 20 bits of minor numbers.
@@ -211,14 +215,14 @@ fn device(entry: &TarEntry) -> Result<u64, EntryProblem> {
     }
 }
 
-fn meta(entry: &TarEntry) -> Result<Meta, EntryProblem> {
+fn parse_meta(entry: &TarEntry) -> Result<Meta, EntryProblem> {
     let mode = entry
         .header
         .mode()
         .map_err(|_bad| EntryProblem::BadField("mode"))?;
     let old = entry.header.as_old();
-    let uid = owner(&entry.pax, b"uid", blank_is_zero(&old.uid, entry.header.uid()))?;
-    let gid = owner(&entry.pax, b"gid", blank_is_zero(&old.gid, entry.header.gid()))?;
+    let uid = parse_owner(&entry.pax, b"uid", blank_is_zero(&old.uid, entry.header.uid()))?;
+    let gid = parse_owner(&entry.pax, b"gid", blank_is_zero(&old.gid, entry.header.gid()))?;
     let mtime = match entry.pax.get(b"mtime") {
         Some(text) => pax_time(text).ok_or(EntryProblem::BadField("modification time"))?,
         None => {
@@ -235,11 +239,11 @@ fn meta(entry: &TarEntry) -> Result<Meta, EntryProblem> {
         uid,
         gid,
         mtime,
-        xattrs: xattrs(&entry.pax)?,
+        xattrs: parse_xattrs(&entry.pax)?,
     })
 }
 
-/// Archivers that have nothing to say leave a number blank; Docker reads that as zero.
+/// Treats a blank numeric field as zero, as Docker does.
 fn blank_is_zero(field: &[u8], parsed: std::io::Result<u64>) -> std::io::Result<u64> {
     if field.iter().all(|byte| matches!(byte, 0 | b' ')) {
         return Ok(0);
@@ -247,20 +251,20 @@ fn blank_is_zero(field: &[u8], parsed: std::io::Result<u64>) -> std::io::Result<
     parsed
 }
 
-fn owner(pax: &PaxRecords, key: &[u8], header: std::io::Result<u64>) -> Result<u32, EntryProblem> {
+fn parse_owner(pax: &PaxRecords, key: &[u8], header: std::io::Result<u64>) -> Result<u32, EntryProblem> {
     let number = match pax.number(key) {
         Ok(Some(number)) => number,
         Ok(None) => header.map_err(|_bad| EntryProblem::BadField("owner"))?,
         Err(_) => return Err(EntryProblem::BadField("owner")),
     };
     match u32::try_from(number) {
-        // The highest number means "leave it as it is" to the kernel.
+        // `chown` treats `u32::MAX_BYTES` as "do not change".
         Ok(number) if number != u32::MAX => Ok(number),
         _ => Err(EntryProblem::BadOwner(number)),
     }
 }
 
-/// Seconds with an optional fraction, perhaps negative.
+/// Parses a PAX time: seconds with an optional sign and fraction.
 fn pax_time(text: &[u8]) -> Option<Timespec> {
     let (negative, text) = match text.strip_prefix(b"-") {
         Some(rest) => (true, rest),
@@ -298,17 +302,17 @@ fn pax_time(text: &[u8]) -> Option<Timespec> {
     })
 }
 
-/// The attributes that belong to a file's content. Those by which kernels and overlay mounts keep their own books
-/// (`trusted.*`, labels of the host's security modules) would be a way into them, and are left out.
-fn xattrs(pax: &PaxRecords) -> Result<Vec<(CString, Vec<u8>)>, EntryProblem> {
-    let mut kept = Vec::new();
+/// Returns the xattrs that are safe to restore. Those that the kernel or overlayfs interpret (`trusted.*`,
+/// `user.overlay.*`, security labels) are dropped, since an archive could abuse them.
+fn parse_xattrs(pax: &PaxRecords) -> Result<Vec<(CString, Vec<u8>)>, EntryProblem> {
+    let mut allowed = Vec::new();
     for (name, value) in pax.with_prefix(b"SCHILY.xattr.") {
-        let wanted = name.starts_with(b"user.")
+        let is_allowed = name.starts_with(b"user.")
             || matches!(
                 name,
                 b"security.capability" | b"system.posix_acl_access" | b"system.posix_acl_default"
             );
-        if !wanted || name.starts_with(b"user.overlay.") {
+        if !is_allowed || name.starts_with(b"user.overlay.") {
             continue;
         }
         let bad = || EntryProblem::BadXattr {
@@ -317,13 +321,13 @@ fn xattrs(pax: &PaxRecords) -> Result<Vec<(CString, Vec<u8>)>, EntryProblem> {
         if name.len() > MAX_NAME_BYTES || value.len() > MAX_XATTR_BYTES {
             return Err(bad());
         }
-        kept.push((CString::new(name).map_err(|_nul| bad())?, value.to_vec()));
+        allowed.push((CString::new(name).map_err(|_nul| bad())?, value.to_vec()));
     }
-    Ok(kept)
+    Ok(allowed)
 }
 
 /// Recognises whiteouts (OCI image specification, "Whiteouts").
-fn whiteout(path: PathBuf, kind: Kind) -> Result<(PathBuf, Kind), EntryProblem> {
+fn convert_whiteout(path: PathBuf, kind: ItemKind) -> Result<(PathBuf, ItemKind), EntryProblem> {
     let Some(hidden) = path
         .file_name()
         .and_then(|name| name.as_bytes().strip_prefix(b".wh."))
@@ -332,11 +336,11 @@ fn whiteout(path: PathBuf, kind: Kind) -> Result<(PathBuf, Kind), EntryProblem> 
     };
     let parent = path.parent().unwrap_or(Path::new("")).to_owned();
     match hidden {
-        b".wh..opq" => Ok((parent, Kind::Opaque)),
-        // What aufs keeps for itself, directories included.
-        _ if hidden.starts_with(b".wh.") => Ok((path, Kind::Nothing)),
+        b".wh..opq" => Ok((parent, ItemKind::Opaque)),
+        // aufs metadata, including directories.
+        _ if hidden.starts_with(b".wh.") => Ok((path, ItemKind::Ignored)),
         b"" | b"." | b".." => Err(EntryProblem::BadWhiteout),
-        _ => Ok((parent.join(OsStr::from_bytes(hidden)), Kind::Whiteout)),
+        _ => Ok((parent.join(OsStr::from_bytes(hidden)), ItemKind::Whiteout)),
     }
 }
 
@@ -345,7 +349,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_cleaned_and_escapes_refused() {
+    fn normalizes_names_and_rejects_escapes() {
         for (raw, expect) in [
             ("./a/b", Ok("a/b")),
             ("/a//b/", Ok("a/b")),
@@ -356,17 +360,24 @@ mod tests {
             ("", Err(EntryProblem::NameEmpty)),
             ("a\0b", Err(EntryProblem::NameEmpty)),
         ] {
-            assert_eq!(clean(raw.as_bytes()), expect.map(PathBuf::from), "{raw:?}");
+            assert_eq!(
+                normalize_path(raw.as_bytes()),
+                expect.map(PathBuf::from),
+                "{raw:?}"
+            );
         }
-        assert_eq!(clean("n".repeat(256).as_bytes()), Err(EntryProblem::NameTooLong));
         assert_eq!(
-            clean("n/".repeat(2100).as_bytes()),
+            normalize_path("n".repeat(256).as_bytes()),
+            Err(EntryProblem::NameTooLong)
+        );
+        assert_eq!(
+            normalize_path("n/".repeat(2100).as_bytes()),
             Err(EntryProblem::NameTooLong)
         );
     }
 
     #[test]
-    fn times_have_fractions_and_signs() {
+    fn parses_fractional_and_negative_times() {
         for (text, expect) in [
             ("0", Some((0, 0))),
             ("12.5", Some((12, 500_000_000))),

@@ -1,7 +1,8 @@
-//! Directories that a layer implies but does not list take their owner, mode and time from the layers below.
+//! Gives implied directories, which a layer creates without listing them, the owner, mode and times from the
+//! lower layers.
 //!
-//! Layers are unpacked side by side, before those below them are known; this runs when the stack is complete.
-//! Overlayfs shows a merged directory with the attributes of its topmost layer, so an implied one must copy them.
+//! Overlayfs shows a merged directory with the attributes of its topmost layer, so these must be copied.
+//! Layers are unpacked in parallel, so this runs afterwards, once the stack is complete.
 
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
@@ -12,8 +13,12 @@ use rustix::io::Errno;
 use crate::content::disk::{DiskError, DiskResult};
 use crate::content::tree::open_directory;
 
-/// Gives the directories `implied` of `layer` what the topmost layer of `lowers` says about them.
-pub(crate) fn adopt_implied(layer: &Path, implied: &[PathBuf], lowers: &[PathBuf]) -> Result<(), DiskError> {
+/// Copies the attributes of each directory in `implied` from the topmost of `lowers` that has it.
+pub(crate) fn inherit_implied_attributes(
+    layer: &Path,
+    implied: &[PathBuf],
+    lowers: &[PathBuf],
+) -> Result<(), DiskError> {
     if implied.is_empty() || lowers.is_empty() {
         return Ok(());
     }
@@ -21,12 +26,12 @@ pub(crate) fn adopt_implied(layer: &Path, implied: &[PathBuf], lowers: &[PathBuf
     let root = open_directory(rustix::fs::CWD, layer).on("open", layer)?;
     let lowers: Vec<OwnedFd> = lowers.iter().map(opened).collect::<Result<_, _>>()?;
     for path in implied {
-        // One that a later entry replaced is no directory any more.
-        let Ok(directory) = open_plain(&root, path) else {
+        // Skip a directory that a later entry replaced.
+        let Ok(directory) = open_no_symlinks(&root, path) else {
             continue;
         };
         for lower in &lowers {
-            match open_plain(lower, path) {
+            match open_no_symlinks(lower, path) {
                 Err(Errno::NOENT) => {}
                 Err(_) => break,
                 Ok(below) => {
@@ -63,8 +68,8 @@ pub(crate) fn copy_attributes(from: &OwnedFd, to: &OwnedFd) -> Result<(), Errno>
     )
 }
 
-/// Opens a directory by a path without links.
-fn open_plain(root: &OwnedFd, path: &Path) -> Result<OwnedFd, Errno> {
+/// Opens a directory without following any symlink.
+fn open_no_symlinks(root: &OwnedFd, path: &Path) -> Result<OwnedFd, Errno> {
     let path = if path.as_os_str().is_empty() {
         Path::new(".")
     } else {

@@ -1,25 +1,23 @@
-//! A layer as it comes: compressed or not, hashed after decompression, unpacked while it is read.
-//!
-//! Called by pull and load; never has a whole layer in memory.
+//! Streams a layer through decompression, hashing and unpacking, without holding it in memory.
 
 use std::io::{self, Cursor, Read};
 use std::path::Path;
 
 use sha2::{Digest as _, Sha256};
 
-use super::ahead::{Ahead, read_ahead};
-use super::{TarError, UnpackError, UnpackLimits, Unpacked, unpack};
+use super::read_ahead::{ReadAhead, read_ahead};
+use super::{TarError, UnpackError, UnpackLimits, UnpackSummary, unpack};
 use crate::image::Digest;
 
-/// A layer that was unpacked.
+/// An unpacked layer.
 #[derive(Debug)]
 pub(crate) struct Layer {
     /// Digest of the archive after decompression.
     pub(crate) diff_id: Digest,
-    pub(crate) unpacked: Unpacked,
+    pub(crate) unpacked: UnpackSummary,
 }
 
-/// Reads the layer to its end, whatever its compression, and unpacks it into the empty directory `dest`.
+/// Reads a layer, optionally compressed, to its end and unpacks it into the empty directory `dest`.
 pub(crate) fn unpack_layer(
     reader: impl Read + Send,
     dest: &Path,
@@ -28,25 +26,25 @@ pub(crate) fn unpack_layer(
     read_ahead(reader, |archive| unpack_archive(archive, dest, limits))
 }
 
-fn unpack_archive(archive: &mut Ahead, dest: &Path, limits: UnpackLimits) -> Result<Layer, UnpackError> {
-    let mut hashing = Hashing {
+fn unpack_archive(archive: &mut ReadAhead, dest: &Path, limits: UnpackLimits) -> Result<Layer, UnpackError> {
+    let mut hashing = HashingReader {
         reader: archive,
         hasher: Sha256::new(),
-        left: limits.bytes,
-        over: false,
+        remaining: limits.bytes,
+        limit_exceeded: false,
     };
     let result = unpack(&mut hashing, dest, limits);
-    if hashing.over {
+    if hashing.limit_exceeded {
         return Err(UnpackError::TooLarge { limit: limits.bytes });
     }
     let unpacked = result?;
-    // Padding after the end mark belongs to the digest.
+    // The digest includes any padding after the end-of-archive marker.
     let drained = io::copy(&mut hashing, &mut io::sink());
-    if hashing.over {
+    if hashing.limit_exceeded {
         return Err(UnpackError::TooLarge { limit: limits.bytes });
     }
     drained.map_err(|source| TarError::Read {
-        offset: limits.bytes - hashing.left,
+        offset: limits.bytes - hashing.remaining,
         source,
     })?;
     Ok(Layer {
@@ -55,10 +53,11 @@ fn unpack_archive(archive: &mut Ahead, dest: &Path, limits: UnpackLimits) -> Res
     })
 }
 
-/// What an archive may make an xz decoder hold: its highest level needs half of it.
+/// Memory limit of the xz decoder in KiB, twice what the highest preset needs.
 const MAX_XZ_KIB: u32 = 128 << 10;
 
-/// The stream after decompression; what it is compressed with is seen from its first bytes, since media types lie.
+/// Wraps `reader` in a decoder. The compression is detected from the magic bytes because media types are
+/// unreliable.
 pub(crate) fn decompressed<'a>(mut reader: impl Read + 'a) -> Result<Box<dyn Read + 'a>, UnpackError> {
     let mut magic = [0; 6];
     let mut filled = 0;
@@ -92,21 +91,21 @@ pub(crate) fn decompressed<'a>(mut reader: impl Read + 'a) -> Result<Box<dyn Rea
     })
 }
 
-/// Hashes what passes, and stops a stream that is too long.
-struct Hashing<R> {
+/// A reader that hashes its data and fails past a size limit.
+struct HashingReader<R> {
     reader: R,
     hasher: Sha256,
-    left: u64,
-    over: bool,
+    remaining: u64,
+    limit_exceeded: bool,
 }
 
-impl<R: Read> Read for Hashing<R> {
+impl<R: Read> Read for HashingReader<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let read = self.reader.read(buffer)?;
-        match self.left.checked_sub(read as u64) {
-            Some(left) => self.left = left,
+        match self.remaining.checked_sub(read as u64) {
+            Some(remaining) => self.remaining = remaining,
             None => {
-                self.over = true;
+                self.limit_exceeded = true;
                 return Err(io::Error::other("the archive is too large"));
             }
         }

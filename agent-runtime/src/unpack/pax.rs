@@ -1,16 +1,16 @@
-//! PAX records: a length-prefixed list of keys and values before an entry, or before all of them.
+//! PAX extended header records: length-prefixed keys and values, per entry or global.
 //!
-//! Parsed by their stated lengths, since values are binary where they carry extended attributes.
+//! Records are split by their declared lengths, because xattr values are binary.
 
 use std::collections::BTreeMap;
 
 use super::sparse::parse_number;
 
-/// The records that hold for an entry.
+/// The records that apply to an entry.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct PaxRecords {
     records: BTreeMap<Vec<u8>, Vec<u8>>,
-    /// Offset and length pairs of the oldest sparse form, which repeats its keys.
+    /// The (offset, length) pairs of sparse format 0.0, which repeats its keys.
     pub(crate) sparse_pairs: Vec<(u64, u64)>,
 }
 
@@ -23,16 +23,16 @@ impl PaxRecords {
         self.get(key).map(parse_number).transpose()
     }
 
-    /// Name and value of each record whose key starts with `prefix`.
+    /// Returns the records whose key starts with `prefix`, with the prefix removed.
     pub(crate) fn with_prefix<'a>(&'a self, prefix: &'a [u8]) -> impl Iterator<Item = (&'a [u8], &'a [u8])> {
         self.records
             .range(prefix.to_vec()..)
             .map_while(move |(key, value)| Some((key.strip_prefix(prefix)?, value.as_slice())))
     }
 
-    /// Adds the records of one extended header; an empty value takes the key away (POSIX).
+    /// Merges the records of one extended header. As in POSIX, an empty value deletes the key.
     pub(crate) fn merge(&mut self, mut bytes: &[u8]) -> Result<(), &'static str> {
-        const BAD: &str = "attributes (PAX records) whose lengths do not fit";
+        const BAD: &str = "PAX records with invalid lengths";
         let mut offset = None;
         while !bytes.is_empty() && bytes.iter().any(|byte| *byte != 0) {
             let space = bytes.iter().position(|byte| *byte == b' ').ok_or(BAD)?;
@@ -79,7 +79,7 @@ mod tests {
     }
 
     #[test]
-    fn values_may_hold_newlines_and_equal_signs() {
+    fn values_may_contain_newlines_and_equals_signs() {
         let mut bytes = record("SCHILY.xattr.security.capability", b"\x01\n\n\x00=\n");
         bytes.extend(record("size", b"77"));
         bytes.extend(record("comment", b"x"));
@@ -93,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn lying_lengths_are_refused() {
+    fn rejects_invalid_lengths() {
         for bad in [
             "9999 a=b\n",
             "3 a=b\n",

@@ -1,6 +1,4 @@
-//! The bytes that an archive may write: its own bound, and what the disk has left.
-//!
-//! Asked before bytes are written; never lets an archive fill the disk.
+//! Limits the bytes that an archive writes, by its size limit and by the free disk space.
 
 use std::path::Path;
 
@@ -9,27 +7,27 @@ use rustix::io::Errno;
 use super::{UnpackError, UnpackLimits};
 use crate::content::disk::{DiskError, free_bytes};
 
-/// Most bytes written between two looks at the free space; fewer when the disk is nearly full.
+/// Maximum bytes written between free space checks. Fewer when the disk is nearly full.
 const SPACE_CHECK_BYTES: u64 = 64 << 20;
 
-/// Left free on any disk, so that the daemon can still write its own state; a hundredth of a small disk.
+/// Space left free so that the daemon can still write its own state. At most 1% of the disk.
 const RESERVE_BYTES: u64 = 64 << 20;
 
-/// What even a small file takes on the disk.
+/// Minimum disk usage of a file.
 const BLOCK_BYTES: u64 = 4096;
 
-/// Counts what is written into one tree.
-pub(super) struct Space<'a> {
+/// Tracks the bytes written into one tree.
+pub(super) struct SpaceBudget<'a> {
     dest: &'a Path,
     limits: UnpackLimits,
     bytes: u64,
-    /// Bytes that may be written before the next look at the free space.
+    /// Bytes that may be written before the next free space check.
     allowance: u64,
 }
 
-impl<'a> Space<'a> {
+impl<'a> SpaceBudget<'a> {
     pub(super) fn new(dest: &'a Path, limits: UnpackLimits) -> Self {
-        // The first file looks at the free space.
+        // A zero allowance makes the first file check the free space.
         Self {
             dest,
             limits,
@@ -42,7 +40,7 @@ impl<'a> Space<'a> {
         self.bytes
     }
 
-    /// Counts what a file will take, and looks at the disk before a large amount.
+    /// Accounts for a file before it is written. Fails if it exceeds the limit or the free space.
     pub(super) fn charge(&mut self, stored: u64, real_size: u64) -> Result<(), UnpackError> {
         self.bytes = self.bytes.saturating_add(stored);
         if self.bytes > self.limits.bytes || real_size > self.limits.bytes {

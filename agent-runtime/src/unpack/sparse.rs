@@ -1,27 +1,25 @@
-//! Sparse files: which parts of a file its entry's data fills, in the old GNU form and the three PAX forms.
-//!
-//! Called by the writer of files; never writes beyond the size that the entry states.
+//! Parses sparse file maps in the old GNU format and the three PAX formats.
 
 use std::io::Read;
 
 use super::pax::PaxRecords;
 
-/// Bytes of the map at the start of the data in PAX form 1.0; each segment takes at most 42 of them.
+/// Maximum size of a PAX 1.0 sparse map, which precedes the data. Each segment takes at most 42 bytes.
 const MAX_MAP_BYTES: usize = 8 << 20;
 
-/// Offset and length of a part that has data.
+/// The offset and length of a data region.
 pub(crate) type Segment = (u64, u64);
 
-/// Where the data goes.
+/// The data regions of a sparse file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct SparseMap {
-    /// Offset and length, ascending, not overlapping, inside `real_size`.
+    /// Ascending, non-overlapping and within `real_size`.
     pub(crate) segments: Vec<Segment>,
     pub(crate) real_size: u64,
 }
 
 impl SparseMap {
-    /// Checks a map against the amount of data that follows it.
+    /// Validates the segments against `real_size` and the `data` bytes that follow.
     pub(crate) fn checked(segments: Vec<Segment>, real_size: u64, data: u64) -> Result<Self, &'static str> {
         let (mut end, mut sum) = (0_u64, 0_u64);
         for (offset, length) in &segments {
@@ -30,7 +28,7 @@ impl SparseMap {
             }
             end = offset
                 .checked_add(*length)
-                .ok_or("a sparse segment of impossible size")?;
+                .ok_or("a sparse segment whose end overflows")?;
             // Cannot overflow: the segments do not overlap.
             sum += length;
         }
@@ -44,7 +42,7 @@ impl SparseMap {
     }
 }
 
-/// The map of a file in a PAX form, and how many bytes of its data the map itself took.
+/// Returns the sparse map of a PAX entry, if it has one. Format 1.0 reads it from the start of `data`.
 pub(crate) fn pax_sparse(
     pax: &PaxRecords,
     size: u64,
@@ -62,15 +60,15 @@ pub(crate) fn pax_sparse(
                     .ok_or("a sparse map longer than its entry")?;
                 SparseMap::checked(segments, real_size, rest).map(Some)
             }
-            (Some(0), _) => older(pax, size),
+            (Some(0), _) => map_from_records(pax, size),
             _ => Err("a sparse file of an unknown version"),
         };
     }
-    older(pax, size)
+    map_from_records(pax, size)
 }
 
-/// PAX forms 0.0 and 0.1: the map is in the records.
-fn older(pax: &PaxRecords, size: u64) -> Result<Option<SparseMap>, &'static str> {
+/// Parses PAX formats 0.0 and 0.1, whose map is in the records.
+fn map_from_records(pax: &PaxRecords, size: u64) -> Result<Option<SparseMap>, &'static str> {
     let Some(real_size) = pax.number(b"GNU.sparse.size")? else {
         return Ok(None);
     };
@@ -90,7 +88,8 @@ fn older(pax: &PaxRecords, size: u64) -> Result<Option<SparseMap>, &'static str>
     SparseMap::checked(segments, real_size, size).map(Some)
 }
 
-/// PAX form 1.0: decimal numbers on lines of their own, padded to whole blocks.
+/// Reads a PAX 1.0 map: newline-terminated decimal numbers, padded to whole blocks. Also returns its size in
+/// bytes.
 fn read_map(data: &mut impl Read) -> Result<(Vec<Segment>, u64), &'static str> {
     let mut text = Vec::new();
     let mut position = 0;
@@ -121,9 +120,9 @@ fn next_number(data: &mut impl Read, text: &mut Vec<u8>, position: &mut usize) -
     }
 }
 
-/// A decimal number without sign.
+/// Parses an unsigned decimal number.
 pub(crate) fn parse_number(text: &[u8]) -> Result<u64, &'static str> {
-    const BAD: &str = "a number that is none";
+    const BAD: &str = "an invalid number";
     if text.is_empty() || !text.iter().all(u8::is_ascii_digit) {
         return Err(BAD);
     }

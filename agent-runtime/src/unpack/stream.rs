@@ -1,8 +1,8 @@
-//! The framing of a tar archive: header blocks, long names, PAX records, data and padding.
+//! Reads the framing of a tar archive: header blocks, long names, PAX records, data and padding.
 //!
-//! Headers are decoded by the `tar` crate. The iteration is ours, because the crate's reads long names and PAX
-//! records of any size into memory, splits PAX records at newlines (which capability attributes may hold), and does
-//! not tell a truncated archive from a whole one.
+//! The `tar` crate decodes the headers. Its iterator is not used because it reads long names and PAX records
+//! of any size into memory, splits PAX records at newlines (which capability xattrs may contain), and does
+//! not detect truncated archives.
 
 use std::io::{self, Read};
 
@@ -12,22 +12,22 @@ use super::pax::PaxRecords;
 
 const BLOCK: usize = 512;
 
-/// Bytes of one long name or one set of PAX records: Go's `archive/tar` has the same limit.
+/// Maximum size of a long name or a set of PAX records, as in Go's `archive/tar`.
 const MAX_EXTENSION_BYTES: u64 = 1 << 20;
 
-/// Segments of one sparse file; each takes 16 bytes of memory.
+/// Maximum number of segments in a sparse file. Each takes 16 bytes of memory.
 const MAX_SPARSE_SEGMENTS: usize = 1 << 18;
 
-/// Why the stream is not a tar archive, with the byte offset of the block in question.
+/// An error in the tar framing, with the byte offset at which it occurred.
 #[derive(Debug, thiserror::Error)]
 pub enum TarError {
-    /// The bytes do not have the shape of a tar archive.
-    #[error("not a valid tar archive: {what} at byte {offset}")]
-    Malformed { what: String, offset: u64 },
+    /// The data is not a valid tar archive.
+    #[error("not a valid tar archive: {problem} at byte {offset}")]
+    Malformed { problem: String, offset: u64 },
     /// The stream ended inside an entry.
     #[error("the archive is cut off at byte {offset}")]
     Truncated { offset: u64 },
-    /// The stream itself failed.
+    /// Reading the stream failed.
     #[error("cannot read the archive at byte {offset}")]
     Read {
         offset: u64,
@@ -36,20 +36,20 @@ pub enum TarError {
     },
 }
 
-/// One entry with everything that preceded it merged in.
+/// An entry with its long names and PAX records merged in.
 #[derive(Debug)]
 pub(crate) struct TarEntry {
     pub(crate) header: Header,
     pub(crate) path: Vec<u8>,
     pub(crate) link: Vec<u8>,
-    /// Bytes of data in the archive.
+    /// Size of the entry's data in the archive.
     pub(crate) size: u64,
     pub(crate) pax: PaxRecords,
-    /// Segments and real size, for sparse files in the old GNU form.
+    /// The segments and real size of a sparse file in the old GNU format.
     pub(crate) gnu_sparse: Option<(Vec<(u64, u64)>, u64)>,
 }
 
-/// Reads entries one after the other; the data of the current one is read from the stream itself.
+/// An iterator over tar entries. Reading from it yields the current entry's data.
 pub(crate) struct TarStream<R> {
     reader: R,
     offset: u64,
@@ -57,7 +57,7 @@ pub(crate) struct TarStream<R> {
     padding: u64,
     globals: PaxRecords,
     /// Whether the end-of-archive block was seen.
-    marked_end: bool,
+    has_end_marker: bool,
 }
 
 impl<R: Read> TarStream<R> {
@@ -68,20 +68,21 @@ impl<R: Read> TarStream<R> {
             data_left: 0,
             padding: 0,
             globals: PaxRecords::default(),
-            marked_end: false,
+            has_end_marker: false,
         }
     }
 
-    /// Whether the archive had its end mark; without one it may have been cut off between two entries.
-    pub(crate) fn marked_end(&self) -> bool {
-        self.marked_end
+    /// Returns whether the end-of-archive marker was seen. Without it, the archive may have been truncated
+    /// between entries.
+    pub(crate) fn has_end_marker(&self) -> bool {
+        self.has_end_marker
     }
 
     pub(crate) fn into_reader(self) -> R {
         self.reader
     }
 
-    /// The next entry, skipping what is left of the current one.
+    /// Returns the next entry, skipping the rest of the current one.
     pub(crate) fn next_entry(&mut self) -> Result<Option<TarEntry>, TarError> {
         let (mut long_path, mut long_link, mut pax) = (None, None, None);
         loop {
@@ -99,7 +100,7 @@ impl<R: Read> TarStream<R> {
                     let records = self.read_extension(&header)?;
                     self.globals
                         .merge(&records)
-                        .map_err(|what| self.malformed(what))?;
+                        .map_err(|problem| self.malformed(problem))?;
                     continue;
                 }
                 _ => return self.finish_entry(header, long_path, long_link, pax).map(Some),
@@ -120,9 +121,12 @@ impl<R: Read> TarStream<R> {
     ) -> Result<TarEntry, TarError> {
         let mut records = self.globals.clone();
         if let Some(pax) = pax {
-            records.merge(&pax).map_err(|what| self.malformed(what))?;
+            records.merge(&pax).map_err(|problem| self.malformed(problem))?;
         }
-        let size = match records.number(b"size").map_err(|what| self.malformed(what))? {
+        let size = match records
+            .number(b"size")
+            .map_err(|problem| self.malformed(problem))?
+        {
             Some(size) => size,
             None => header
                 .entry_size()
@@ -145,7 +149,7 @@ impl<R: Read> TarStream<R> {
         if entry.header.entry_type() == EntryType::GNUSparse {
             entry.gnu_sparse = Some(self.read_gnu_sparse(&entry.header)?);
         }
-        // These have no data whatever their size field says; Go's `archive/tar` reads them alike.
+        // These types have no data regardless of their size field, as in Go's `archive/tar`.
         let dataless = matches!(
             entry.header.entry_type(),
             EntryType::Link
@@ -162,10 +166,10 @@ impl<R: Read> TarStream<R> {
         Ok(entry)
     }
 
-    /// The next header block that is not an end mark, checked.
+    /// Returns the next header after verifying its checksum, or `None` at the end.
     fn next_header(&mut self) -> Result<Option<Header>, TarError> {
         self.skip_rest()?;
-        if self.marked_end {
+        if self.has_end_marker {
             return Ok(None);
         }
         let mut header = Header::new_old();
@@ -173,7 +177,7 @@ impl<R: Read> TarStream<R> {
             return Ok(None);
         }
         if header.as_bytes().iter().all(|byte| *byte == 0) {
-            self.marked_end = true;
+            self.has_end_marker = true;
             return Ok(None);
         }
         let bytes = header.as_bytes();
@@ -202,7 +206,7 @@ impl<R: Read> TarStream<R> {
         let mut bytes = Vec::new();
         Read::by_ref(self)
             .read_to_end(&mut bytes)
-            .map_err(|source| self.failed(source))?;
+            .map_err(|source| self.read_error(source))?;
         Ok(bytes)
     }
 
@@ -230,9 +234,9 @@ impl<R: Read> TarStream<R> {
     fn add_segments(
         &self,
         segments: &mut Vec<(u64, u64)>,
-        found: &[GnuSparseHeader],
+        headers: &[GnuSparseHeader],
     ) -> Result<(), TarError> {
-        for block in found.iter().filter(|block| !block.is_empty()) {
+        for block in headers.iter().filter(|block| !block.is_empty()) {
             let pair = block.offset().and_then(|offset| Ok((offset, block.length()?)));
             segments.push(pair.map_err(|source| self.malformed(&source.to_string()))?);
         }
@@ -251,11 +255,11 @@ impl<R: Read> TarStream<R> {
         }
     }
 
-    /// Reads and forgets what is left of the current entry and its padding.
+    /// Discards the rest of the current entry and its padding.
     fn skip_rest(&mut self) -> Result<(), TarError> {
         let mut buffer = [0; 8192];
         loop {
-            let read = self.read(&mut buffer).map_err(|source| self.failed(source))?;
+            let read = self.read(&mut buffer).map_err(|source| self.read_error(source))?;
             if read == 0 {
                 break;
             }
@@ -264,7 +268,7 @@ impl<R: Read> TarStream<R> {
         let length = usize::try_from(self.padding).unwrap_or(0);
         self.padding = 0;
         let read = self.fill(&mut padding[..length])?;
-        // The padding of the very last entry is sometimes left out together with the end mark.
+        // Some archives omit the last entry's padding along with the end-of-archive marker.
         if read == length || read == 0 {
             Ok(())
         } else {
@@ -272,7 +276,7 @@ impl<R: Read> TarStream<R> {
         }
     }
 
-    /// Fills a block; false at a clean end of the stream.
+    /// Reads one block. Returns false at a clean EOF.
     fn read_block(&mut self, block: &mut [u8; BLOCK]) -> Result<bool, TarError> {
         match self.fill(block)? {
             0 => Ok(false),
@@ -291,14 +295,14 @@ impl<R: Read> TarStream<R> {
                     self.offset += read as u64;
                 }
                 Err(source) if source.kind() == io::ErrorKind::Interrupted => {}
-                Err(source) => return Err(self.failed(source)),
+                Err(source) => return Err(self.read_error(source)),
             }
         }
         Ok(filled)
     }
 
-    /// What a failure to read means; an end of the stream inside data is a truncation.
-    pub(crate) fn failed(&self, source: io::Error) -> TarError {
+    /// Converts a read error. An unexpected EOF becomes `Truncated`.
+    pub(crate) fn read_error(&self, source: io::Error) -> TarError {
         if source.kind() == io::ErrorKind::UnexpectedEof {
             TarError::Truncated { offset: self.offset }
         } else {
@@ -309,15 +313,15 @@ impl<R: Read> TarStream<R> {
         }
     }
 
-    fn malformed(&self, what: &str) -> TarError {
+    fn malformed(&self, problem: &str) -> TarError {
         TarError::Malformed {
-            what: what.to_owned(),
+            problem: problem.to_owned(),
             offset: self.offset,
         }
     }
 }
 
-/// The data of the current entry.
+/// Reads the data of the current entry.
 impl<R: Read> Read for TarStream<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let want = usize::try_from(self.data_left)
@@ -336,7 +340,7 @@ impl<R: Read> Read for TarStream<R> {
     }
 }
 
-/// GNU long names end in a NUL.
+/// Removes the trailing NUL of a GNU long name.
 fn trim_nul(mut name: Vec<u8>) -> Vec<u8> {
     if name.last() == Some(&0) {
         name.pop();

@@ -1,6 +1,6 @@
-//! What honest archives become, and what hostile ones do not get.
+//! Tests of unpacking valid archives.
 
-mod hostile;
+mod malicious;
 
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::Path;
@@ -15,12 +15,12 @@ const SMALL: UnpackLimits = UnpackLimits {
     bytes: 1 << 20,
 };
 
-/// A directory to unpack into, with a neighbour that nothing may touch.
-struct Arena {
+/// A destination directory, with a sibling that unpacking must not touch.
+struct Sandbox {
     scratch: tempfile::TempDir,
 }
 
-impl Arena {
+impl Sandbox {
     fn new() -> Self {
         let scratch = tempfile::tempdir().expect("temporary directory");
         std::fs::create_dir(scratch.path().join("root")).expect("mkdir");
@@ -33,7 +33,7 @@ impl Arena {
         self.scratch.path().join("root")
     }
 
-    fn unpack(&self, archive: &[u8]) -> Result<Unpacked, UnpackError> {
+    fn unpack(&self, archive: &[u8]) -> Result<UnpackSummary, UnpackError> {
         let result = unpack(archive, &self.root(), SMALL);
         let outside = self.scratch.path().join("outside");
         assert_eq!(
@@ -66,16 +66,16 @@ fn xattr(path: &Path, name: &str) -> Option<Vec<u8>> {
     Some(buffer)
 }
 
-fn problem(result: Result<Unpacked, UnpackError>) -> EntryProblem {
+fn problem(result: Result<UnpackSummary, UnpackError>) -> EntryProblem {
     match result {
         Err(UnpackError::Entry { problem, .. }) => problem,
-        other => panic!("expected a refused entry, found {other:?}"),
+        other => panic!("expected a rejected entry, found {other:?}"),
     }
 }
 
 #[test]
-fn every_kind_of_entry_comes_out_with_owner_mode_and_time() {
-    let arena = Arena::new();
+fn unpacks_all_entry_types_with_metadata() {
+    let sandbox = Sandbox::new();
     let mut setuid = TarBuilder::header(b"bin/su", EntryType::Regular, 3);
     setuid.set_mode(0o4755);
     setuid.set_uid(7);
@@ -98,21 +98,21 @@ fn every_kind_of_entry_comes_out_with_owner_mode_and_time() {
         .device("dev/disk", EntryType::Block, 8, 1)
         .raw(TarBuilder::header(b"dev/pipe", EntryType::Fifo, 0), b"")
         .end();
-    let unpacked = arena.unpack(&archive).expect("unpack");
+    let unpacked = sandbox.unpack(&archive).expect("unpack");
     assert_eq!(
-        (unpacked.entries, unpacked.bytes, unpacked.marked_end),
+        (unpacked.entries, unpacked.bytes, unpacked.has_end_marker),
         (9, 7, true)
     );
     assert_eq!(unpacked.implied, [Path::new("dev")]);
-    let su = arena.stat("bin/su");
+    let su = sandbox.stat("bin/su");
     assert_eq!(
         (su.mode() & 0o7777, su.uid(), su.gid(), su.mtime()),
         (0o4755, 7, 8, 1_000_000_000)
     );
-    assert_eq!(arena.stat("bin/su2").ino(), su.ino());
-    let ping = arena.stat("bin/ping");
+    assert_eq!(sandbox.stat("bin/su2").ino(), su.ino());
+    let ping = sandbox.stat("bin/ping");
     assert_eq!((ping.mtime(), ping.mtime_nsec()), (1_234_567_890, 250_000_000));
-    let path = arena.root().join("bin/ping");
+    let path = sandbox.root().join("bin/ping");
     assert_eq!(
         xattr(&path, "security.capability").as_deref(),
         Some(&capability[..])
@@ -120,35 +120,35 @@ fn every_kind_of_entry_comes_out_with_owner_mode_and_time() {
     assert_eq!(xattr(&path, "user.note").as_deref(), Some(&b"a=b\nc"[..]));
     assert_eq!(xattr(&path, "trusted.overlay.redirect"), None);
     assert_eq!(
-        std::fs::read_link(arena.root().join("bin/sh")).expect("link"),
+        std::fs::read_link(sandbox.root().join("bin/sh")).expect("link"),
         Path::new("/bin/su")
     );
-    let null = arena.stat("dev/null");
+    let null = sandbox.stat("dev/null");
     assert!(null.file_type().is_char_device() && null.rdev() == rustix::fs::makedev(1, 3));
-    assert!(arena.stat("dev/disk").file_type().is_block_device());
-    assert!(arena.stat("dev/pipe").file_type().is_fifo());
-    // Directories keep their times although files were put into them afterwards.
-    let bin = arena.stat("bin");
+    assert!(sandbox.stat("dev/disk").file_type().is_block_device());
+    assert!(sandbox.stat("dev/pipe").file_type().is_fifo());
+    // Directories keep their times although files were added to them afterwards.
+    let bin = sandbox.stat("bin");
     assert_eq!((bin.mode() & 0o7777, bin.mtime()), (0o711, 1_000_000_000));
 }
 
 #[test]
-fn numbers_left_blank_are_zero() {
+fn blank_numeric_fields_are_zero() {
     let mut blank = TarBuilder::header(b"blank", EntryType::Regular, 0);
     blank.as_old_mut().uid = [0; 8];
     blank.as_old_mut().gid = [b' '; 8];
     blank.as_old_mut().mtime = [0; 12];
-    let arena = Arena::new();
-    arena
+    let sandbox = Sandbox::new();
+    sandbox
         .unpack(&TarBuilder::new().raw(blank, b"").end())
         .expect("unpack");
-    let stat = arena.stat("blank");
+    let stat = sandbox.stat("blank");
     assert_eq!((stat.uid(), stat.gid(), stat.mtime()), (0, 0, 0));
 }
 
 #[test]
-fn the_last_entry_of_a_name_wins() {
-    let arena = Arena::new();
+fn last_entry_with_same_name_wins() {
+    let sandbox = Sandbox::new();
     let archive = TarBuilder::new()
         .file("a", b"file")
         .dir("a/", 0o700)
@@ -164,24 +164,24 @@ fn the_last_entry_of_a_name_wins() {
         .file("e/kept", b"3")
         .dir("e/", 0o700)
         .end();
-    arena.unpack(&archive).expect("unpack");
-    assert_eq!(arena.read("a/inside"), b"1");
-    assert_eq!(arena.read("b"), b"now a file");
-    assert_eq!(arena.read("c"), b"two");
-    assert!(arena.stat("d").is_dir());
-    assert_eq!(arena.read("e/kept"), b"3");
-    assert_eq!(arena.stat("e").mode() & 0o777, 0o700);
-    let arena = Arena::new();
-    let refused = arena.unpack(&TarBuilder::new().file("f", b"").file("f/x", b"").end());
+    sandbox.unpack(&archive).expect("unpack");
+    assert_eq!(sandbox.read("a/inside"), b"1");
+    assert_eq!(sandbox.read("b"), b"now a file");
+    assert_eq!(sandbox.read("c"), b"two");
+    assert!(sandbox.stat("d").is_dir());
+    assert_eq!(sandbox.read("e/kept"), b"3");
+    assert_eq!(sandbox.stat("e").mode() & 0o777, 0o700);
+    let sandbox = Sandbox::new();
+    let result = sandbox.unpack(&TarBuilder::new().file("f", b"").file("f/x", b"").end());
     assert_eq!(
-        problem(refused),
+        problem(result),
         EntryProblem::ParentNotDirectory { parent: "f".into() }
     );
 }
 
 #[test]
-fn whiteouts_become_what_overlayfs_reads() {
-    let arena = Arena::new();
+fn converts_whiteouts_to_overlayfs_format() {
+    let sandbox = Sandbox::new();
     let archive = TarBuilder::new()
         .file(".wh.gone", b"")
         .file("d/.wh..wh..opq", b"")
@@ -194,48 +194,48 @@ fn whiteouts_become_what_overlayfs_reads() {
         .file(".wh.again", b"")
         .dir("again/", 0o755)
         .end();
-    arena.unpack(&archive).expect("unpack");
-    let gone = arena.stat("gone");
+    sandbox.unpack(&archive).expect("unpack");
+    let gone = sandbox.stat("gone");
     assert!(gone.file_type().is_char_device() && gone.rdev() == 0);
-    let opaque = |name: &str| xattr(&arena.root().join(name), "trusted.overlay.opaque");
+    let opaque = |name: &str| xattr(&sandbox.root().join(name), "trusted.overlay.opaque");
     assert_eq!(opaque("d").as_deref(), Some(&b"y"[..]));
-    assert_eq!(arena.read("d/new"), b"1");
-    // This layer's own files are not what its whiteouts are about.
-    assert_eq!(arena.read("kept"), b"2");
+    assert_eq!(sandbox.read("d/new"), b"1");
+    // Whiteouts do not affect files of the same layer.
+    assert_eq!(sandbox.read("kept"), b"2");
     assert_eq!(opaque("merged").as_deref(), Some(&b"y"[..]));
     assert_eq!(opaque("again").as_deref(), Some(&b"y"[..]));
-    assert!(!arena.root().join(".wh..wh.plnk").exists());
+    assert!(!sandbox.root().join(".wh..wh.plnk").exists());
     for bad in [".wh.", ".wh..", ".wh..."] {
-        let refused = Arena::new().unpack(&TarBuilder::new().file(bad, b"").end());
-        assert_eq!(problem(refused), EntryProblem::BadWhiteout, "{bad}");
+        let result = Sandbox::new().unpack(&TarBuilder::new().file(bad, b"").end());
+        assert_eq!(problem(result), EntryProblem::BadWhiteout, "{bad}");
     }
 }
 
 #[test]
-fn compressions_are_recognised_by_content() {
+fn detects_compression_from_content() {
     let archive = TarBuilder::new().file("a", b"x").end();
     let diff_id = crate::image::Digest::of(&archive);
     let mut two_members = gzip(&archive[..700]);
     two_members.extend(gzip(&archive[700..]));
     for packed in [archive.clone(), gzip(&archive), zstd(&archive), two_members] {
-        let arena = Arena::new();
-        let layer = unpack_layer(&packed[..], &arena.root(), SMALL).expect("unpack");
+        let sandbox = Sandbox::new();
+        let layer = unpack_layer(&packed[..], &sandbox.root(), SMALL).expect("unpack");
         assert_eq!(layer.diff_id, diff_id);
-        assert_eq!(arena.read("a"), b"x");
+        assert_eq!(sandbox.read("a"), b"x");
     }
-    let error = unpack_layer(&b"PK\x03\x04rest"[..], &Arena::new().root(), SMALL).expect_err("zip");
+    let error = unpack_layer(&b"PK\x03\x04rest"[..], &Sandbox::new().root(), SMALL).expect_err("zip");
     assert!(error.to_string().contains("zip"), "{error}");
     for broken in [&b"\xfd7zXZ\0rest"[..], b"BZh91AY"] {
-        assert!(unpack_layer(broken, &Arena::new().root(), SMALL).is_err());
+        assert!(unpack_layer(broken, &Sandbox::new().root(), SMALL).is_err());
     }
     let mut broken = gzip(&archive);
     let middle = broken.len() / 2;
     broken[middle] ^= 0xff;
-    assert!(unpack_layer(&broken[..], &Arena::new().root(), SMALL).is_err());
-    assert!(unpack_layer(&gzip(&archive)[..middle], &Arena::new().root(), SMALL).is_err());
+    assert!(unpack_layer(&broken[..], &Sandbox::new().root(), SMALL).is_err());
+    assert!(unpack_layer(&gzip(&archive)[..middle], &Sandbox::new().root(), SMALL).is_err());
 }
 
-/// A file in the old GNU form: four bytes at its start, five at 500,000.
+/// Returns an old GNU sparse header with four bytes at offset 0 and five at 500,000.
 fn old_sparse_header() -> tar::Header {
     let mut header = tar::Header::new_gnu();
     header.set_path("s").expect("name");
@@ -255,7 +255,7 @@ fn old_sparse_header() -> tar::Header {
 }
 
 #[test]
-fn sparse_files_keep_their_holes_in_every_form() {
+fn sparse_files_keep_holes_in_all_formats() {
     let map_1_0 = {
         let mut data = b"2\n0\n4\n500000\n5\n".to_vec();
         data.resize(512, 0);
@@ -293,31 +293,34 @@ fn sparse_files_keep_their_holes_in_every_form() {
         TarBuilder::new().pax(pax_0_0).file("s", b"headtail!").end(),
         TarBuilder::new().raw(old, b"headtail!").end(),
     ] {
-        let arena = Arena::new();
-        arena.unpack(&archive).expect("unpack");
-        let content = arena.read("s");
+        let sandbox = Sandbox::new();
+        sandbox.unpack(&archive).expect("unpack");
+        let content = sandbox.read("s");
         assert_eq!(content.len(), 600_000);
         assert_eq!(
             (&content[..5], &content[499_999..500_006]),
             (&b"head\0"[..], &b"\0tail!\0"[..])
         );
-        assert!(arena.stat("s").blocks() * 512 < 100_000, "the holes are gone");
+        assert!(
+            sandbox.stat("s").blocks() * 512 < 100_000,
+            "the file should be sparse"
+        );
     }
-    for lie in [
+    for bad_map in [
         &b"0,4,2,5"[..],
         b"0,4,500000,500000",
         b"0,4",
         b"0,4,18446744073709551615,5",
         b"0,4,5",
     ] {
-        let pax: &[(&str, &[u8])] = &[("GNU.sparse.size", b"600000"), ("GNU.sparse.map", lie)];
-        let refused = Arena::new().unpack(&TarBuilder::new().pax(pax).file("s", b"headtail!").end());
-        assert!(matches!(problem(refused), EntryProblem::BadSparse(_)));
+        let pax: &[(&str, &[u8])] = &[("GNU.sparse.size", b"600000"), ("GNU.sparse.map", bad_map)];
+        let result = Sandbox::new().unpack(&TarBuilder::new().pax(pax).file("s", b"headtail!").end());
+        assert!(matches!(problem(result), EntryProblem::BadSparse(_)));
     }
 }
 
 #[test]
-fn archives_of_gnu_tar_and_of_the_tar_crate_come_out_alike() {
+fn unpacks_gnu_tar_and_tar_crate_archives() {
     let scratch = tempfile::tempdir().expect("temporary directory");
     let source = scratch.path().join("source");
     let deep = source.join("d".repeat(120)).join("e".repeat(120));
@@ -333,22 +336,22 @@ fn archives_of_gnu_tar_and_of_the_tar_crate_come_out_alike() {
         let mut command = std::process::Command::new("tar");
         command.arg("-C").arg(&source).arg(format!("--format={format}"));
         let output = command.args(["-cf", "-", "."]).output().expect("GNU tar");
-        // The oldest form has no room for long names.
+        // The v7 format fails on long names.
         if output.status.success() {
             archives.push(output.stdout);
         }
     }
     assert!(archives.len() >= 3);
     for archive in archives {
-        let arena = Arena::new();
-        arena.unpack(&archive).expect("unpack");
+        let sandbox = Sandbox::new();
+        sandbox.unpack(&archive).expect("unpack");
         let relative = deep.strip_prefix(&source).expect("below").join("file");
         assert_eq!(
-            std::fs::read(arena.root().join(relative)).expect("read"),
+            std::fs::read(sandbox.root().join(relative)).expect("read"),
             vec![7; 70_000]
         );
         assert_eq!(
-            std::fs::read_link(arena.root().join("long-link")).expect("link"),
+            std::fs::read_link(sandbox.root().join("long-link")).expect("link"),
             Path::new(&"x".repeat(200))
         );
     }

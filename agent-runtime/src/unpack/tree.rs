@@ -1,8 +1,8 @@
-//! Resolving names inside the tree that is being unpacked, so that nothing leaves its root.
+//! Resolves paths in the tree being unpacked so that they cannot escape its root.
 //!
-//! Every directory is opened by the kernel with the tree as its root (`openat2`, `RESOLVE_IN_ROOT`), and what is
-//! made in it is named by one component without following it. So links that the archive itself made, absolute ones
-//! too, lead to where they would lead inside a container.
+//! Directories are opened with `openat2` and `RESOLVE_IN_ROOT`, and files are created by a single component
+//! without following it. Symlinks from the archive, including absolute ones, thus resolve as they would
+//! inside a container.
 
 use std::ffi::{OsStr, OsString};
 use std::os::fd::OwnedFd;
@@ -15,13 +15,13 @@ use rustix::io::Errno;
 
 use super::entry::EntryProblem;
 
-/// Links that are followed to a directory that does not exist yet; the kernel's own limit for one path.
+/// Maximum number of symlinks followed while creating directories, as in the kernel.
 const MAX_LINKS: usize = 40;
 
-/// Times that `openat2` is asked again when it saw a rename going on beside it.
+/// Maximum number of `openat2` attempts, which can fail with `EAGAIN` during a concurrent rename.
 const MAX_RETRIES: usize = 100;
 
-/// Why a directory of the tree could not be had.
+/// An error from opening or creating a directory in the tree.
 #[derive(Debug)]
 pub(super) enum TreeError {
     Entry(EntryProblem),
@@ -35,15 +35,15 @@ impl From<Errno> for TreeError {
     }
 }
 
-/// A tree under construction.
+/// The directory tree being unpacked.
 pub(super) struct Tree {
     root: Rc<OwnedFd>,
-    /// The parent of the last entry: archives list a directory's entries one after the other.
+    /// The cached parent of the last entry. Archives list a directory's entries consecutively.
     last: Option<(PathBuf, Rc<OwnedFd>)>,
-    /// Directories that were made because an entry lies in them, not because the archive lists them.
+    /// Directories created as parents of other entries.
     pub(super) implied: Vec<PathBuf>,
-    /// How many more of them may be made, and the bytes of their names.
-    left: (u64, usize),
+    /// Remaining budget for implied directories: their number and their total path bytes.
+    implied_budget: (u64, usize),
 }
 
 impl Tree {
@@ -52,25 +52,25 @@ impl Tree {
             root: Rc::new(root),
             last: None,
             implied: Vec::new(),
-            left: (directories, name_bytes),
+            implied_budget: (directories, name_bytes),
         }
     }
 
-    /// Forgets the cached directory: something that may be part of its path was replaced.
-    pub(super) fn forget(&mut self) {
+    /// Clears the cached directory. Call it after replacing anything that may be on its path.
+    pub(super) fn invalidate_cache(&mut self) {
         self.last = None;
     }
 
-    /// The directory of `path`, made if it is not there, and the last component of `path`.
-    pub(super) fn parent_of<'a>(&mut self, path: &'a Path) -> Result<(Rc<OwnedFd>, &'a OsStr), TreeError> {
+    /// Returns the parent directory of `path`, created if missing, and the file name.
+    pub(super) fn open_parent<'a>(&mut self, path: &'a Path) -> Result<(Rc<OwnedFd>, &'a OsStr), TreeError> {
         let (Some(parent), Some(name)) = (path.parent(), path.file_name()) else {
             return Err(TreeError::Entry(EntryProblem::ReplacesRoot));
         };
-        Ok((self.directory(parent)?, name))
+        Ok((self.ensure_directory(parent)?, name))
     }
 
-    /// The directory `path`, made if it is not there.
-    pub(super) fn directory(&mut self, path: &Path) -> Result<Rc<OwnedFd>, TreeError> {
+    /// Opens the directory `path`, creating it if missing.
+    pub(super) fn ensure_directory(&mut self, path: &Path) -> Result<Rc<OwnedFd>, TreeError> {
         if path.as_os_str().is_empty() {
             return Ok(Rc::clone(&self.root));
         }
@@ -104,31 +104,30 @@ impl Tree {
         }
     }
 
-    /// Makes every missing directory of `path`. A link to a directory that does not exist has its target made,
-    /// inside the root, as a process in a container would find it.
+    /// Creates the missing directories of `path`. For a dangling symlink, creates its target within the root.
     fn make_all(&mut self, path: &Path) -> Result<(), TreeError> {
-        // Components still to be walked, the next one last.
+        // A stack of the remaining components.
         let mut todo: Vec<OsString> = components_reversed(path);
-        let mut here = PathBuf::new();
+        let mut current = PathBuf::new();
         let mut links = 0;
         while let Some(name) = todo.pop() {
             if name == ".." {
-                here.pop();
+                current.pop();
                 continue;
             }
-            let parent = self.open_or_root(&here)?;
+            let parent = self.open_or_root(&current)?;
             match rustix::fs::mkdirat(&*parent, &name, Mode::from_raw_mode(0o755)) {
                 Ok(()) => {
-                    here.push(&name);
-                    self.note_implied(&here)?;
+                    current.push(&name);
+                    self.record_implied(&current)?;
                     continue;
                 }
                 Err(Errno::EXIST) => {}
                 Err(errno) => return Err(TreeError::System(errno)),
             }
             match rustix::fs::readlinkat(&*parent, &name, Vec::new()) {
-                // Not a link: a directory, or the next step says what it is instead.
-                Err(Errno::INVAL) => here.push(&name),
+                // Not a symlink. If it is not a directory either, the next step fails.
+                Err(Errno::INVAL) => current.push(&name),
                 Err(errno) => return Err(TreeError::System(errno)),
                 Ok(target) => {
                     links += 1;
@@ -137,7 +136,7 @@ impl Tree {
                     }
                     let target = PathBuf::from(OsString::from_vec(target.into_bytes()));
                     if target.is_absolute() {
-                        here = PathBuf::new();
+                        current = PathBuf::new();
                     }
                     todo.extend(components_reversed(&target));
                 }
@@ -146,13 +145,13 @@ impl Tree {
         Ok(())
     }
 
-    /// One entry may imply two thousand directories: they count like entries.
-    fn note_implied(&mut self, path: &Path) -> Result<(), TreeError> {
-        let (directories, bytes) = self.left;
+    /// Records an implied directory. These count towards the limits because one entry can imply two thousand.
+    fn record_implied(&mut self, path: &Path) -> Result<(), TreeError> {
+        let (directories, bytes) = self.implied_budget;
         let left = directories
             .checked_sub(1)
             .zip(bytes.checked_sub(path.as_os_str().len()));
-        self.left = left.ok_or(TreeError::TooMany)?;
+        self.implied_budget = left.ok_or(TreeError::TooMany)?;
         self.implied.push(path.to_owned());
         Ok(())
     }
@@ -177,7 +176,7 @@ fn components_reversed(path: &Path) -> Vec<OsString> {
     names
 }
 
-/// Opens `path` with `root` as the root of every link on the way.
+/// Opens `path`, resolving all symlinks with `root` as the root directory.
 pub(crate) fn open_in_root(root: &OwnedFd, path: &Path, flags: OFlags) -> Result<OwnedFd, Errno> {
     let resolve = ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS;
     let path = if path.as_os_str().is_empty() {

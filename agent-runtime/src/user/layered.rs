@@ -1,7 +1,7 @@
-//! Reads a file of an image's root file system straight from its layers, before anything is mounted.
+//! Reads a file from an image's layers without mounting them.
 //!
-//! Follows overlayfs's rules (whiteouts, opaque directories, an upper file hides a lower directory) and
-//! resolves every link inside the image: nothing that a layer says can name a file of the host.
+//! Follows overlayfs rules (whiteouts, opaque directories, an upper file hides a lower directory). Symlinks
+//! are resolved inside the image, so a layer cannot refer to a host file.
 
 use std::ffi::{OsStr, OsString};
 use std::io::Read;
@@ -13,12 +13,12 @@ use rustix::fs::{FileType, Mode, OFlags};
 use rustix::io::Errno;
 use thiserror::Error;
 
-/// As many links as the kernel follows in one lookup.
+/// Maximum number of symlinks followed per lookup. Matches the kernel's limit.
 const MAX_LINKS: u32 = 40;
-/// More components than `PATH_MAX` allows in any one path, links expanded.
+/// Maximum path components after expanding symlinks. More than `PATH_MAX` allows in a single path.
 const MAX_COMPONENTS: u32 = 4096;
 
-const OPAQUE: [&str; 2] = ["trusted.overlay.opaque", "user.overlay.opaque"];
+const OPAQUE_XATTRS: [&str; 2] = ["trusted.overlay.opaque", "user.overlay.opaque"];
 
 /// A stack of directories, topmost first, read as if they were mounted as an overlay.
 #[derive(Debug)]
@@ -26,17 +26,17 @@ pub struct LayeredRoot {
     layers: Vec<OwnedFd>,
 }
 
-/// A directory of the merged view: the same place in each layer that takes part.
-type Merged = Vec<OwnedFd>;
+/// A directory in the merged view: one descriptor per contributing layer.
+type MergedDir = Vec<OwnedFd>;
 
 enum Entry {
-    Directory(Merged),
+    Directory(MergedDir),
     Link(OsString),
     Other { parent: usize },
 }
 
 impl LayeredRoot {
-    /// Opens the layers; each must be a directory that exists.
+    /// Opens the layers, which must be existing directories.
     pub fn open<'a>(layers: impl IntoIterator<Item = &'a Path>) -> Result<Self, LayeredError> {
         let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
         let layers = layers
@@ -51,7 +51,7 @@ impl LayeredRoot {
         Ok(Self { layers })
     }
 
-    /// One directory that is the whole root already.
+    /// Uses an already merged root as the only layer.
     pub fn from_directory(root: BorrowedFd<'_>) -> Result<Self, LayeredError> {
         let copy = root.try_clone_to_owned().map_err(|source| LayeredError::Read {
             path: PathBuf::from("/"),
@@ -79,7 +79,7 @@ impl LayeredRoot {
 
     fn walk(&self, path: &str, limit: u64) -> Result<Vec<u8>, Failure> {
         let mut pending = components(OsStr::new(path));
-        let mut stack: Vec<Merged> = Vec::new();
+        let mut stack: Vec<MergedDir> = Vec::new();
         let (mut links, mut steps) = (0u32, 0u32);
         while let Some(name) = pending.pop() {
             steps += 1;
@@ -90,8 +90,8 @@ impl LayeredRoot {
                 stack.pop();
                 continue;
             }
-            let here = stack.last().unwrap_or(&self.layers);
-            match lookup(here, &name)? {
+            let current_dir = stack.last().unwrap_or(&self.layers);
+            match lookup(current_dir, &name)? {
                 Entry::Directory(merged) => stack.push(merged),
                 Entry::Link(target) => {
                     links += 1;
@@ -104,7 +104,7 @@ impl LayeredRoot {
                     pending.append(&mut components(&target));
                 }
                 Entry::Other { parent } if pending.is_empty() => {
-                    return read_file(here[parent].as_fd(), &name, limit);
+                    return read_file(current_dir[parent].as_fd(), &name, limit);
                 }
                 Entry::Other { .. } => return Err(Failure::Io(Errno::NOTDIR)),
             }
@@ -113,7 +113,7 @@ impl LayeredRoot {
     }
 }
 
-/// The components of a path, last first, without empty ones and `.`.
+/// Splits a path into components in reverse order, omitting empty ones and `.`.
 fn components(path: &OsStr) -> Vec<OsString> {
     path.as_bytes()
         .rsplit(|byte| *byte == b'/')
@@ -122,28 +122,28 @@ fn components(path: &OsStr) -> Vec<OsString> {
         .collect()
 }
 
-/// What one name is in the merged view of a directory.
-fn lookup(here: &[OwnedFd], name: &OsStr) -> Result<Entry, Failure> {
+/// Looks up `name` in a merged directory.
+fn lookup(current_dir: &[OwnedFd], name: &OsStr) -> Result<Entry, Failure> {
     let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-    let mut merged = Merged::new();
-    for (index, layer) in here.iter().enumerate() {
-        let found = match rustix::fs::openat(layer, name, flags, Mode::empty()) {
+    let mut merged = MergedDir::new();
+    for (index, layer) in current_dir.iter().enumerate() {
+        let node = match rustix::fs::openat(layer, name, flags, Mode::empty()) {
             Err(Errno::NOENT) => continue,
             other => other?,
         };
-        let stat = rustix::fs::fstat(&found)?;
+        let stat = rustix::fs::fstat(&node)?;
         match FileType::from_raw_mode(stat.st_mode) {
             FileType::CharacterDevice if stat.st_rdev == 0 => break,
             FileType::Directory => {
                 let opaque = is_opaque(layer, name);
-                merged.push(found);
+                merged.push(node);
                 if opaque {
                     break;
                 }
             }
             _ if !merged.is_empty() => break,
             FileType::Symlink => {
-                let target = rustix::fs::readlinkat(&found, "", Vec::new())?;
+                let target = rustix::fs::readlinkat(&node, "", Vec::new())?;
                 return Ok(Entry::Link(OsString::from_vec(target.into_bytes())));
             }
             _ => return Ok(Entry::Other { parent: index }),
@@ -155,21 +155,21 @@ fn lookup(here: &[OwnedFd], name: &OsStr) -> Result<Entry, Failure> {
     Ok(Entry::Directory(merged))
 }
 
-/// Whether this directory hides those below it. An unreadable attribute means that it does not: a file
-/// system without such attributes cannot carry opaque directories either.
+/// Returns whether the directory hides those in lower layers. An unreadable xattr means no: a file system
+/// without xattrs cannot have opaque directories.
 fn is_opaque(layer: &OwnedFd, name: &OsStr) -> bool {
     let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     let Ok(directory) = rustix::fs::openat(layer, name, flags, Mode::empty()) else {
         return false;
     };
-    OPAQUE.iter().any(|attribute| {
+    OPAQUE_XATTRS.iter().any(|attribute| {
         let mut value = [0u8; 4];
         matches!(rustix::fs::fgetxattr(&directory, *attribute, &mut value), Ok(length) if &value[..length] == b"y")
     })
 }
 
 fn read_file(parent: BorrowedFd<'_>, name: &OsStr, limit: u64) -> Result<Vec<u8>, Failure> {
-    // Looked at before it is opened: opening a device or a pipe for reading can have effects.
+    // Check the type first, because opening a device or FIFO can have side effects.
     let stat = rustix::fs::statat(parent, name, rustix::fs::AtFlags::SYMLINK_NOFOLLOW)?;
     if FileType::from_raw_mode(stat.st_mode) != FileType::RegularFile {
         return Err(Failure::NotAFile);
@@ -199,16 +199,16 @@ impl From<Errno> for Failure {
     }
 }
 
-/// Why a file could not be read out of the layers.
+/// Error from reading a file from the layers.
 #[derive(Debug, Error)]
 pub enum LayeredError {
-    /// A layer itself is missing or not a directory.
+    /// A layer is missing or not a directory.
     #[error("layer directory {} cannot be opened", path.display())]
     Layer {
         /// The directory on the host.
         path: PathBuf,
         #[source]
-        /// What the kernel said.
+        /// The underlying error.
         source: std::io::Error,
     },
     /// The lookup failed inside the image.
@@ -217,18 +217,18 @@ pub enum LayeredError {
         /// The path inside the image.
         path: PathBuf,
         #[source]
-        /// What the kernel said.
+        /// The underlying error.
         source: std::io::Error,
     },
-    /// The file is larger than any sane one.
+    /// The file exceeds the size limit.
     #[error("{} of the image is larger than {limit} bytes", path.display())]
     TooLarge {
         /// The path inside the image.
         path: PathBuf,
-        /// The bound in bytes.
+        /// The limit in bytes.
         limit: u64,
     },
-    /// A directory, device, socket or pipe.
+    /// The path is a directory, device, socket or FIFO.
     #[error("{} of the image is not a regular file", path.display())]
     NotAFile {
         /// The path inside the image.

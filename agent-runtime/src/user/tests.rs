@@ -1,5 +1,5 @@
-//! Tests of user resolution, against Docker's answers and against hostile layers.
-//! Whiteouts and opaque directories need root to be made.
+//! Tests of user resolution, against Docker's behaviour and hostile layers.
+//! Creating whiteouts and opaque directories requires root.
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -40,13 +40,13 @@ fn check(wanted: Option<&str>, extra: &[&str], expect: (u32, u32, &[u32], &str))
 }
 
 #[test]
-fn users_resolve_as_under_docker() {
+fn resolves_users_like_docker() {
     check(None, &[], (0, 0, &[0, 0, 10], "/root"));
     check(Some(""), &[], (0, 0, &[0, 0, 10], "/root"));
     check(Some("0"), &[], (0, 0, &[0, 0, 10], "/root"));
     check(Some("app"), &[], (1000, 1001, &[1001, 10, 6], "/home/app"));
     check(Some("1000"), &[], (1000, 1001, &[1001, 10, 6], "/home/app"));
-    // Home goes by the id: the first entry with it wins.
+    // The home directory comes from the first entry with the same UID.
     check(Some("twin"), &[], (1000, 1002, &[1002], "/home/app"));
     check(Some("app:wheel"), &[], (1000, 10, &[10], "/home/app"));
     check(Some("app:4000"), &[], (1000, 4000, &[4000], "/home/app"));
@@ -58,7 +58,7 @@ fn users_resolve_as_under_docker() {
 }
 
 #[test]
-fn without_account_files_numbers_work_and_names_do_not() {
+fn only_numeric_ids_work_without_account_files() {
     let none = Accounts::default();
     let user = resolve(Some("7:8"), &[], &none).unwrap();
     assert_eq!((user.uid, user.gid, user.home.as_str()), (7, 8, "/"));
@@ -77,7 +77,7 @@ fn without_account_files_numbers_work_and_names_do_not() {
             "{id}"
         );
     }
-    // A user whose ids cannot be read is not root.
+    // An entry with invalid IDs must not resolve to root.
     assert!(matches!(
         resolve(Some("evil"), &[], &accounts()),
         Err(UserError::NoSuchUser { .. })
@@ -105,7 +105,7 @@ fn read(layers: &[std::path::PathBuf], path: &str) -> Result<Option<String>, Lay
 
 #[test]
 fn the_topmost_layer_wins_and_a_missing_file_is_none() {
-    let (_keep, layers) = layers(3);
+    let (_dir, layers) = layers(3);
     assert_eq!(read(&layers, "/etc/passwd").unwrap(), None);
     fs::write(layers[2].join("etc/passwd"), "low").unwrap();
     assert_eq!(read(&layers, "/etc/passwd").unwrap().as_deref(), Some("low"));
@@ -114,24 +114,24 @@ fn the_topmost_layer_wins_and_a_missing_file_is_none() {
 }
 
 #[test]
-fn links_cross_layers_and_never_leave_the_image() {
-    let (keep, layers) = layers(2);
+fn symlinks_cross_layers_but_stay_in_image() {
+    let (dir, layers) = layers(2);
     fs::create_dir_all(layers[1].join("usr/share")).unwrap();
     fs::write(layers[1].join("usr/share/passwd"), "inside").unwrap();
     symlink("/usr/share/passwd", layers[0].join("etc/passwd")).unwrap();
     assert_eq!(read(&layers, "/etc/passwd").unwrap().as_deref(), Some("inside"));
 
-    fs::write(keep.path().join("secret"), "outside").unwrap();
+    fs::write(dir.path().join("secret"), "outside").unwrap();
     for target in [
         "../../secret",
         "../../../../../../../secret",
-        keep.path().join("secret").to_str().unwrap(),
+        dir.path().join("secret").to_str().unwrap(),
     ] {
         fs::remove_file(layers[0].join("etc/passwd")).unwrap();
         symlink(target, layers[0].join("etc/passwd")).unwrap();
         assert_eq!(read(&layers, "/etc/passwd").unwrap(), None, "{target}");
     }
-    // `etc` itself as a link to the host's.
+    // Make `etc` itself a symlink to `/etc`.
     fs::remove_dir_all(layers[0].join("etc")).unwrap();
     symlink("/etc", layers[0].join("etc")).unwrap();
     assert!(matches!(
@@ -141,8 +141,8 @@ fn links_cross_layers_and_never_leave_the_image() {
 }
 
 #[test]
-fn a_file_hides_a_directory_below_it_and_the_other_way_round() {
-    let (_keep, layers) = layers(2);
+fn upper_entry_hides_lower_entry_of_other_type() {
+    let (_dir, layers) = layers(2);
     fs::write(layers[1].join("etc/passwd"), "low").unwrap();
     fs::remove_dir(layers[0].join("etc")).unwrap();
     fs::write(layers[0].join("etc"), "a file").unwrap();
@@ -157,8 +157,8 @@ fn a_file_hides_a_directory_below_it_and_the_other_way_round() {
 }
 
 #[test]
-fn whiteouts_and_opaque_directories_hide_what_is_below() {
-    let (_keep, layers) = layers(2);
+fn whiteouts_and_opaque_dirs_hide_lower_layers() {
+    let (_dir, layers) = layers(2);
     fs::write(layers[1].join("etc/passwd"), "low").unwrap();
     let etc = layers[0].join("etc");
     rustix::fs::setxattr(
@@ -183,8 +183,8 @@ fn whiteouts_and_opaque_directories_hide_what_is_below() {
 }
 
 #[test]
-fn large_files_pipes_and_devices_are_refused_without_blocking() {
-    let (_keep, layers) = layers(1);
+fn rejects_large_and_special_files_without_blocking() {
+    let (_dir, layers) = layers(1);
     let path = layers[0].join("etc/passwd");
     fs::write(&path, [b'x'; 65]).unwrap();
     assert!(matches!(

@@ -1,7 +1,7 @@
-//! Copies what an image has at a path into an empty volume, metadata and all.
+//! Copies a directory of an image into an empty volume, preserving metadata.
 //!
-//! The image is seen through a merged view of its layers in which no name leads out of it. The copy is made beside
-//! the volume's directory and takes its place in one step.
+//! The image is read through a merged view of its layers that symlinks cannot escape. For a local volume, the
+//! copy is made in a sibling directory and renamed into place atomically.
 
 use std::collections::HashMap;
 use std::ffi::{CStr, OsStr};
@@ -14,20 +14,20 @@ use rustix::fs::{AtFlags, FileType, Gid, Mode, OFlags, Stat, Timespec, Timestamp
 use rustix::io::Errno;
 
 use super::{Shared, VolumeError, VolumeSpec};
+use crate::content::crash_point::step;
 use crate::content::disk::{DiskError, DiskResult};
-use crate::content::step::step;
 use crate::content::sync_directory;
-use crate::content::tree::{clear_directory, names, open_directory, remove_tree};
+use crate::content::tree::{clear_directory, list_names, open_directory, remove_tree};
 use crate::snapshot::view;
 use crate::unpack::open_in_root;
 
-/// Directories inside each other; deeper trees are refused rather than followed.
+/// Maximum directory depth. Deeper trees are rejected.
 const MAX_DEPTH: usize = 200;
 
-/// The longest attribute and list of attributes that the kernel gives out.
+/// The kernel's size limit for an xattr value or name list.
 const MAX_XATTR_BYTES: usize = 65536;
 
-/// Why a volume was not filled from an image.
+/// Error from populating a volume from an image.
 #[derive(Debug, thiserror::Error)]
 pub enum PopulateError {
     /// The volume is not usable.
@@ -36,8 +36,8 @@ pub enum PopulateError {
     /// The path in the image is a file.
     #[error("{path} in the image is not a directory, so no volume can be mounted there", path = path.display())]
     NotADirectory { path: PathBuf },
-    /// The tree is deeper than any honest one.
-    #[error("{path} in the image has more than {MAX_DEPTH} directories inside each other", path = path.display())]
+    /// The directory tree is too deep.
+    #[error("{path} in the image has more than {MAX_DEPTH} levels of directories", path = path.display())]
     TooDeep { path: PathBuf },
     /// A file operation failed.
     #[error("cannot copy the image's files into volume {name:?}")]
@@ -68,7 +68,7 @@ impl Shared {
             copy_from_image(lowers, path, data, &disk)?;
             sync(data).map_err(disk)
         };
-        self.make(name, spec, disk, fill).map(drop)
+        self.create(name, spec, disk, fill).map(drop)
     }
 
     pub(super) fn populate(&self, name: &str, lowers: &[PathBuf], path: &Path) -> Result<(), PopulateError> {
@@ -79,21 +79,21 @@ impl Shared {
             source,
         };
         let data = &volume.mountpoint;
-        let mut there = std::fs::read_dir(data).on("list", data).map_err(disk)?;
-        if there.next().is_some() {
+        let mut entries = std::fs::read_dir(data).on("list", data).map_err(disk)?;
+        if entries.next().is_some() {
             return Ok(());
         }
         if !volume.options.is_empty() {
             return fill_mounted(lowers, path, data, &disk);
         }
-        let making = self.dir.join(name).join("_data.new");
-        remove_tree(&making).map_err(disk)?;
-        let copied = copy_from_image(lowers, path, &making, &disk);
+        let temp_dir = self.dir.join(name).join("_data.new");
+        remove_tree(&temp_dir).map_err(disk)?;
+        let copied = copy_from_image(lowers, path, &temp_dir, &disk);
         match copied {
             Ok(true) => {
                 step("populate.1-copied");
-                sync(&making)
-                    .and_then(|()| std::fs::rename(&making, data).on("fill", data))
+                sync(&temp_dir)
+                    .and_then(|()| std::fs::rename(&temp_dir, data).on("fill", data))
                     .and_then(|()| sync_directory(&self.dir.join(name)))
                     .map_err(disk)?;
                 step("populate.2-visible");
@@ -101,14 +101,15 @@ impl Shared {
             }
             Ok(false) => Ok(()),
             Err(error) => {
-                remove_tree(&making).map_err(disk)?;
+                remove_tree(&temp_dir).map_err(disk)?;
                 Err(error)
             }
         }
     }
 }
 
-/// Another file system cannot be replaced in one step: what was copied before an error is taken away again.
+/// Populates a mounted file system in place, since it cannot be replaced by a rename. Removes the partial
+/// copy on error.
 fn fill_mounted(
     lowers: &[PathBuf],
     path: &Path,
@@ -130,25 +131,25 @@ fn sync(path: &Path) -> Result<(), DiskError> {
     rustix::fs::syncfs(&handle).on("sync", path)
 }
 
-/// False when the image has nothing at the path.
+/// Copies the image's `path` to `destination`. Returns `false` if the image lacks `path`.
 fn copy_from_image(
     lowers: &[PathBuf],
     path: &Path,
-    making: &Path,
+    destination: &Path,
     disk: &impl Fn(DiskError) -> PopulateError,
 ) -> Result<bool, PopulateError> {
     let Some(bottom) = lowers.last() else {
         return Ok(false);
     };
-    // A view needs two layers; the same one twice looks like it once, without its whiteouts.
+    // A read-only overlay needs at least two layers, so add an empty one below a single layer.
     let mut stack = lowers.to_vec();
-    let empty = making.with_file_name("_data.empty");
+    let empty = destination.with_file_name("_data.empty");
     if lowers.len() == 1 {
         remove_tree(&empty).map_err(disk)?;
         std::fs::create_dir(&empty).on("create", &empty).map_err(disk)?;
         stack.push(empty.clone());
     }
-    let view = view::merged(&stack, None, true);
+    let view = view::mount_overlay(&stack, None, true);
     remove_tree(&empty).map_err(disk)?;
     let root = view.map_err(disk)?;
     let relative = path.strip_prefix("/").unwrap_or(path);
@@ -163,18 +164,18 @@ fn copy_from_image(
         }
         Err(errno) => return Err(disk(DiskError::new("open", &bottom.join(relative), errno))),
     };
-    match std::fs::create_dir(making) {
+    match std::fs::create_dir(destination) {
         Err(error) if error.kind() == std::io::ErrorKind::AlreadyExists => {}
-        other => other.on("create", making).map_err(disk)?,
+        other => other.on("create", destination).map_err(disk)?,
     }
-    let target = open_directory(rustix::fs::CWD, making)
-        .on("open", making)
+    let target = open_directory(rustix::fs::CWD, destination)
+        .on("open", destination)
         .map_err(disk)?;
     let mut copier = Copier {
         links: HashMap::new(),
         root: &target,
     };
-    match copier.directory(&source, &target, Path::new(""), 0) {
+    match copier.copy_dir(&source, &target, Path::new(""), 0) {
         Ok(()) => Ok(true),
         Err(CopyError::TooDeep) => Err(PopulateError::TooDeep {
             path: path.to_owned(),
@@ -189,45 +190,40 @@ enum CopyError {
 }
 
 struct Copier<'a> {
-    /// Where a file with several names was copied to first, by its inode.
+    /// Path of the first copy of each hard-linked file, by inode.
     links: HashMap<u64, PathBuf>,
     root: &'a OwnedFd,
 }
 
 impl Copier<'_> {
-    fn directory(
-        &mut self,
-        from: &OwnedFd,
-        to: &OwnedFd,
-        path: &Path,
-        depth: usize,
-    ) -> Result<(), CopyError> {
+    fn copy_dir(&mut self, from: &OwnedFd, to: &OwnedFd, path: &Path, depth: usize) -> Result<(), CopyError> {
         if depth > MAX_DEPTH {
             return Err(CopyError::TooDeep);
         }
         let at = |name: &CStr| path.join(OsStr::from_bytes(name.to_bytes()));
-        for name in names(from).map_err(|errno| CopyError::System(path.to_owned(), errno.into()))? {
+        for name in list_names(from).map_err(|errno| CopyError::System(path.to_owned(), errno.into()))? {
             let fail = |error: std::io::Error| CopyError::System(at(&name), error);
             let stat = rustix::fs::statat(from, &name, AtFlags::SYMLINK_NOFOLLOW)
                 .map_err(|errno| fail(errno.into()))?;
             if FileType::from_raw_mode(stat.st_mode) == FileType::Directory {
-                let below = open_directory(from, name.as_c_str()).map_err(|errno| fail(errno.into()))?;
-                let made = rustix::fs::mkdirat(to, &name, Mode::from_raw_mode(0o700))
+                let source_dir = open_directory(from, name.as_c_str()).map_err(|errno| fail(errno.into()))?;
+                let target_dir = rustix::fs::mkdirat(to, &name, Mode::from_raw_mode(0o700))
                     .and_then(|()| open_directory(to, name.as_c_str()))
                     .map_err(|errno| fail(errno.into()))?;
-                self.directory(&below, &made, &at(&name), depth + 1)?;
+                self.copy_dir(&source_dir, &target_dir, &at(&name), depth + 1)?;
             } else {
-                self.leaf(from, to, &name, &stat, &at(&name)).map_err(fail)?;
+                self.copy_non_dir(from, to, &name, &stat, &at(&name))
+                    .map_err(fail)?;
             }
         }
-        // The times of a directory last: filling it changes them.
-        let dressed = rustix::fs::fstat(from)
+        // Copy the directory's metadata last, because adding entries changes its times.
+        let copied = rustix::fs::fstat(from)
             .map_err(std::io::Error::from)
-            .and_then(|stat| dress(from, to, &stat));
-        dressed.map_err(|error| CopyError::System(path.to_owned(), error))
+            .and_then(|stat| copy_metadata(from, to, &stat));
+        copied.map_err(|error| CopyError::System(path.to_owned(), error))
     }
 
-    fn leaf(
+    fn copy_non_dir(
         &mut self,
         from: &OwnedFd,
         to: &OwnedFd,
@@ -238,7 +234,7 @@ impl Copier<'_> {
         let kind = FileType::from_raw_mode(stat.st_mode);
         if stat.st_nlink > 1 {
             if let Some(first) = self.links.get(&stat.st_ino) {
-                // Both names were made here, one component after the other, without links on the way.
+                // This copier created both paths, so they contain no symlinks.
                 let first_parent = first.parent().unwrap_or(Path::new(""));
                 let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
                 let parent = open_in_root(self.root, first_parent, flags)?;
@@ -258,9 +254,9 @@ impl Copier<'_> {
             let source = File::from(rustix::fs::openat(from, name, read, Mode::empty())?);
             let write = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::NOFOLLOW | OFlags::CLOEXEC;
             let target = File::from(rustix::fs::openat(to, name, write, Mode::from_raw_mode(0o600))?);
-            // Shares blocks or copies in the kernel where it can.
+            // Uses reflinks or an in-kernel copy where possible.
             std::io::copy(&mut &source, &mut &target)?;
-            return dress(&source, &target, stat);
+            return copy_metadata(&source, &target, stat);
         }
         if kind == FileType::Symlink {
             let target = rustix::fs::readlinkat(from, name, Vec::new())?;
@@ -293,8 +289,8 @@ impl Copier<'_> {
     }
 }
 
-/// Owner, mode, attributes and times, in the order in which they do not undo each other.
-fn dress(from: &impl AsFd, to: &impl AsFd, stat: &Stat) -> std::io::Result<()> {
+/// Copies owner, mode, xattrs and times, in an order in which no step undoes an earlier one.
+fn copy_metadata(from: &impl AsFd, to: &impl AsFd, stat: &Stat) -> std::io::Result<()> {
     let (uid, gid) = owners(stat);
     rustix::fs::fchown(to, uid, gid)?;
     rustix::fs::fchmod(to, Mode::from_raw_mode(stat.st_mode & 0o7777))?;
@@ -307,7 +303,7 @@ fn dress(from: &impl AsFd, to: &impl AsFd, stat: &Stat) -> std::io::Result<()> {
         .split(|byte| *byte == 0)
         .filter(|name| !name.is_empty())
     {
-        // The kernel's own books are not the file's contents.
+        // Skip xattrs that belong to overlayfs or SELinux rather than to the file.
         if name.starts_with(b"trusted.") || name == b"security.selinux" {
             continue;
         }

@@ -1,7 +1,7 @@
-//! Mounting what a volume was made with at its `_data`, by mount(8), and taking it away.
+//! Mounts a volume's file system at its `_data` with mount(8), and unmounts it.
 //!
-//! Called while a container is created, and when the last one that uses the volume is gone. The kernel's mount table is
-//! the only record of what is mounted, so that a restart of the daemon loses nothing.
+//! A volume is mounted when a container is created and unmounted when its last user is removed. The kernel's
+//! mount table is the only record, so no state is lost when the daemon restarts.
 
 use std::fs::File;
 use std::io::{self, Write};
@@ -15,43 +15,43 @@ use rustix::fs::{MemfdFlags, memfd_create};
 use rustix::mount::{UnmountFlags, unmount as unmount_one};
 
 use super::options::{self, MountCall};
-use super::record::Record;
+use super::record::VolumeRecord;
 use super::{Shared, Volume, VolumeError, VolumeSpec, Volumes};
 use crate::image::blocking;
 
-/// A server that is there answers in less; the kernel alone would go on for minutes.
-const LIMIT: Duration = Duration::from_secs(30);
+/// A reachable server responds sooner, and the kernel would keep retrying for minutes.
+const MOUNT_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Mounts on one place, one over the other, that are taken away at most.
+/// Maximum number of stacked mounts removed from one mount point.
 const MAX_STACKED: usize = 100;
 
-/// Why what a volume was made with is not mounted, or still is.
+/// Error from mounting or unmounting a volume.
 #[derive(Debug, thiserror::Error)]
 pub enum MountError {
-    /// A server's name has no address.
+    /// The server's name could not be resolved.
     #[error("no address is known for server {server:?}; check its name, and the name servers of this node")]
     Server {
         server: String,
         #[source]
         source: io::Error,
     },
-    /// There is no mount(8).
+    /// mount(8) could not be run.
     #[error("the program \"mount\" cannot be run on this node; install it (package util-linux or mount)")]
     Program(#[source] io::Error),
-    /// The server is silent.
+    /// The mount timed out.
     #[error(
         "{device} ({kind}) did not answer within {} s; check that the server is up and that this node reaches it",
-        LIMIT.as_secs()
+        MOUNT_TIMEOUT.as_secs()
     )]
-    Silent { device: String, kind: String },
-    /// It said no.
+    TimedOut { device: String, kind: String },
+    /// mount(8) failed.
     #[error("mounting {device} ({kind}): {message}")]
-    Refused {
+    Failed {
         device: String,
         kind: String,
         message: String,
     },
-    /// The table of mounts could not be read or changed.
+    /// Reading the mount table or unmounting failed.
     #[error("the mount at {path} cannot be looked up or removed")]
     Table {
         path: String,
@@ -61,49 +61,49 @@ pub enum MountError {
 }
 
 impl Volumes {
-    /// Mounts what a volume was made with, unless it is mounted already or has no options.
+    /// Mounts a volume's file system, unless it is already mounted or the volume has no options.
     ///
     /// # Errors
-    /// When there is no such volume, or its device or server cannot be had.
+    /// Fails if the volume does not exist or its device or server is unavailable.
     pub async fn mount(&self, name: &str) -> Result<(), VolumeError> {
         let volume = self.inspect(name).await?;
         if volume.options.is_empty() {
             return Ok(());
         }
-        let turn = self.shared.turn(name);
-        let _guard = turn.lock().await;
+        let lock = self.shared.mount_lock(name);
+        let _guard = lock.lock().await;
         mount(&volume).await.map_err(|source| VolumeError::Mount {
             name: name.to_owned(),
             source,
         })
     }
 
-    /// Gives an existing volume the options of `spec`. Running containers keep the file system that they have.
+    /// Replaces a volume's options with those of `spec`. Running containers keep the old file system.
     ///
     /// # Errors
-    /// When the options are not valid, or would hide files on this node's disk.
+    /// Fails if the options are invalid or would hide local files.
     pub async fn set_options(&self, name: &str, spec: VolumeSpec) -> Result<(), VolumeError> {
-        let turn = self.shared.turn(name);
-        let _guard = turn.lock().await;
-        self.with(name, move |shared, name| shared.set_options(name, spec))
+        let lock = self.shared.mount_lock(name);
+        let _guard = lock.lock().await;
+        self.run_blocking(name, move |shared, name| shared.set_options(name, spec))
             .await
     }
 
-    /// Takes away what is mounted for a volume, unless `is_used` says that a container still needs it.
+    /// Unmounts a volume's file system, unless `is_used` returns `true`.
     ///
     /// # Errors
-    /// When the kernel refuses.
+    /// Fails if unmounting fails.
     pub async fn release(
         &self,
         name: &str,
         is_used: impl FnOnce() -> bool + Send + 'static,
     ) -> Result<(), VolumeError> {
-        let turn = self.shared.turn(name);
-        let _guard = turn.lock().await;
-        self.with(name, move |shared, name| {
+        let lock = self.shared.mount_lock(name);
+        let _guard = lock.lock().await;
+        self.run_blocking(name, move |shared, name| {
             let has_mount = match shared.read(name) {
                 Err(VolumeError::NotFound { .. }) => false,
-                // Where it cannot be said, looking is cheap.
+                // If the record is unreadable, check the mount table anyway.
                 other => other.map_or(true, |volume| !volume.options.is_empty()),
             };
             if !has_mount || is_used() {
@@ -122,7 +122,7 @@ impl Shared {
     fn set_options(&self, name: &str, spec: VolumeSpec) -> Result<(), VolumeError> {
         let _guard = self.lock();
         let (directory, name) = (self.dir.join(name), name.to_owned());
-        let mut record = Record::read(&directory, &name)?;
+        let mut record = VolumeRecord::read(&directory, &name)?;
         if record.options == spec.options {
             return Ok(());
         }
@@ -143,25 +143,26 @@ impl Shared {
         written.map_err(|source| VolumeError::Disk { name, source })
     }
 
-    fn turn(&self, name: &str) -> Arc<tokio::sync::Mutex<()>> {
-        let mut turns = self.mounting.lock().unwrap_or_else(PoisonError::into_inner);
-        turns.retain(|_, turn| Arc::strong_count(turn) > 1);
-        Arc::clone(turns.entry(name.to_owned()).or_default())
+    fn mount_lock(&self, name: &str) -> Arc<tokio::sync::Mutex<()>> {
+        let mut locks = self.mount_locks.lock().unwrap_or_else(PoisonError::into_inner);
+        locks.retain(|_, lock| Arc::strong_count(lock) > 1);
+        Arc::clone(locks.entry(name.to_owned()).or_default())
     }
 }
 
 async fn mount(volume: &Volume) -> Result<(), MountError> {
-    let (options, place) = (volume.options.clone(), volume.mountpoint.clone());
-    let call = blocking(move || match is_mounted(&place)? {
+    let (options, mount_point) = (volume.options.clone(), volume.mountpoint.clone());
+    let call = blocking(move || match is_mounted(&mount_point)? {
         true => Ok(None),
         false => options::mount_call(&options, resolve),
     });
     let Some(call) = call.await.unwrap_or(Ok(None))? else {
         return Ok(());
     };
-    // Options may have a password, and everybody on the node can read the arguments of a program.
-    let table = table_line(&call, &volume.mountpoint);
-    let file = in_memory(&table).map_err(MountError::Program)?;
+    // Pass the options in an in-memory fstab: they may contain a password, and every local user can read a
+    // command line.
+    let fstab = fstab_line(&call, &volume.mountpoint);
+    let file = write_to_memfd(&fstab).map_err(MountError::Program)?;
     let mut command = tokio::process::Command::new("mount");
     command.arg("-n");
     if call.internal {
@@ -174,10 +175,10 @@ async fn mount(volume: &Volume) -> Result<(), MountError> {
         .stdin(Stdio::from(file))
         .stdout(Stdio::null())
         .kill_on_drop(true);
-    let output = match tokio::time::timeout(LIMIT, command.output()).await {
+    let output = match tokio::time::timeout(MOUNT_TIMEOUT, command.output()).await {
         Ok(output) => output.map_err(MountError::Program)?,
         Err(_elapsed) => {
-            return Err(MountError::Silent {
+            return Err(MountError::TimedOut {
                 device: call.device,
                 kind: call.kind,
             });
@@ -186,7 +187,7 @@ async fn mount(volume: &Volume) -> Result<(), MountError> {
     if output.status.success() {
         return Ok(());
     }
-    Err(MountError::Refused {
+    Err(MountError::Failed {
         message: explain(
             &String::from_utf8_lossy(&output.stderr),
             &call.kind,
@@ -197,33 +198,33 @@ async fn mount(volume: &Volume) -> Result<(), MountError> {
     })
 }
 
-fn in_memory(text: &str) -> io::Result<File> {
+fn write_to_memfd(text: &str) -> io::Result<File> {
     let mut file = File::from(memfd_create("shoal-fstab", MemfdFlags::CLOEXEC)?);
     file.write_all(text.as_bytes())?;
     Ok(file)
 }
 
-/// The call as a line of fstab(5).
-fn table_line(call: &MountCall, place: &Path) -> String {
+/// Formats the call as an fstab(5) line.
+fn fstab_line(call: &MountCall, mount_point: &Path) -> String {
     let options = match call.options.as_str() {
         "" => "defaults",
         options => options,
     };
-    let place = place.display().to_string();
-    let fields = [&call.device, &place, &call.kind, options].map(escape);
+    let mount_point = mount_point.display().to_string();
+    let fields = [&call.device, &mount_point, &call.kind, options].map(escape);
     format!("{} 0 0\n", fields.join(" "))
 }
 
-/// As fstab(5) and the kernel's mount table have it.
+/// Escapes a field as in fstab(5) and the kernel's mount table.
 fn escape(text: &str) -> String {
     let text = text.replace('\\', "\\134").replace(' ', "\\040");
     text.replace('\t', "\\011").replace('\n', "\\012")
 }
 
-/// What mount(8) says, without the place, which its user did not choose, and with what to do.
-fn explain(said: &str, kind: &str, place: &Path) -> String {
-    let own = format!("mount: {}: ", place.display());
-    let lines = said.lines().map(|line| line.trim().trim_start_matches(&own));
+/// Turns mount(8)'s stderr into a message: strips the internal mount point and appends advice.
+fn explain(stderr: &str, kind: &str, mount_point: &Path) -> String {
+    let prefix = format!("mount: {}: ", mount_point.display());
+    let lines = stderr.lines().map(|line| line.trim().trim_start_matches(&prefix));
     let lines = lines.filter(|line| !line.is_empty() && !line.starts_with("dmesg("));
     let text = lines.collect::<Vec<_>>().join(" ");
     let advice = if text.contains("unknown filesystem type") {
@@ -245,32 +246,34 @@ fn resolve(server: &str) -> Result<IpAddr, MountError> {
         server: server.to_owned(),
         source,
     };
-    let mut found = (server, 0).to_socket_addrs().map_err(failed)?;
-    let address = found.next().map(|found| found.ip());
+    let mut addresses = (server, 0).to_socket_addrs().map_err(failed)?;
+    let address = addresses.next().map(|addresses| addresses.ip());
     address.ok_or_else(|| failed(io::ErrorKind::NotFound.into()))
 }
 
-/// Takes away everything that is mounted at a place. Who has it open keeps it until then, as with Docker.
-pub(super) fn unmount(place: &Path) -> Result<(), MountError> {
+/// Lazily unmounts everything at `mount_point`. As in Docker, open files stay usable.
+pub(super) fn unmount(mount_point: &Path) -> Result<(), MountError> {
     for _covered in 0..MAX_STACKED {
-        if !is_mounted(place)? {
+        if !is_mounted(mount_point)? {
             return Ok(());
         }
-        unmount_one(place, UnmountFlags::DETACH | UnmountFlags::NOFOLLOW)
-            .map_err(|errno| table(place)(errno.into()))?;
+        unmount_one(mount_point, UnmountFlags::DETACH | UnmountFlags::NOFOLLOW)
+            .map_err(|errno| table_error(mount_point)(errno.into()))?;
     }
-    Err(table(place)(io::ErrorKind::ResourceBusy.into()))
+    Err(table_error(mount_point)(io::ErrorKind::ResourceBusy.into()))
 }
 
-/// Asks the kernel's table: looking at the place itself would wait for a server that is gone.
-fn is_mounted(place: &Path) -> Result<bool, MountError> {
-    let mounts = std::fs::read_to_string("/proc/self/mountinfo").map_err(table(place))?;
-    let place = escape(&place.display().to_string());
-    Ok(mounts.lines().any(|line| line.split(' ').nth(4) == Some(&place)))
+/// Checks the kernel's mount table, because accessing the path would hang on an unreachable server.
+fn is_mounted(mount_point: &Path) -> Result<bool, MountError> {
+    let mounts = std::fs::read_to_string("/proc/self/mountinfo").map_err(table_error(mount_point))?;
+    let mount_point = escape(&mount_point.display().to_string());
+    Ok(mounts
+        .lines()
+        .any(|line| line.split(' ').nth(4) == Some(&mount_point)))
 }
 
-fn table(place: &Path) -> impl Fn(io::Error) -> MountError {
-    let path = place.display().to_string();
+fn table_error(mount_point: &Path) -> impl Fn(io::Error) -> MountError {
+    let path = mount_point.display().to_string();
     move |source| MountError::Table {
         path: path.clone(),
         source,

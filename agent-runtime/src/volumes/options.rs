@@ -1,48 +1,48 @@
-//! The options of the `local` driver, checked as Docker checks them, and the mount that they stand for.
+//! Validates the `local` driver's options as Docker does, and converts them to a mount call.
 //!
-//! Pure but for names of servers, which the kernel does not look up. Called when a volume is made and when it is mounted.
+//! Pure, except that server names must be resolved, because the kernel only accepts addresses.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use super::VolumeSpec;
 
-/// The driver that every node has.
+/// The only supported driver.
 pub(super) const LOCAL: &str = "local";
 
-/// Why a volume cannot be made with these options.
+/// Error from validating a volume's options.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum OptionsError {
-    /// Another driver.
+    /// The driver is not `local`.
     #[error(
         "volume driver {driver:?} is not on this node: drivers of Docker's plugins are not supported; use \"local\", \
          whose options type, device and o mount what mount(8) can"
     )]
     Driver { driver: String },
-    /// An option that `local` does not know.
+    /// The option is unknown.
     #[error("the local driver has no option {option:?}: expected type, device and o")]
     Unknown { option: String },
-    /// An option that needs another one.
+    /// A required option is missing.
     #[error(
         "option {missing:?} is missing: a volume with options needs type and device (type=none for o=bind)"
     )]
     Missing { missing: &'static str },
-    /// A line feed or the like.
+    /// A value contains a control character.
     #[error("option {option:?} has a control character")]
     Character { option: String },
 }
 
-/// One call of mount(8).
+/// Arguments for mount(8).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct MountCall {
     pub(super) kind: String,
     pub(super) device: String,
     pub(super) options: String,
-    /// Whether the kernel is asked directly, without the program `mount.KIND`.
+    /// Whether to skip the helper program `mount.KIND` (`mount -i`).
     pub(super) internal: bool,
 }
 
-/// Checks what a new volume shall be made with.
+/// Validates a volume's driver and options.
 pub(super) fn check(spec: &VolumeSpec) -> Result<(), OptionsError> {
     if !spec.driver.is_empty() && spec.driver != LOCAL {
         return Err(OptionsError::Driver {
@@ -68,9 +68,10 @@ pub(super) fn check(spec: &VolumeSpec) -> Result<(), OptionsError> {
     }
 }
 
-/// The mount that a volume's options stand for; none if it has no options. `resolve` finds the address of a server.
+/// Converts a volume's options to a mount call, or `None` if there are no options. `resolve` looks up a
+/// server's address.
 ///
-/// As Docker does it, NFS and SMB are mounted by the kernel alone: a node needs no helper program for them.
+/// As in Docker, NFS and SMB are mounted directly by the kernel, so nodes need no helper programs.
 pub(super) fn mount_call<E>(
     options: &BTreeMap<String, String>,
     resolve: impl Fn(&str) -> Result<IpAddr, E>,
@@ -86,21 +87,23 @@ pub(super) fn mount_call<E>(
         internal: false,
     };
     match call.kind.as_str() {
-        "nfs" | "nfs4" => by_nfs(&mut call, &resolve)?,
-        // Only the helper reads files with passwords.
-        "cifs" | "smb3" if !has_word(&call.options, &["credentials", "cred"]) => by_smb(&mut call, &resolve)?,
+        "nfs" | "nfs4" => prepare_nfs(&mut call, &resolve)?,
+        // Only the helper program can read a credentials file.
+        "cifs" | "smb3" if !has_option(&call.options, &["credentials", "cred"]) => {
+            prepare_smb(&mut call, &resolve)?
+        }
         _ => {}
     }
     Ok(Some(call))
 }
 
-/// The kernel wants the server as `addr=`, a number.
-fn by_nfs<E>(call: &mut MountCall, resolve: &impl Fn(&str) -> Result<IpAddr, E>) -> Result<(), E> {
+/// Adds the numeric `addr=` option that the kernel's NFS client requires.
+fn prepare_nfs<E>(call: &mut MountCall, resolve: &impl Fn(&str) -> Result<IpAddr, E>) -> Result<(), E> {
     call.internal = true;
     let words: Vec<&str> = call.options.split(',').filter(|word| !word.is_empty()).collect();
-    let named = words.iter().find_map(|word| word.strip_prefix("addr="));
-    let of_device = call.device.split_once(":/").map_or("", |(host, _)| host);
-    let server = named.unwrap_or(of_device);
+    let explicit_addr = words.iter().find_map(|word| word.strip_prefix("addr="));
+    let device_host = call.device.split_once(":/").map_or("", |(host, _)| host);
+    let server = explicit_addr.unwrap_or(device_host);
     if server.is_empty() {
         return Ok(());
     }
@@ -112,8 +115,8 @@ fn by_nfs<E>(call: &mut MountCall, resolve: &impl Fn(&str) -> Result<IpAddr, E>)
     Ok(())
 }
 
-/// The kernel takes the server from `//SERVER/SHARE`, as a number, unless `addr=` or `ip=` says it.
-fn by_smb<E>(call: &mut MountCall, resolve: &impl Fn(&str) -> Result<IpAddr, E>) -> Result<(), E> {
+/// Adds a numeric `addr=` for the server in `//SERVER/SHARE`, unless `addr=` or `ip=` is set.
+fn prepare_smb<E>(call: &mut MountCall, resolve: &impl Fn(&str) -> Result<IpAddr, E>) -> Result<(), E> {
     call.internal = true;
     let server = call
         .device
@@ -122,7 +125,7 @@ fn by_smb<E>(call: &mut MountCall, resolve: &impl Fn(&str) -> Result<IpAddr, E>)
     let Some(server) = server.filter(|server| !server.is_empty()) else {
         return Ok(());
     };
-    if !has_word(&call.options, &["addr", "ip"]) {
+    if !has_option(&call.options, &["addr", "ip"]) {
         let address = address(server, resolve)?;
         let comma = if call.options.is_empty() { "" } else { "," };
         call.options.push_str(&format!("{comma}addr={address}"));
@@ -135,7 +138,7 @@ fn address<E>(server: &str, resolve: &impl Fn(&str) -> Result<IpAddr, E>) -> Res
     bare.parse().or_else(|_name| resolve(bare))
 }
 
-fn has_word(options: &str, names: &[&str]) -> bool {
+fn has_option(options: &str, names: &[&str]) -> bool {
     let mut words = options.split(',').filter_map(|word| word.split_once('='));
     words.any(|(name, _)| names.contains(&name))
 }
@@ -150,8 +153,8 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_carried_out_is_refused_when_the_volume_is_made() {
-        let refused = |driver: &str, all: &[(&str, &str)]| {
+    fn rejects_invalid_driver_and_options() {
+        let error_text = |driver: &str, all: &[(&str, &str)]| {
             let spec = VolumeSpec {
                 driver: driver.to_owned(),
                 options: options(all),
@@ -162,8 +165,8 @@ mod tests {
                 .map(|error| error.to_string())
                 .unwrap_or_default()
         };
-        assert_eq!(refused("", &[]), "");
-        assert_eq!(refused("local", &[("type", "tmpfs"), ("device", "tmpfs")]), "");
+        assert_eq!(error_text("", &[]), "");
+        assert_eq!(error_text("local", &[("type", "tmpfs"), ("device", "tmpfs")]), "");
         for (driver, all, words) in [
             ("rexray", &[][..], "driver \"rexray\" is not on this node"),
             ("", &[("size", "1g")], "no option \"size\""),
@@ -175,13 +178,13 @@ mod tests {
             ("", &[("type", "nfs")], "option \"device\" is missing"),
             ("", &[("type", "nfs"), ("device", "a\nb")], "control character"),
         ] {
-            let text = refused(driver, all);
+            let text = error_text(driver, all);
             assert!(text.contains(words), "{text}");
         }
     }
 
     #[test]
-    fn options_become_the_arguments_of_a_mount() {
+    fn converts_options_to_mount_arguments() {
         let resolve = |name: &str| match name {
             "files.example" => Ok("10.0.0.9".parse().unwrap()),
             other => Err(other.to_owned()),

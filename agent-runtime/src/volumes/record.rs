@@ -1,6 +1,4 @@
-//! What is recorded beside a volume's data: when it was made and with what.
-//!
-//! Called by `Volumes`; never touches the data itself.
+//! A volume's metadata file: its creation time, labels and options.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -15,12 +13,12 @@ use crate::content::disk::{DiskError, DiskResult};
 
 const VERSION: u32 = 1;
 
-/// Bytes of a record; labels come from a user's spec, which is smaller.
+/// Maximum record size. Labels come from a user's spec, which has a smaller limit.
 const MAX_BYTES: u64 = 1 << 20;
 
-/// `volume.json` beside `_data`.
+/// The contents of `volume.json`, next to `_data`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Record {
+pub(super) struct VolumeRecord {
     version: u32,
     pub(super) created_at: String,
     #[serde(default)]
@@ -29,7 +27,7 @@ pub(super) struct Record {
     pub(super) options: BTreeMap<String, String>,
 }
 
-impl Record {
+impl VolumeRecord {
     pub(super) fn new(created_at: String, spec: VolumeSpec) -> Self {
         Self {
             version: VERSION,
@@ -65,13 +63,13 @@ impl Record {
         Ok(record)
     }
 
-    /// Writes the record whole or not at all.
+    /// Writes the record atomically.
     pub(super) fn write(&self, dir: &Path) -> Result<(), DiskError> {
         let (path, new) = (dir.join("volume.json"), dir.join("volume.json.new"));
         let bytes = serde_json::to_vec(self)
             .map_err(std::io::Error::from)
             .on("write", &path)?;
-        // Options may have a password.
+        // Options may contain a password.
         let mut private = File::options();
         private.write(true).create(true).truncate(true).mode(0o600);
         let mut file = private.open(&new).on("create", &new)?;

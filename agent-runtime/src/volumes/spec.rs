@@ -1,6 +1,6 @@
-//! What a volume is made with, if it is not there yet.
+//! The spec from which a missing volume is created.
 //!
-//! Kept in the specs of containers and in the record of the volume; an existing volume keeps its labels.
+//! It is stored in container specs and in the volume's record. An existing volume keeps its labels.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -9,16 +9,16 @@ use serde::{Deserialize, Serialize};
 
 use super::Volume;
 
-/// What a volume is made with.
+/// Settings for creating a volume.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VolumeSpec {
-    /// Empty for `local`, the only one.
+    /// `local` or empty, which means `local`. No other driver is supported.
     #[serde(default)]
     pub driver: String,
-    /// `type`, `device` and `o`, as mount(8) takes them.
+    /// Driver options for mount(8): `type`, `device` and `o`.
     #[serde(default)]
     pub options: BTreeMap<String, String>,
-    /// The user's own.
+    /// User-defined labels.
     #[serde(default)]
     pub labels: BTreeMap<String, String>,
     /// The content with which the volume is created.
@@ -26,7 +26,7 @@ pub struct VolumeSpec {
     pub seed: Option<Seed>,
 }
 
-/// A folder in an image of this node.
+/// A directory in an image on this node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Seed {
     /// The image's digest.
@@ -35,26 +35,27 @@ pub struct Seed {
 }
 
 impl VolumeSpec {
-    /// What an existing volume lacks of this, as a sentence for each.
+    /// Returns a warning for each setting that the existing `volume` does not match.
     pub fn differences(&self, volume: &Volume) -> Vec<String> {
-        let mut all = Vec::new();
+        let mut warnings = Vec::new();
         if !self.driver.is_empty() && self.driver != volume.driver {
-            all.push(format!(
+            warnings.push(format!(
                 "volume {} exists with driver {}: driver {} is ignored",
                 volume.name, volume.driver, self.driver
             ));
         }
-        for (word, asked, there) in [
+        for (setting, requested, actual) in [
             ("options", &self.options, &volume.options),
             ("labels", &self.labels, &volume.labels),
         ] {
-            if !asked.is_empty() && asked != there {
-                all.push(format!(
-                    "volume {0} exists with other {word}, which it keeps; remove it (shoal volume rm {0}) to have it made anew",
+            if !requested.is_empty() && requested != actual {
+                warnings.push(format!(
+                    "volume {0} exists with other {setting}, which it keeps; remove it (shoal volume \
+                     rm {0}) to have it recreated",
                     volume.name
                 ));
             }
         }
-        all
+        warnings
     }
 }

@@ -1,4 +1,4 @@
-//! Volumes on a real disk: made once, filled once, removed when nobody uses them.
+//! Tests of creating, populating and removing volumes on a real disk.
 
 use std::os::unix::fs::MetadataExt;
 
@@ -20,7 +20,7 @@ fn layer(scratch: &tempfile::TempDir, name: &str, archive: Vec<u8>) -> PathBuf {
 }
 
 #[tokio::test]
-async fn a_volume_is_made_once_and_kept_until_removed() {
+async fn volume_is_created_once_and_persists_until_removed() {
     let scratch = tempfile::tempdir().expect("temporary directory");
     let volumes = open(&scratch).await;
     let labels = BTreeMap::from([("a".to_owned(), "b".to_owned())]);
@@ -28,18 +28,21 @@ async fn a_volume_is_made_once_and_kept_until_removed() {
         labels,
         ..VolumeSpec::default()
     };
-    let made = volumes.ensure("data", spec).await.expect("ensure");
-    std::fs::write(made.mountpoint.join("file"), b"x").expect("write");
+    let created = volumes.ensure("data", spec).await.expect("ensure");
+    std::fs::write(created.mountpoint.join("file"), b"x").expect("write");
     let again = volumes
         .ensure("data", VolumeSpec::default())
         .await
         .expect("ensure again");
-    assert_eq!(again, made);
+    assert_eq!(again, created);
     let volumes = open(&scratch).await;
-    assert_eq!(volumes.list().await.expect("list"), std::slice::from_ref(&made));
-    assert_eq!(volumes.inspect("data").await.expect("inspect"), made);
-    let refused = volumes.remove("data", &["c1".to_owned()]).await;
-    assert!(matches!(refused, Err(VolumeError::InUse { .. })));
+    assert_eq!(
+        volumes.list().await.expect("list"),
+        std::slice::from_ref(&created)
+    );
+    assert_eq!(volumes.inspect("data").await.expect("inspect"), created);
+    let result = volumes.remove("data", &["c1".to_owned()]).await;
+    assert!(matches!(result, Err(VolumeError::InUse { .. })));
     volumes.remove("data", &[]).await.expect("remove");
     assert!(matches!(
         volumes.remove("data", &[]).await,
@@ -54,20 +57,20 @@ async fn a_volume_is_made_once_and_kept_until_removed() {
 }
 
 #[tokio::test]
-async fn names_that_are_paths_are_refused() {
+async fn rejects_invalid_names() {
     let scratch = tempfile::tempdir().expect("temporary directory");
     let volumes = open(&scratch).await;
     let long = "a".repeat(201);
     for name in [
         "", ".", "..", "../x", "a/b", "/etc", "-a", ".hidden", "a b", "ä", "a\0", &long,
     ] {
-        let refused = volumes.ensure(name, VolumeSpec::default()).await;
-        assert!(matches!(refused, Err(VolumeError::Name { .. })), "{name:?}");
+        let result = volumes.ensure(name, VolumeSpec::default()).await;
+        assert!(matches!(result, Err(VolumeError::Name { .. })), "{name:?}");
     }
 }
 
 #[tokio::test]
-async fn a_new_volume_takes_what_the_image_has_and_only_once() {
+async fn populates_new_volume_from_image_once() {
     let scratch = tempfile::tempdir().expect("temporary directory");
     let mut special = TarBuilder::header(b"srv/data/tool", tar::EntryType::Regular, 4);
     special.set_uid(5);
@@ -88,39 +91,42 @@ async fn a_new_volume_takes_what_the_image_has_and_only_once() {
         .end();
     let lowers = [layer(&scratch, "top", top), layer(&scratch, "bottom", bottom)];
     let volumes = open(&scratch).await;
-    let made = volumes.ensure("v", VolumeSpec::default()).await.expect("ensure");
+    let created = volumes.ensure("v", VolumeSpec::default()).await.expect("ensure");
     volumes
         .populate("v", &lowers, Path::new("/srv/alias"))
         .await
         .expect("populate");
-    let mut names: Vec<_> = std::fs::read_dir(&made.mountpoint)
+    let mut names: Vec<_> = std::fs::read_dir(&created.mountpoint)
         .expect("list")
         .map(|entry| entry.expect("entry").file_name().into_string().expect("text"))
         .collect();
     names.sort();
     assert_eq!(names, ["link", "second", "tool", "top"]);
-    let tool = made.mountpoint.join("tool").metadata().expect("tool");
+    let tool = created.mountpoint.join("tool").metadata().expect("tool");
     assert_eq!(
         (tool.mode() & 0o7777, tool.uid(), tool.nlink(), tool.mtime()),
         (0o4755, 5, 2, 1_000_000_000)
     );
     assert_eq!(
-        std::fs::read_link(made.mountpoint.join("link")).expect("link"),
+        std::fs::read_link(created.mountpoint.join("link")).expect("link"),
         Path::new("/etc/passwd")
     );
 
-    std::fs::remove_file(made.mountpoint.join("top")).expect("remove");
+    std::fs::remove_file(created.mountpoint.join("top")).expect("remove");
     volumes
         .populate("v", &lowers, Path::new("/srv/data"))
         .await
         .expect("populate again");
-    assert!(!made.mountpoint.join("top").exists(), "a volume is filled once");
+    assert!(
+        !created.mountpoint.join("top").exists(),
+        "a volume is filled once"
+    );
 
     volumes.ensure("w", VolumeSpec::default()).await.expect("ensure");
-    let refused = volumes.populate("w", &lowers, Path::new("/srv/file")).await;
+    let result = volumes.populate("w", &lowers, Path::new("/srv/file")).await;
     assert!(
-        matches!(refused, Err(PopulateError::NotADirectory { .. })),
-        "{refused:?}"
+        matches!(result, Err(PopulateError::NotADirectory { .. })),
+        "{result:?}"
     );
     volumes
         .populate("w", &lowers[1..], Path::new("/nowhere"))
@@ -129,7 +135,7 @@ async fn a_new_volume_takes_what_the_image_has_and_only_once() {
 }
 
 #[tokio::test]
-async fn what_a_crash_left_is_swept() {
+async fn open_removes_crash_leftovers() {
     let scratch = tempfile::tempdir().expect("temporary directory");
     drop(open(&scratch).await);
     std::fs::create_dir_all(scratch.path().join("volumes/.unfinished-x/_data")).expect("mkdir");
@@ -170,14 +176,17 @@ async fn a_seed_fills_a_volume_only_when_it_is_created() {
 async fn options_change_unless_they_would_hide_files() {
     let scratch = tempfile::tempdir().expect("temporary directory");
     let volumes = open(&scratch).await;
-    let at = |device: &str| VolumeSpec {
+    let nfs_spec = |device: &str| VolumeSpec {
         options: [("type", "nfs"), ("device", device)]
             .map(|(key, value)| (key.into(), value.into()))
             .into(),
         ..VolumeSpec::default()
     };
-    volumes.ensure("share", at(":/old")).await.expect("ensure");
-    volumes.set_options("share", at(":/new")).await.expect("change");
+    volumes.ensure("share", nfs_spec(":/old")).await.expect("ensure");
+    volumes
+        .set_options("share", nfs_spec(":/new"))
+        .await
+        .expect("change");
     assert_eq!(
         volumes.inspect("share").await.expect("inspect").options["device"],
         ":/new"
@@ -188,9 +197,6 @@ async fn options_change_unless_they_would_hide_files() {
         .await
         .expect("ensure");
     std::fs::write(plain.mountpoint.join("rows"), b"x").expect("write");
-    let refused = volumes.set_options("plain", at(":/new")).await;
-    assert!(
-        matches!(refused, Err(VolumeError::HasFiles { .. })),
-        "{refused:?}"
-    );
+    let result = volumes.set_options("plain", nfs_spec(":/new")).await;
+    assert!(matches!(result, Err(VolumeError::HasFiles { .. })), "{result:?}");
 }

@@ -1,42 +1,45 @@
-//! How much disk a volume takes up, for those who remove it.
-//!
-//! Called for `volume prune`; reads the sizes of files, never their contents.
+//! Disk usage of volumes, for `volume prune`.
 
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use super::{VolumeError, Volumes};
 
-/// The kernel counts blocks of this size, whatever the file system's are.
-const BLOCK: u64 = 512;
+/// Unit of `st_blocks`, regardless of the file system's block size.
+const BLOCK_BYTES: u64 = 512;
 
 impl Volumes {
-    /// Bytes on disk. What a volume with options has mounted is not on this disk, and counts nothing.
+    /// Returns a volume's size on disk. A volume with options is stored elsewhere and counts as zero.
     ///
     /// # Errors
-    /// When there is no such volume.
+    /// Fails if the volume does not exist.
     pub async fn disk_usage(&self, name: &str) -> Result<u64, VolumeError> {
-        self.with(name, |shared, name| {
+        self.run_blocking(name, |shared, name| {
             let volume = shared.read(name)?;
-            let own = volume.options.is_empty();
-            Ok(if own { bytes_on_disk(&volume.mountpoint) } else { 0 })
+            let is_local = volume.options.is_empty();
+            Ok(if is_local {
+                bytes_on_disk(&volume.mountpoint)
+            } else {
+                0
+            })
         })
         .await
     }
 }
 
-/// What vanishes or cannot be read meanwhile counts nothing; a file with several names counts once for each.
+/// Returns the disk usage below `root`. Unreadable or vanished files are skipped, and hard links count once
+/// per name.
 pub(crate) fn bytes_on_disk(root: &Path) -> u64 {
     let mut total = 0_u64;
-    let mut folders = vec![root.to_owned()];
-    while let Some(folder) = folders.pop() {
-        for entry in std::fs::read_dir(&folder).into_iter().flatten().flatten() {
+    let mut dirs = vec![root.to_owned()];
+    while let Some(dir) = dirs.pop() {
+        for entry in std::fs::read_dir(&dir).into_iter().flatten().flatten() {
             let Ok(metadata) = entry.metadata() else { continue };
             total = total.saturating_add(metadata.blocks());
             if metadata.is_dir() {
-                folders.push(entry.path());
+                dirs.push(entry.path());
             }
         }
     }
-    total.saturating_mul(BLOCK)
+    total.saturating_mul(BLOCK_BYTES)
 }

@@ -1,16 +1,16 @@
-//! The AppArmor profile, where the kernel has AppArmor; where it has not, that nothing is missed.
+//! Tests of the AppArmor profile. Without AppArmor, they check that no problem is reported.
 
 use futures::StreamExt;
 use shoal_agent_runtime::{APPARMOR_PROFILE, ExecOutput, ExecSpec};
 
 use crate::world::{DEADLINE, World};
 
-/// What confines the process, and whether it may mount, which its capability would allow it.
-const LOOK: &str = "cat /proc/self/attr/apparmor/current 2>/dev/null || echo nothing; \
+/// Prints the process's profile and whether it can mount, which its capabilities would allow.
+const PROBE_SCRIPT: &str = "cat /proc/self/attr/apparmor/current 2>/dev/null || echo nothing; \
     mount -t tmpfs none /tmp 2>/dev/null && echo mounts || echo mounts not";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_process_of_a_container_has_the_profile() {
+async fn profile_applies_to_main_and_exec_processes() {
     let world = World::new().await;
     let problems = world.runtime.problems().await;
     assert!(problems.is_empty(), "{problems:?}");
@@ -18,7 +18,7 @@ async fn every_process_of_a_container_has_the_profile() {
         true => format!("{APPARMOR_PROFILE} (enforce)\nmounts not\n"),
         false => "nothing\nmounts\n".to_owned(),
     };
-    let mut spec = world.spec(&["sh", "-c", &format!("{LOOK}; echo end; sleep 1000")]);
+    let mut spec = world.spec(&["sh", "-c", &format!("{PROBE_SCRIPT}; echo end; sleep 1000")]);
     spec.cap_add = vec!["SYS_ADMIN".to_owned()];
     let id = spec.id.clone();
     world.runtime.create(spec).await.unwrap();
@@ -31,7 +31,7 @@ async fn every_process_of_a_container_has_the_profile() {
     tokio::time::timeout(DEADLINE, logged).await.unwrap();
     assert_eq!(world.log(&id), format!("{expected}end\n"));
     let exec = ExecSpec {
-        args: ["sh", "-c", LOOK].map(str::to_owned).to_vec(),
+        args: ["sh", "-c", PROBE_SCRIPT].map(str::to_owned).to_vec(),
         env: Vec::new(),
         workdir: None,
         user: None,
@@ -40,13 +40,13 @@ async fn every_process_of_a_container_has_the_profile() {
         stdin: false,
     };
     let session = world.runtime.exec(&id, exec).await.unwrap();
-    let said = session
+    let output = session
         .output
         .map(|chunk| match chunk.unwrap() {
             ExecOutput::Stdout(bytes) | ExecOutput::Stderr(bytes) => bytes,
         })
         .collect::<Vec<_>>();
-    let said = tokio::time::timeout(DEADLINE, said).await.unwrap().concat();
-    assert_eq!(String::from_utf8(said).unwrap(), expected);
+    let output = tokio::time::timeout(DEADLINE, output).await.unwrap().concat();
+    assert_eq!(String::from_utf8(output).unwrap(), expected);
     world.runtime.remove(&id).await.unwrap();
 }

@@ -1,8 +1,9 @@
-//! Every crash point of create, start, exec, exit and remove: the process that reaches it dies by SIGKILL, and the
-//! next daemon finds order.
+//! Crash tests: at each crash point of create, start, exec, exit and remove, the process is killed with
+//! SIGKILL and the next daemon must recover.
 //!
-//! A driver in a process of its own plays the daemon through a container's whole life, beside a container that must
-//! notice nothing. What the driver saw, what the next daemon finds, and what is left at the end are all checked.
+//! A driver process acts as the daemon for one container's lifecycle, next to a bystander container that must
+//! be unaffected. The test checks what the driver observed, what the next daemon finds, and that nothing
+//! leaks.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -15,23 +16,23 @@ use shoal_agent_runtime::{
 };
 use shoal_run_dir::crash;
 
-use crate::world::{DEADLINE, World, daemon, fresh_id, log_of, remains, sweep};
+use crate::world::{DEADLINE, World, clean_up, fresh_id, leftovers, read_log, run_daemon};
 
-/// Counts, so that a lost line shows.
-/// `read` pauses without starting a program, at a pipe that stays empty.
+/// Prints a counter, so that a lost line is detected. `read` on an empty pipe pauses without spawning a
+/// process.
 const BYSTANDER: &str = "i=0; sleep 100000 | while true; do echo line $i; i=$((i+1)); read -t 0.05; done";
-/// Ends with code 5 when asked to.
+/// Exits with code 5 on SIGTERM.
 const SUBJECT: &str = "trap 'echo bye; exit 5' TERM; echo ready; while true; do sleep 0.02; done";
-/// Nobody else sleeps this long.
+/// The unusual duration identifies this process in `/proc`.
 const EXEC: [&str; 2] = ["sleep", "43217"];
 
-/// What the driver is told, in its environment.
+/// Environment variables that configure the driver.
 const DIRECTORY: &str = "SHOAL_TEST_DIRECTORY";
 const TAG: &str = "SHOAL_TEST_TAG";
 const DIGEST: &str = "SHOAL_TEST_DIGEST";
 const ID: &str = "SHOAL_TEST_ID";
 
-fn command(id: ContainerId, digest: &str, script: &str) -> ContainerSpec {
+fn script_spec(id: ContainerId, digest: &str, script: &str) -> ContainerSpec {
     let image = PinnedImage {
         reference: "busybox:test".to_owned(),
         digest: digest.to_owned(),
@@ -41,7 +42,7 @@ fn command(id: ContainerId, digest: &str, script: &str) -> ContainerSpec {
     spec
 }
 
-/// Nothing by itself; the daemon of one life when [`every_point`] starts it.
+/// Acts as the daemon when [`recovers_from_every_crash_point`] spawns it. Does nothing in a normal test run.
 #[test]
 fn driver() {
     let Some(directory) = std::env::var_os(DIRECTORY) else {
@@ -51,36 +52,36 @@ fn driver() {
     let mut config = crate::world::config(&directory);
     config.tag = std::env::var(TAG).unwrap();
     let id: ContainerId = std::env::var(ID).unwrap().parse().unwrap();
-    let spec = command(id.clone(), &std::env::var(DIGEST).unwrap(), SUBJECT);
+    let spec = script_spec(id.clone(), &std::env::var(DIGEST).unwrap(), SUBJECT);
     let outcome = directory.join("outcome");
-    let say = |line: String| {
-        let known = fs::read_to_string(&outcome).unwrap_or_default();
-        fs::write(&outcome, format!("{known}{line}\n")).unwrap();
+    let record = |line: String| {
+        let previous = fs::read_to_string(&outcome).unwrap_or_default();
+        fs::write(&outcome, format!("{previous}{line}\n")).unwrap();
     };
-    daemon(async {
+    run_daemon(async {
         let runtime = Runtime::open(config.clone()).await.unwrap();
         let created = runtime.create(spec).await;
-        say(created.map_or_else(
+        record(created.map_or_else(
             |error| format!("create failed: {error}"),
             |()| "created".to_owned(),
         ));
         let attached = runtime.attach(&id, AttachSpec::default()).await;
-        say(attached.map_or_else(
+        record(attached.map_or_else(
             |error| format!("attach failed: {error}"),
             |_dropped| "attached".to_owned(),
         ));
         let started = runtime.start(&id).await;
         let runs = started.is_ok();
-        say(started.map_or_else(|error| format!("start failed: {error}"), |_| "started".to_owned()));
+        record(started.map_or_else(|error| format!("start failed: {error}"), |_| "started".to_owned()));
         if runs {
-            until(|| log_of(&config, &id).contains("ready")).await;
-            say(exec(&runtime, &id).await);
+            wait_until(|| read_log(&config, &id).contains("ready")).await;
+            record(exec(&runtime, &id).await);
             let _may_have_ended = runtime.kill(&id, Signal::TERM).await;
         }
         if let Ok(exit) = runtime.wait(&id).await {
-            say(format!("ended {} {:?}", exit.code, exit.reason));
+            record(format!("ended {} {:?}", exit.code, exit.reason));
         }
-        say(format!("removed {:?}", runtime.remove(&id).await));
+        record(format!("removed {:?}", runtime.remove(&id).await));
     });
 }
 
@@ -104,61 +105,61 @@ async fn exec(runtime: &Runtime, id: &ContainerId) -> String {
     }
 }
 
-async fn until(condition: impl Fn() -> bool) {
+async fn wait_until(condition: impl Fn() -> bool) {
     let start = Instant::now();
     while !condition() {
-        assert!(start.elapsed() < DEADLINE, "a condition did not come true");
+        assert!(start.elapsed() < DEADLINE, "timed out waiting for a condition");
         tokio::task::yield_now().await;
     }
 }
 
-struct Lives {
+struct CrashFixture {
     config: RuntimeConfig,
     directory: tempfile::TempDir,
     digest: String,
     bystander: ContainerId,
 }
 
-impl Drop for Lives {
+impl Drop for CrashFixture {
     fn drop(&mut self) {
-        sweep(&self.config);
+        clean_up(&self.config);
     }
 }
 
 #[test]
-fn every_point() {
-    let lives = Lives::new();
-    let before = daemon(lives.bystander());
+fn recovers_from_every_crash_point() {
+    let fixture = CrashFixture::new();
+    let before = run_daemon(fixture.bystander());
     for point in crash::POINTS {
         let id = fresh_id();
-        let said = lives.drive(point, &id);
-        check_said(point, &said);
-        daemon(lives.next_daemon(point, &id, &said));
+        let outcomes = fixture.drive(point, &id);
+        check_outcomes(point, &outcomes);
+        run_daemon(fixture.check_recovery(point, &id, &outcomes));
         assert_eq!(
-            daemon(lives.bystander()),
+            run_daemon(fixture.bystander()),
             before,
             "{point}: the bystander was disturbed"
         );
     }
-    let log = log_of(&lives.config, &lives.bystander);
+    let log = read_log(&fixture.config, &fixture.bystander);
     for (number, line) in log.lines().enumerate() {
         assert_eq!(line, format!("line {number}"), "the bystander's log has a gap");
     }
-    daemon(async {
-        let runtime = Runtime::open(lives.config.clone()).await.unwrap();
-        runtime.remove(&lives.bystander).await.unwrap();
+    run_daemon(async {
+        let runtime = Runtime::open(fixture.config.clone()).await.unwrap();
+        runtime.remove(&fixture.bystander).await.unwrap();
     });
-    assert_eq!(remains(&lives.config), Vec::<String>::new());
+    assert_eq!(leftovers(&fixture.config), Vec::<String>::new());
 }
 
-impl Lives {
+impl CrashFixture {
     fn new() -> Self {
         let bystander = fresh_id();
-        daemon(async {
+        run_daemon(async {
             let (config, directory, digest) = World::new().await.into_parts();
             let runtime = Runtime::open(config.clone()).await.unwrap();
             runtime
-                .create(command(bystander.clone(), &digest, BYSTANDER))
+                .create(script_spec(bystander.clone(), &digest, BYSTANDER))
                 .await
                 .unwrap();
             runtime.start(&bystander).await.unwrap();
@@ -179,10 +180,10 @@ impl Lives {
         (status.pid, status.started_at)
     }
 
-    /// One life of a daemon in which somebody dies at this point; returns what the daemon could say of it.
+    /// Runs the driver with a crash injected at `point`, and returns the outcomes that it recorded.
     fn drive(&self, point: &str, id: &ContainerId) -> String {
         let outcome = self.directory.path().join("outcome");
-        let _from_before = fs::remove_file(&outcome);
+        let _may_not_exist = fs::remove_file(&outcome);
         let trigger = self.config.run_dir.join(crash::FILE);
         fs::write(&trigger, point).unwrap();
         let mut driver = Command::new(std::env::current_exe().unwrap())
@@ -195,18 +196,18 @@ impl Lives {
             .spawn()
             .unwrap();
         let status = driver.wait().unwrap();
-        let said = fs::read_to_string(&outcome).unwrap_or_default();
-        assert!(!trigger.exists(), "{point} was never reached: {said}");
+        let outcomes = fs::read_to_string(&outcome).unwrap_or_default();
+        assert!(!trigger.exists(), "{point} was never reached: {outcomes}");
         assert_eq!(
             status.success(),
             !point.starts_with("shoald."),
-            "{point}: {status} {said}"
+            "{point}: {status} {outcomes}"
         );
-        said
+        outcomes
     }
 
-    /// What the daemon after it finds, and that it can take it away.
-    async fn next_daemon(&self, point: &str, id: &ContainerId, said: &str) {
+    /// Checks the state that the next daemon finds, and that it can remove the container.
+    async fn check_recovery(&self, point: &str, id: &ContainerId, outcomes: &str) {
         let runtime = Runtime::open(self.config.clone()).await.unwrap();
         let all = runtime.list().await.unwrap();
         let state = all
@@ -220,22 +221,22 @@ impl Lives {
             }
             "shoald.start.2-started" | "shoald.exec.1-asked" | "shoald.exec.2-started" => {
                 assert_eq!(state, Some(ContainerState::Running), "{point}");
-                until(|| !exec_runs()).await;
-                until(|| log_of(&self.config, id).contains("ready")).await;
+                wait_until(|| !exec_is_running()).await;
+                wait_until(|| read_log(&self.config, id).contains("ready")).await;
                 runtime.kill(id, Signal::TERM).await.unwrap();
                 assert_eq!(runtime.wait(id).await.unwrap().code, 5, "{point}");
-                assert_eq!(log_of(&self.config, id), "ready\nbye\n", "{point}");
+                assert_eq!(read_log(&self.config, id), "ready\nbye\n", "{point}");
             }
             "shoald.remove.1-asked" => assert!(
                 matches!(state, Some(ContainerState::Exited(_))),
                 "{point} {state:?}"
             ),
             _ if point.starts_with("shoald.create") => assert_eq!(state, None, "{point}"),
-            _ if !point.starts_with("shoald.") => assert_eq!(state, None, "{point}: {said}"),
+            _ if !point.starts_with("shoald.") => assert_eq!(state, None, "{point}: {outcomes}"),
             _ => {}
         }
         runtime.remove(id).await.unwrap();
-        let left: Vec<String> = remains(&self.config)
+        let left: Vec<String> = leftovers(&self.config)
             .into_iter()
             .filter(|remain| remain.contains(id.as_str()))
             .collect();
@@ -243,8 +244,8 @@ impl Lives {
     }
 }
 
-/// What a daemon that lived on saw, by who died and when.
-fn check_said(point: &str, said: &str) {
+/// Checks the outcomes that a surviving daemon recorded for a crash at `point`.
+fn check_outcomes(point: &str, outcomes: &str) {
     let expected: &[&str] = match point {
         _ if point.starts_with("shoald.") => return,
         _ if point.starts_with("spawn.create.") || point.starts_with("shim.create.") => &["create failed"],
@@ -253,22 +254,27 @@ fn check_said(point: &str, said: &str) {
         _ if point.starts_with("spawn.start.") => &["created", "start failed", "ended"],
         _ if point.starts_with("shim.exec.") => &["started", "exec failed", "ended 137 ShimLost"],
         _ if point.starts_with("spawn.exec.") => &["started", "exec failed", "ended 5 Exited"],
-        // Before Linux 6.15 nobody can say how a process ended that another has reaped.
-        "shim.exit.1-ended" if !kernel_keeps_exits() => &["exec ended Ok(137)", "ended 137 ShimLost"],
+        // Before Linux 6.15, the exit status of a process reaped by another parent is lost.
+        "shim.exit.1-ended" if !kernel_reports_reaped_status() => {
+            &["exec ended Ok(137)", "ended 137 ShimLost"]
+        }
         _ => &["exec ended Ok(137)", "ended 5 Exited"],
     };
     for text in expected.iter().chain(&["removed Ok"]) {
-        assert!(said.contains(text), "{point}: expected {text:?} in {said}");
+        assert!(
+            outcomes.contains(text),
+            "{point}: expected {text:?} in {outcomes}"
+        );
     }
 }
 
-fn kernel_keeps_exits() -> bool {
+fn kernel_reports_reaped_status() -> bool {
     let release = fs::read_to_string("/proc/sys/kernel/osrelease").unwrap();
     let mut numbers = release.split('.').map_while(|part| part.parse::<u32>().ok());
     (numbers.next(), numbers.next()) >= (Some(6), Some(15))
 }
 
-fn exec_runs() -> bool {
+fn exec_is_running() -> bool {
     let needle = EXEC.join("\0");
     let processes = fs::read_dir("/proc").unwrap().flatten();
     let lines = processes.filter_map(|process| fs::read(Path::new(&process.path()).join("cmdline")).ok());

@@ -1,4 +1,4 @@
-//! Limits of disks, as the kernel has them.
+//! Tests that block I/O limits reach the kernel.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -9,24 +9,24 @@ use shoal_agent_runtime::{CgroupVersion, DeviceIo};
 
 use crate::world::World;
 
-/// A file for any disk of this machine, which only gets a limit.
-fn disk(place: &Path) -> (u32, u32) {
+/// Creates a device node for one of the machine's disks. The test only sets limits on it.
+fn make_disk_node(path: &Path) -> (u32, u32) {
     let disk = fs::read_dir("/sys/block").unwrap().flatten().next();
     let disk = disk.expect("this test needs a machine with a disk").path();
     let text = fs::read_to_string(disk.join("dev")).unwrap();
     let (major, minor) = text.trim().split_once(':').unwrap();
     let numbers = (major.parse().unwrap(), minor.parse().unwrap());
     let device = makedev(numbers.0, numbers.1);
-    mknodat(CWD, place, FileType::BlockDevice, Mode::RUSR, device).unwrap();
-    assert!(fs::metadata(place).unwrap().rdev() != 0);
+    mknodat(CWD, path, FileType::BlockDevice, Mode::RUSR, device).unwrap();
+    assert!(fs::metadata(path).unwrap().rdev() != 0);
     numbers
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_container_has_its_limits_of_a_disk() {
+async fn block_io_limits_are_applied() {
     let world = World::new().await;
     let path = world.directory.path().join("disk");
-    let (major, minor) = disk(&path);
+    let (major, minor) = make_disk_node(&path);
     let v2 = world.runtime.facts().cgroups.version == CgroupVersion::V2;
     let files = match v2 {
         true => "io.max",
@@ -50,10 +50,10 @@ async fn a_container_has_its_limits_of_a_disk() {
 
     fs::remove_file(&path).unwrap();
     for expect in ["No such file", "found"] {
-        let refused = world.runtime.create(spec.clone()).await.unwrap_err().to_string();
-        let named = refused.starts_with("limits.block_io.devices[0]: ") && refused.contains(expect);
-        assert!(named, "{refused}");
+        let error = world.runtime.create(spec.clone()).await.unwrap_err().to_string();
+        let named = error.starts_with("limits.block_io.devices[0]: ") && error.contains(expect);
+        assert!(named, "{error}");
         fs::write(&path, "no disk").unwrap();
     }
-    assert_eq!(world.remains(), Vec::<String>::new());
+    assert_eq!(world.leftovers(), Vec::<String>::new());
 }

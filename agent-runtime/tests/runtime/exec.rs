@@ -1,4 +1,4 @@
-//! Further processes in a running container.
+//! Tests of exec processes in a running container.
 
 use futures::StreamExt;
 use shoal_agent_runtime::{ContainerId, ExecError, ExecOutput, ExecSession, ExecSpec, Signal, TerminalSize};
@@ -19,8 +19,8 @@ pub(crate) fn spec(args: &[&str]) -> ExecSpec {
     }
 }
 
-/// A container that does nothing.
-async fn idle(world: &World) -> ContainerId {
+/// Starts a container that only sleeps.
+async fn start_idle(world: &World) -> ContainerId {
     let spec = world.spec(&["sleep", "1000"]);
     let id = spec.id.clone();
     world.runtime.create(spec).await.unwrap();
@@ -48,9 +48,9 @@ pub(crate) async fn finish(mut session: ExecSession) -> (i32, String, String) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn streams_codes_and_errors() {
+async fn reports_output_exit_codes_and_errors() {
     let world = World::new().await;
-    let id = idle(&world).await;
+    let id = start_idle(&world).await;
     let session = world
         .runtime
         .exec(&id, spec(&["sh", "-c", "echo out; echo err >&2; exit 3"]))
@@ -88,13 +88,13 @@ async fn streams_codes_and_errors() {
         world.runtime.exec(&id, spec(&["true"])).await,
         Err(ExecError::NotFound(_))
     ));
-    assert_eq!(world.remains(), Vec::<String>::new());
+    assert_eq!(world.leftovers(), Vec::<String>::new());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn stdin_closes_and_signals_arrive() {
     let world = World::new().await;
-    let id = idle(&world).await;
+    let id = start_idle(&world).await;
     let mut cat = spec(&["cat"]);
     cat.stdin = true;
     let mut session = world.runtime.exec(&id, cat).await.unwrap();
@@ -111,7 +111,7 @@ async fn stdin_closes_and_signals_arrive() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_terminal_has_its_size_and_is_resized() {
     let world = World::new().await;
-    let id = idle(&world).await;
+    let id = start_idle(&world).await;
     let mut sized = spec(&["sh", "-c", "tty; stty size; read go; stty size"]);
     sized.tty = Some(TerminalSize {
         columns: 101,
@@ -144,9 +144,9 @@ async fn a_terminal_has_its_size_and_is_resized() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_dropped_session_ends_its_process() {
+async fn dropping_session_kills_process() {
     let world = World::new().await;
-    let id = idle(&world).await;
+    let id = start_idle(&world).await;
     let session = world.runtime.exec(&id, spec(&["sleep", "2000"])).await.unwrap();
     let ps = || async {
         let session = world.runtime.exec(&id, spec(&["ps"])).await.unwrap();
@@ -159,24 +159,24 @@ async fn a_dropped_session_ends_its_process() {
     world.runtime.remove(&id).await.unwrap();
 }
 
-/// What the kernel says about a process, its name and numbers left out.
+/// Returns an exec process's confinement as the kernel reports it, without its name and PIDs.
 async fn confinement(world: &World, id: &ContainerId, user: Option<&str>) -> String {
-    let mut show = spec(&["sh", "-c", SHOW]);
+    let mut show = spec(&["sh", "-c", CONFINEMENT_SCRIPT]);
     show.user = user.map(str::to_owned);
     let (code, out, err) = finish(world.runtime.exec(id, show).await.unwrap()).await;
     assert_eq!((code, err.as_str()), (0, ""));
     out
 }
 
-const SHOW: &str = "grep -E '^(Uid|Gid|Groups|Cap|NoNewPrivs|Seccomp|SigBlk|SigIgn|SigCgt|Umask)' /proc/self/status; \
+const CONFINEMENT_SCRIPT: &str = "grep -E '^(Uid|Gid|Groups|Cap|NoNewPrivs|Seccomp|SigBlk|SigIgn|SigCgt|Umask)' /proc/self/status; \
                     cat /proc/self/cgroup /proc/self/limits /proc/self/oom_score_adj; \
                     ls -l /proc/self/ns | grep -o '[a-z_]*:\\[.*'";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_exec_is_confined_as_the_first_process() {
+async fn exec_has_same_confinement_as_main_process() {
     let world = World::new().await;
     for user in [None, Some("user")] {
-        let mut first = world.spec(&["sh", "-c", &format!("{SHOW}; echo end; sleep 1000")]);
+        let mut first = world.spec(&["sh", "-c", &format!("{CONFINEMENT_SCRIPT}; echo end; sleep 1000")]);
         first.user = user.map(str::to_owned);
         first.limits.pids = Some(50);
         first.limits.memory = Some(64 << 20);

@@ -1,4 +1,4 @@
-//! What goes wrong says what is wrong, and leaves nothing.
+//! Tests that failures are reported accurately and leak nothing.
 
 use shoal_agent_runtime::{
     ContainerId, ContainerSpec, ContainerState, CreateError, ExitReason, Mount, MountKind, Network,
@@ -8,9 +8,9 @@ use shoal_run_dir::pid::PidRecord;
 use std::os::unix::fs::PermissionsExt as _;
 use std::time::Duration;
 
-use crate::world::{DEADLINE, World, daemon, fresh_id, processes, remains};
+use crate::world::{DEADLINE, World, fresh_id, leftovers, processes, run_daemon};
 
-async fn started(world: &World, command: &[&str], user: Option<&str>) -> ContainerId {
+async fn start_container(world: &World, command: &[&str], user: Option<&str>) -> ContainerId {
     let mut spec = world.spec(command);
     spec.user = user.map(str::to_owned);
     let id = spec.id.clone();
@@ -20,7 +20,7 @@ async fn started(world: &World, command: &[&str], user: Option<&str>) -> Contain
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn commands_that_cannot_run_are_named_as_docker_names_them() {
+async fn command_errors_match_docker() {
     let world = World::new().await;
     for (command, code, text) in [
         (
@@ -37,10 +37,10 @@ async fn commands_that_cannot_run_are_named_as_docker_names_them() {
         (&["/etc"], 126, "exec: \"/etc\": is a directory"),
     ] {
         let error = world.runtime.create(world.spec(command)).await.unwrap_err();
-        let said = matches!(&error, CreateError::Command { message, exit_code } if *exit_code == code && message == text);
-        assert!(said, "{error:?}");
+        let matches_docker = matches!(&error, CreateError::Command { message, exit_code } if *exit_code == code && message == text);
+        assert!(matches_docker, "{error:?}");
     }
-    assert_eq!(world.remains(), Vec::<String>::new());
+    assert_eq!(world.leftovers(), Vec::<String>::new());
     for (command, code, text) in [
         (&["broken"][..], 127, "exec broken: no such file or directory"),
         (&["plain"], 126, "exec plain: exec format error"),
@@ -49,8 +49,8 @@ async fn commands_that_cannot_run_are_named_as_docker_names_them() {
         let id = spec.id.clone();
         world.runtime.create(spec).await.unwrap();
         let error = world.runtime.start(&id).await.unwrap_err();
-        let said = matches!(&error, StartError::Command { message, exit_code } if *exit_code == code && message == text);
-        assert!(said, "{error:?}");
+        let matches_docker = matches!(&error, StartError::Command { message, exit_code } if *exit_code == code && message == text);
+        assert!(matches_docker, "{error:?}");
         let exit = tokio::time::timeout(DEADLINE, world.runtime.wait(&id))
             .await
             .unwrap()
@@ -66,21 +66,22 @@ async fn commands_that_cannot_run_are_named_as_docker_names_them() {
         );
         world.runtime.remove(&id).await.unwrap();
     }
-    assert_eq!(world.remains(), Vec::<String>::new());
+    assert_eq!(world.leftovers(), Vec::<String>::new());
 }
 
-/// As one is that the daemon has just written, while it starts another process.
+/// A file that the daemon just wrote can stay open for writing briefly while the daemon spawns another
+/// process.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_program_that_is_still_being_written_is_waited_for() {
+async fn start_waits_for_busy_executable() {
     let world = World::new().await;
-    let folder = tempfile::tempdir().unwrap();
-    let program = folder.path().join("program");
+    let dir = tempfile::tempdir().unwrap();
+    let program = dir.path().join("program");
     std::fs::write(&program, "#!/bin/sh\nexit 3\n").unwrap();
     std::fs::set_permissions(&program, std::fs::Permissions::from_mode(0o755)).unwrap();
     let mut spec = world.spec(&["/made/program"]);
     spec.mounts.push(Mount {
         kind: MountKind::Bind,
-        source: folder.path().display().to_string(),
+        source: dir.path().display().to_string(),
         target: "/made".into(),
         read_only: true,
         options: Vec::new(),
@@ -96,8 +97,8 @@ async fn a_program_that_is_still_being_written_is_waited_for() {
         world.runtime.create(spec.clone()).await.unwrap();
         let started = world.runtime.start(&id).await;
         if code == 126 {
-            let refused = started.unwrap_err().to_string();
-            assert!(refused.contains("ext file busy"), "{refused}");
+            let error = started.unwrap_err().to_string();
+            assert!(error.contains("ext file busy"), "{error}");
         }
         assert_eq!(world.runtime.wait(&id).await.unwrap().code, code);
         world.runtime.remove(&id).await.unwrap();
@@ -106,26 +107,26 @@ async fn a_program_that_is_still_being_written_is_waited_for() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn out_of_memory_is_called_so() {
+async fn oom_kill_is_reported() {
     let world = World::new().await;
     let mut spec = world.spec(&["sh", "-c", "head -c 100000000 /dev/zero | sh -c 'x=$(cat | tr a b)'; dd if=/dev/zero of=/dev/null bs=64M count=1"]);
     spec.limits.memory = Some(16 << 20);
     spec.limits.memory_swap = Some(16 << 20);
     let (exit, _) = world.run(spec).await;
     assert!(exit.oom_killed && exit.code == 137, "{exit:?}");
-    assert_eq!(world.remains(), Vec::<String>::new());
+    assert_eq!(world.leftovers(), Vec::<String>::new());
 }
 
-/// The parent-death signal is cleared when a program changes its user: the daemon has to see to it.
+/// Switching users clears the parent-death signal, so the daemon must kill the container.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_killed_shim_takes_its_container_with_it() {
+async fn killing_shim_kills_container() {
     let world = World::new().await;
     let mut drops = world.spec(&["su", "user", "-c", "sleep 1000"]);
     drops.cap_add = vec!["ALL".to_owned()];
     let changes_user = drops.id.clone();
     world.runtime.create(drops).await.unwrap();
     world.runtime.start(&changes_user).await.unwrap();
-    let plain = started(&world, &["sleep", "1000"], Some("user")).await;
+    let plain = start_container(&world, &["sleep", "1000"], Some("user")).await;
     for id in [changes_user, plain] {
         let directory = world.config.run_dir.join("containers").join(id.as_str());
         let first = PidRecord::read(&directory.join("init.pid")).unwrap().unwrap();
@@ -137,7 +138,7 @@ async fn a_killed_shim_takes_its_container_with_it() {
             .unwrap()
             .unwrap();
         assert_eq!((exit.code, exit.reason), (137, ExitReason::ShimLost));
-        // Killed already; whoever adopted it may take a moment to reap it.
+        // The process is dead, but its new parent may not have reaped it yet.
         let reaped = async {
             while first.is_current() {
                 tokio::task::yield_now().await;
@@ -146,15 +147,15 @@ async fn a_killed_shim_takes_its_container_with_it() {
         tokio::time::timeout(DEADLINE, reaped).await.unwrap();
         world.runtime.remove(&id).await.unwrap();
     }
-    assert_eq!(world.remains(), Vec::<String>::new());
+    assert_eq!(world.leftovers(), Vec::<String>::new());
 }
 
-/// The whole machine's shims may die while no daemon lives.
+/// Shims can be killed while no daemon is running.
 #[test]
-fn a_shim_lost_without_a_daemon_is_found_by_the_next() {
-    let (config, _directory, digest) = daemon(async { World::new().await.into_parts() });
+fn next_daemon_detects_lost_shim() {
+    let (config, _directory, digest) = run_daemon(async { World::new().await.into_parts() });
     let id = fresh_id();
-    daemon(async {
+    run_daemon(async {
         let runtime = Runtime::open(config.clone()).await.unwrap();
         let image = PinnedImage {
             reference: "busybox:test".to_owned(),
@@ -172,17 +173,17 @@ fn a_shim_lost_without_a_daemon_is_found_by_the_next() {
         )
         .unwrap();
     }
-    daemon(async {
+    run_daemon(async {
         let runtime = Runtime::open(config.clone()).await.unwrap();
         let exit = runtime.wait(&id).await.unwrap();
         assert_eq!((exit.code, exit.reason), (137, ExitReason::ShimLost));
         runtime.remove(&id).await.unwrap();
     });
-    assert_eq!(remains(&config), Vec::<String>::new());
+    assert_eq!(leftovers(&config), Vec::<String>::new());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_container_killed_before_its_start_has_ended() {
+async fn container_killed_before_start_is_exited() {
     let world = World::new().await;
     let spec = world.spec(&["sleep", "1000"]);
     let id = spec.id.clone();
@@ -209,11 +210,11 @@ async fn a_container_killed_before_its_start_has_ended() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_terminal_is_logged_and_one_process_is_enough() {
+async fn terminal_output_is_logged_with_pid_limit_of_one() {
     let world = World::new().await;
     let mut spec = world.spec(&["tty"]);
     spec.tty = true;
-    // Nothing of the creation counts against the limits.
+    // Container setup must not count against the limits.
     spec.limits.pids = Some(1);
     spec.limits.cpu_nanos = Some(10_000_000);
     let (exit, log) = world.run(spec).await;
@@ -221,7 +222,7 @@ async fn a_terminal_is_logged_and_one_process_is_enough() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn many_at_once() {
+async fn runs_containers_concurrently() {
     let world = World::new().await;
     let runs = (0..12).map(|number| {
         let mut spec = world.spec(&["sh", "-c", &format!("echo {number}; exit {number}")]);
@@ -234,12 +235,12 @@ async fn many_at_once() {
             (number, format!("{number}\n"))
         );
     }
-    assert_eq!(world.remains(), Vec::<String>::new());
+    assert_eq!(world.leftovers(), Vec::<String>::new());
 }
 
-/// A container's root cannot raise its own limits, see the host's groups, or make devices work.
+/// Root in a container cannot modify its cgroups or use device nodes that it creates.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn groups_and_devices_are_out_of_reach() {
+async fn cgroups_and_devices_are_inaccessible() {
     let world = World::new().await;
     let mut spec = world.spec(&[
         "sh", "-c",
@@ -248,8 +249,8 @@ async fn groups_and_devices_are_out_of_reach() {
     ]);
     spec.cap_add = vec!["SYS_ADMIN".to_owned()];
     let (exit, log) = world.run(spec).await;
-    // The filter is asked before the driver is looked for: without the filter a kernel that has no such device would
-    // say that instead.
+    // The device cgroup is checked before the driver lookup, so this is EPERM even if the device does not
+    // exist.
     let expect = "head: /tmp/d: Operation not permitted\nend\n";
     assert_eq!((exit.code, log.as_str()), (0, expect));
 }

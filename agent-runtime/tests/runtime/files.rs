@@ -1,4 +1,4 @@
-//! A container's files from outside: copied out and in, compared with its image's, made into an archive or an image.
+//! Tests of copying files in and out of a container, and of diff, export and commit.
 
 use std::fs;
 use std::io::Read;
@@ -13,8 +13,8 @@ use shoal_agent_runtime::{
 use crate::exec;
 use crate::world::{DEADLINE, World};
 
-/// Starts a container that has done this, and waits until it has.
-async fn after(world: &World, mut spec: ContainerSpec, script: &str) -> ContainerId {
+/// Starts a container that runs `script` and then sleeps. Returns once the script has finished.
+async fn start_with_script(world: &World, mut spec: ContainerSpec, script: &str) -> ContainerId {
     let script = format!("b() {{ busybox \"$@\"; }}; set -e; {script}; echo ready; exec sleep 1000");
     spec.command = Some(["sh", "-c", &script].map(str::to_owned).to_vec());
     let id = spec.id.clone();
@@ -31,16 +31,16 @@ async fn after(world: &World, mut spec: ContainerSpec, script: &str) -> Containe
     id
 }
 
-async fn whole(mut stream: FileStream) -> Result<Vec<u8>, FilesError> {
+async fn read_all(mut stream: FileStream) -> Result<Vec<u8>, FilesError> {
     let mut bytes = Vec::new();
-    while let Some(piece) = stream.next().await {
-        bytes.extend_from_slice(&piece?);
+    while let Some(chunk) = stream.next().await {
+        bytes.extend_from_slice(&chunk?);
     }
     Ok(bytes)
 }
 
-/// The names in an archive, and the texts of short files.
-fn listed(archive: &[u8]) -> Vec<String> {
+/// Lists an archive's entries, with the contents of small files.
+fn list_entries(archive: &[u8]) -> Vec<String> {
     let mut archive = tar::Archive::new(archive);
     let entries = archive.entries().unwrap().map(|entry| {
         let mut entry = entry.unwrap();
@@ -57,7 +57,7 @@ fn listed(archive: &[u8]) -> Vec<String> {
 
 async fn read(world: &World, id: &ContainerId, path: &str) -> Result<Vec<String>, FilesError> {
     let (_, stream) = world.runtime.read_path(id, path, None).await?;
-    Ok(listed(&whole(stream).await?))
+    Ok(list_entries(&read_all(stream).await?))
 }
 
 fn archive(files: &[(&str, &str)]) -> Vec<u8> {
@@ -83,7 +83,7 @@ async fn write(
     let put = PutFiles {
         path: path.to_owned(),
         keep_kinds: true,
-        own: false,
+        chown_to_user: false,
     };
     let archive = std::io::Cursor::new(archive(files));
     world.runtime.write_path(id, put, archive).await
@@ -99,8 +99,8 @@ fn mount(kind: MountKind, source: &str, target: &str) -> Mount {
     }
 }
 
-/// A container with a volume, a tmpfs, and links to the host's files and past its root.
-async fn linked(world: &World) -> ContainerId {
+/// Starts a container with a volume, a tmpfs, and symlinks that point to host files and above its root.
+async fn start_with_symlinks(world: &World) -> ContainerId {
     let host = world.directory.path();
     fs::write(host.join("secret"), "of the host").unwrap();
     let mut spec = world.spec(&[]);
@@ -113,13 +113,13 @@ async fn linked(world: &World) -> ContainerId {
         "echo one > /data/one; echo two > /scratch/two; b ln -s {host}/secret /leak; b ln -s {host} /out; \
          b ln -s ../../../../../.. /up; b ln -s /data /there"
     );
-    after(world, spec, &script).await
+    start_with_script(world, spec, &script).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn files_are_read_as_the_container_sees_them() {
     let world = World::new().await;
-    let id = linked(&world).await;
+    let id = start_with_symlinks(&world).await;
     for (path, expect) in [
         ("/data", &["data/", "data/one one"][..]),
         ("scratch/two", &["two two"]),
@@ -136,12 +136,12 @@ async fn files_are_read_as_the_container_sees_them() {
         "/data/one/x",
         "/proc/self/status",
     ] {
-        let refused = read(&world, &id, path).await.unwrap_err();
-        let is_meant = matches!(
-            refused,
-            FilesError::Missing { .. } | FilesError::NotDirectory { .. } | FilesError::Kernel { .. }
+        let error = read(&world, &id, path).await.unwrap_err();
+        let is_expected = matches!(
+            error,
+            FilesError::Missing { .. } | FilesError::NotDirectory { .. } | FilesError::VirtualFs { .. }
         );
-        assert!(is_meant, "{path}: {refused:?}");
+        assert!(is_expected, "{path}: {error:?}");
     }
     let root = read(&world, &id, "/").await.unwrap();
     assert!(root.iter().any(|name| name.ends_with("data/one one")), "{root:?}");
@@ -149,20 +149,20 @@ async fn files_are_read_as_the_container_sees_them() {
     world.runtime.remove(&id).await.unwrap();
     let gone = world.runtime.stat_path(&id, "/").await;
     assert!(matches!(gone, Err(FilesError::NotFound(_))), "{gone:?}");
-    assert_eq!(world.remains(), Vec::<String>::new());
+    assert_eq!(world.leftovers(), Vec::<String>::new());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn files_are_written_into_mounts_and_never_past_the_root() {
+async fn writes_reach_mounts_but_never_escape_root() {
     let world = World::new().await;
-    let id = linked(&world).await;
+    let id = start_with_symlinks(&world).await;
     write(&world, &id, "/there", &[("new", "in a volume")])
         .await
         .unwrap();
     let volume = world.runtime.volumes().inspect("data").await.unwrap();
     let text = fs::read_to_string(volume.mountpoint.join("new")).unwrap();
     assert_eq!(text, "in a volume");
-    // A mounted file stays where it is.
+    // A bind-mounted file is written in place.
     let files = [("leak", "replaced"), ("up/etc/hosts", "127.0.0.1 me\n")];
     write(&world, &id, "/", &files).await.unwrap();
     let secret = world.directory.path().join("secret");
@@ -178,13 +178,13 @@ async fn files_are_written_into_mounts_and_never_past_the_root() {
     let cut = world.runtime.write_path(&id, PutFiles::default(), cut).await;
     assert!(matches!(cut, Err(FilesError::Truncated)), "{cut:?}");
     world.runtime.remove(&id).await.unwrap();
-    assert_eq!(world.remains(), Vec::<String>::new());
+    assert_eq!(world.leftovers(), Vec::<String>::new());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_container_that_has_ended_still_has_its_files() {
+async fn exited_container_files_are_accessible() {
     let world = World::new().await;
-    let id = after(&world, world.spec(&[]), "echo mine > /root/file").await;
+    let id = start_with_script(&world, world.spec(&[]), "echo mine > /root/file").await;
     world.runtime.kill(&id, Signal::KILL).await.unwrap();
     world.runtime.wait(&id).await.unwrap();
     assert_eq!(read(&world, &id, "/root/file").await.unwrap(), ["file mine"]);
@@ -199,13 +199,13 @@ async fn a_container_that_has_ended_still_has_its_files() {
         "{changed:?}"
     );
     world.runtime.remove(&id).await.unwrap();
-    assert_eq!(world.remains(), Vec::<String>::new());
+    assert_eq!(world.leftovers(), Vec::<String>::new());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_reader_that_stops_holds_nobody_up() {
+async fn stalled_reader_does_not_block_removal() {
     let world = World::new().await;
-    let id = after(
+    let id = start_with_script(
         &world,
         world.spec(&[]),
         "dd if=/dev/zero of=/big bs=1024k count=8",
@@ -219,18 +219,18 @@ async fn a_reader_that_stops_holds_nobody_up() {
         .unwrap()
         .unwrap();
     drop(stream);
-    assert_eq!(world.remains(), Vec::<String>::new());
+    assert_eq!(world.leftovers(), Vec::<String>::new());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_was_changed_is_listed_exported_and_made_into_an_image() {
+async fn diff_export_and_commit_reflect_changes() {
     let world = World::new().await;
     let mut spec = world.spec(&[]);
     spec.mounts = vec![mount(MountKind::Volume, "data", "/var/data")];
     spec.env = vec![("WHO".to_owned(), "me".to_owned())];
     let script = "echo new > /etc/new; echo x >> /etc/passwd; b rm /bin/plain; b chmod 700 /tmp; \
                   b mkdir -p /srv/deep; echo y > /srv/deep/file; echo z > /var/data/hidden; b cat /bin/broken > /dev/null";
-    let id = after(&world, spec, script).await;
+    let id = start_with_script(&world, spec, script).await;
     let changes = world.runtime.changes(&id).await.unwrap();
     let letter = |kind| match kind {
         ChangeKind::Modified => 'C',
@@ -256,8 +256,8 @@ async fn what_was_changed_is_listed_exported_and_made_into_an_image() {
             "A /var"
         ]
     );
-    let exported = listed(&whole(world.runtime.export(&id).await.unwrap()).await.unwrap());
-    for (name, is_there) in [
+    let exported = list_entries(&read_all(world.runtime.export(&id).await.unwrap()).await.unwrap());
+    for (name, is_present) in [
         ("etc/new new", true),
         ("srv/deep/file y", true),
         ("var/data/", true),
@@ -266,34 +266,34 @@ async fn what_was_changed_is_listed_exported_and_made_into_an_image() {
     ] {
         assert_eq!(
             exported.iter().any(|found| found == name),
-            is_there,
+            is_present,
             "{name}: {exported:?}"
         );
     }
-    becomes_an_image(&world, &id).await;
+    check_commit(&world, &id).await;
     world.runtime.remove(&id).await.unwrap();
-    assert_eq!(world.remains(), Vec::<String>::new());
+    assert_eq!(world.leftovers(), Vec::<String>::new());
 }
 
-async fn becomes_an_image(world: &World, id: &ContainerId) {
-    let wanted = CommitSpec {
+async fn check_commit(world: &World, id: &ContainerId) {
+    let options = CommitSpec {
         name: Some("kept:1".parse().unwrap()),
         author: "Ada".to_owned(),
         message: "as it was".to_owned(),
         changes: vec!["CMD [\"cat\", \"/etc/new\"]".to_owned()],
-        made_with: None,
+        container_spec: None,
         without_pause: false,
     };
-    let kept = world.runtime.commit(id, wanted).await.unwrap();
-    assert!(kept.layer && !world.runtime.is_paused(id));
+    let committed = world.runtime.commit(id, options).await.unwrap();
+    assert!(committed.layer && !world.runtime.is_paused(id));
     let mut spec = world.spec(&[]);
     spec.command = None;
     spec.image = PinnedImage {
         reference: "kept:1".to_owned(),
-        digest: kept.digest.to_string(),
+        digest: committed.digest.to_string(),
     };
     assert_eq!(world.run(spec).await.1, "new\n");
-    let config = world.runtime.images().config(&kept.digest).await.unwrap();
+    let config = world.runtime.images().config(&committed.digest).await.unwrap();
     assert!(config.env.contains(&"WHO=me".to_owned()), "{config:?}");
     for (change, digest) in [
         ("RUN true", ""),
@@ -302,15 +302,15 @@ async fn becomes_an_image(world: &World, id: &ContainerId) {
             "x@sha256:aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa",
         ),
     ] {
-        let wanted = CommitSpec {
+        let options = CommitSpec {
             name: digest.parse().ok(),
             changes: vec![change.to_owned()],
             ..CommitSpec::default()
         };
-        let refused = world.runtime.commit(id, wanted).await.unwrap_err();
+        let error = world.runtime.commit(id, options).await.unwrap_err();
         assert!(
-            matches!(refused, CommitError::Change(_) | CommitError::Digest(_)),
-            "{refused:?}"
+            matches!(error, CommitError::Change(_) | CommitError::Digest(_)),
+            "{error:?}"
         );
     }
 }

@@ -1,5 +1,6 @@
-//! What a process sees, line by line, against what `docker run` and `docker exec` show: `tests/golden/README.md`.
-//! Needs root, a C compiler and a static C library; differences are listed in `tests/golden/differences.txt`.
+//! Compares a probe's view of its container, line by line, with that under `docker run` and `docker exec`.
+//! See `tests/golden/README.md`. Needs root, a C compiler and a static libc. Accepted differences are listed
+//! in `tests/golden/differences.txt`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -19,9 +20,9 @@ use crate::world::{DEADLINE, World, fresh_id};
 
 const MIB: u64 = 1 << 20;
 
-/// Settings of the kernel and the machine, not of the runtime. They are compared only on the kernel that the golden
-/// files were captured on.
-const OF_THE_MACHINE: [&str; 12] = [
+/// Prefixes of lines that depend on the kernel and machine. They are compared only on the kernel that
+/// produced the golden files.
+const MACHINE_SPECIFIC: [&str; 12] = [
     "mount /proc/",
     "mount /sys/firmware",
     "mount /sys/devices",
@@ -36,19 +37,19 @@ const OF_THE_MACHINE: [&str; 12] = [
     "call call 45",
 ];
 
-fn golden() -> PathBuf {
+fn golden_dir() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden")
 }
 
 /// A runtime with the probe's image.
-struct Probed {
+struct ProbeRunner {
     world: World,
     image: PinnedImage,
-    /// Of this process, which the containers inherit.
+    /// The test process's rlimits, which containers inherit.
     limits: BTreeSet<String>,
 }
 
-impl Probed {
+impl ProbeRunner {
     async fn new() -> Self {
         let world = World::new().await;
         let directory = tempfile::tempdir().unwrap();
@@ -56,9 +57,9 @@ impl Probed {
         let built = Command::new("cc")
             .args(["-static", "-O1", "-o"])
             .arg(&probe)
-            .arg(golden().join("probe.c"))
+            .arg(golden_dir().join("probe.c"))
             .status()
-            .expect("the probe needs a C compiler, which Rust needs too");
+            .expect("failed to run cc, which the probe needs");
         assert!(
             built.success(),
             "the probe does not compile; is libc6-dev installed?"
@@ -92,8 +93,8 @@ impl Probed {
         spec
     }
 
-    /// Runs the probe as a container's first process.
-    async fn first(&self, change: impl FnOnce(&mut ContainerSpec)) -> Vec<String> {
+    /// Runs the probe as a container's main process.
+    async fn run_main(&self, change: impl FnOnce(&mut ContainerSpec)) -> Vec<String> {
         let mut spec = self.spec(&["/bin/probe"], Network::Host);
         change(&mut spec);
         let id = spec.id.clone();
@@ -117,10 +118,10 @@ impl Probed {
         let text = String::from_utf8(text).unwrap();
         assert_eq!(exit.code, 0, "{text}");
         runtime.remove(&id).await.unwrap();
-        self.tidy(&text)
+        self.normalize(&text)
     }
 
-    /// Runs the probe in containers that wait: one for each change of the container and of the exec.
+    /// Runs the probe as an exec in an idle container. The closures adjust the container and exec specs.
     async fn exec(
         &self,
         container: impl FnOnce(&mut ContainerSpec),
@@ -154,11 +155,11 @@ impl Probed {
         assert_eq!(code, 0, "{text}");
         runtime.kill(&id, Signal::KILL).await.unwrap();
         runtime.remove(&id).await.unwrap();
-        self.tidy(&text)
+        self.normalize(&text)
     }
 
-    /// As `capture.sh` does with Docker's.
-    fn tidy(&self, text: &str) -> Vec<String> {
+    /// Normalizes the output as `capture.sh` does for Docker's.
+    fn normalize(&self, text: &str) -> Vec<String> {
         let host = format!("env HOSTNAME={}", self.world.runtime.facts().hostname);
         let is_short_id = |name: &str| name.len() == 12 && name.chars().all(|c| c.is_ascii_hexdigit());
         text.lines()
@@ -206,7 +207,7 @@ fn root_archive(probe: &Path) -> Vec<u8> {
     archive.into_inner().unwrap()
 }
 
-fn limited(spec: &mut ContainerSpec) {
+fn apply_limits(spec: &mut ContainerSpec) {
     let mount = |kind, source: &str, target: &str, read_only, options: &[&str]| Mount {
         kind,
         source: source.to_owned(),
@@ -242,22 +243,22 @@ fn limited(spec: &mut ContainerSpec) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn first_processes_see_what_dockers_see() {
-    let probed = Probed::new().await;
+async fn main_processes_match_docker() {
+    let runner = ProbeRunner::new().await;
     let mut seen = BTreeMap::new();
-    seen.insert("root-first", probed.first(|_| ()).await);
+    seen.insert("root-first", runner.run_main(|_| ()).await);
     seen.insert(
         "user-first",
-        probed.first(|spec| spec.user = Some("app".to_owned())).await,
+        runner.run_main(|spec| spec.user = Some("app".to_owned())).await,
     );
     seen.insert(
         "number-first",
-        probed
-            .first(|spec| spec.user = Some("1000:1000".to_owned()))
+        runner
+            .run_main(|spec| spec.user = Some("1000:1000".to_owned()))
             .await,
     );
-    seen.insert("tty-first", probed.first(|spec| spec.tty = true).await);
-    seen.insert("limited-first", probed.first(limited).await);
+    seen.insert("tty-first", runner.run_main(|spec| spec.tty = true).await);
+    seen.insert("limited-first", runner.run_main(apply_limits).await);
     let some_limits = |spec: &mut ContainerSpec| {
         spec.network = Network::None;
         spec.cap_add = vec!["SYS_ADMIN".to_owned()];
@@ -265,63 +266,63 @@ async fn first_processes_see_what_dockers_see() {
         spec.limits.memory = Some(64 * MIB);
         spec.limits.memory_swap = Some(64 << 20);
     };
-    seen.insert("root-limited-first", probed.first(some_limits).await);
-    compare(&probed, &seen);
-    // Before anybody gives it links, a private network is as good as none.
+    seen.insert("root-limited-first", runner.run_main(some_limits).await);
+    compare(&runner, &seen);
+    // Until interfaces are added, a private network looks like `Network::None`.
     let private = |spec: &mut ContainerSpec| {
         some_limits(spec);
         spec.network = Network::Private;
     };
-    let seen = BTreeMap::from([("root-limited-first", probed.first(private).await)]);
-    compare(&probed, &seen);
+    let seen = BTreeMap::from([("root-limited-first", runner.run_main(private).await)]);
+    compare(&runner, &seen);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn exec_processes_see_what_dockers_see() {
-    let probed = Probed::new().await;
+async fn exec_processes_match_docker() {
+    let runner = ProbeRunner::new().await;
     let as_user = |spec: &mut ContainerSpec| {
         spec.user = Some("app".to_owned());
         spec.env = vec![("HOME".to_owned(), "/elsewhere".to_owned())];
     };
     let mut seen = BTreeMap::new();
-    seen.insert("root-exec", probed.exec(|_| (), |_| ()).await);
+    seen.insert("root-exec", runner.exec(|_| (), |_| ()).await);
     let other = |exec: &mut ExecSpec| {
         exec.user = Some("app".to_owned());
         exec.workdir = Some("/tmp".to_owned());
         exec.env = vec![("B".to_owned(), "c".to_owned())];
     };
-    seen.insert("user-in-root-exec", probed.exec(|_| (), other).await);
+    seen.insert("user-in-root-exec", runner.exec(|_| (), other).await);
     let tty = |exec: &mut ExecSpec| {
         exec.tty = Some(TerminalSize {
             columns: 80,
             rows: 24,
         });
     };
-    seen.insert("tty-exec", probed.exec(|_| (), tty).await);
-    seen.insert("user-exec", probed.exec(as_user, |_| ()).await);
+    seen.insert("tty-exec", runner.exec(|_| (), tty).await);
+    seen.insert("user-exec", runner.exec(as_user, |_| ()).await);
     let root = |exec: &mut ExecSpec| exec.user = Some("0".to_owned());
-    seen.insert("root-in-user-exec", probed.exec(as_user, root).await);
-    compare(&probed, &seen);
+    seen.insert("root-in-user-exec", runner.exec(as_user, root).await);
+    compare(&runner, &seen);
 }
 
 /// One block of `differences.txt`.
-struct Listed {
+struct KnownDifference {
     cases: Vec<String>,
     docker: Vec<String>,
     ours: Vec<String>,
     reason: String,
 }
 
-fn listed() -> Vec<Listed> {
-    let text = fs::read_to_string(golden().join("differences.txt")).unwrap();
-    let mut all: Vec<Listed> = Vec::new();
+fn known_differences() -> Vec<KnownDifference> {
+    let text = fs::read_to_string(golden_dir().join("differences.txt")).unwrap();
+    let mut all: Vec<KnownDifference> = Vec::new();
     for line in text
         .lines()
         .filter(|line| !line.is_empty() && !line.starts_with('#'))
     {
         let block = all.last_mut();
         match (line.split_once(' ').unwrap(), block) {
-            (("because:", reason), _) => all.push(Listed {
+            (("because:", reason), _) => all.push(KnownDifference {
                 cases: Vec::new(),
                 docker: Vec::new(),
                 ours: Vec::new(),
@@ -338,32 +339,39 @@ fn listed() -> Vec<Listed> {
     all
 }
 
-/// Fails on every difference that is not listed, and on every listed one that did not show.
-fn compare(probed: &Probed, seen: &BTreeMap<&str, Vec<String>>) {
-    let facts = probed.world.runtime.facts();
-    let golden = golden().join("docker-v1");
+/// Fails on any unlisted difference, and on any listed difference that did not occur.
+fn compare(runner: &ProbeRunner, seen: &BTreeMap<&str, Vec<String>>) {
+    let facts = runner.world.runtime.facts();
+    let golden = golden_dir().join("docker-v1");
     let version = fs::read_to_string(golden.join("VERSION")).unwrap();
     let same_machine = version.trim().ends_with(&facts.kernel) && facts.cgroups.version != CgroupVersion::V2;
-    let counts = |line: &&String| same_machine || !OF_THE_MACHINE.iter().any(|start| line.starts_with(start));
-    let listed = listed();
+    let is_compared =
+        |line: &&String| same_machine || !MACHINE_SPECIFIC.iter().any(|start| line.starts_with(start));
+    let known_diffs = known_differences();
     let mut report = String::new();
     for (case, ours) in seen {
         let docker = fs::read_to_string(golden.join(format!("{case}.txt"))).unwrap();
         let docker: Vec<String> = docker.lines().map(str::to_owned).collect();
-        let mut missing: Vec<&String> = beyond(&docker, ours).into_iter().filter(counts).collect();
-        let mut added: Vec<&String> = beyond(ours, &docker).into_iter().filter(counts).collect();
-        for block in listed
+        let mut missing: Vec<&String> = difference(&docker, ours)
+            .into_iter()
+            .filter(is_compared)
+            .collect();
+        let mut added: Vec<&String> = difference(ours, &docker)
+            .into_iter()
+            .filter(is_compared)
+            .collect();
+        for block in known_diffs
             .iter()
             .filter(|block| block.cases.iter().any(|one| one == case || one == "all"))
         {
-            take(
+            remove_known(
                 &mut missing,
                 &block.docker,
                 same_machine,
                 (case, &block.reason),
                 &mut report,
             );
-            take(
+            remove_known(
                 &mut added,
                 &block.ours,
                 same_machine,
@@ -378,15 +386,15 @@ fn compare(probed: &Probed, seen: &BTreeMap<&str, Vec<String>>) {
             writeln!(report, "{case}: + {line}").unwrap();
         }
         if mount_order(&docker, ours) != mount_order(ours, &docker) {
-            writeln!(report, "{case}: mounts are in another order").unwrap();
+            writeln!(report, "{case}: mounts are in a different order").unwrap();
         }
     }
-    assert!(report.is_empty(), "not as under Docker:\n{report}");
-    assert_eq!(probed.world.remains(), Vec::<String>::new());
+    assert!(report.is_empty(), "output differs from Docker's:\n{report}");
+    assert_eq!(runner.world.leftovers(), Vec::<String>::new());
 }
 
-/// What is in the first and not in the second, each as often as it is.
-fn beyond<'a>(one: &'a [String], other: &[String]) -> Vec<&'a String> {
+/// Returns the multiset difference of `one` and `other`.
+fn difference<'a>(one: &'a [String], other: &[String]) -> Vec<&'a String> {
     let mut rest: Vec<&String> = other.iter().collect();
     one.iter()
         .filter(|line| match rest.iter().position(|known| known == line) {
@@ -399,37 +407,41 @@ fn beyond<'a>(one: &'a [String], other: &[String]) -> Vec<&'a String> {
         .collect()
 }
 
-fn take(
-    found: &mut Vec<&String>,
-    listed: &[String],
-    must_show: bool,
+fn remove_known(
+    actual: &mut Vec<&String>,
+    known_diffs: &[String],
+    must_occur: bool,
     (case, reason): (&str, &str),
     report: &mut String,
 ) {
-    for line in listed {
-        match found.iter().position(|known| *known == line) {
+    for line in known_diffs {
+        match actual.iter().position(|known| *known == line) {
             Some(at) => {
-                found.remove(at);
+                actual.remove(at);
             }
-            None if must_show => {
-                writeln!(report, "{case}: listed ({reason}), but not there: {line}").unwrap();
+            None if must_occur => {
+                writeln!(
+                    report,
+                    "{case}: listed difference ({reason}) did not occur: {line}"
+                )
+                .unwrap();
             }
             None => {}
         }
     }
 }
 
-/// The targets that both have, in the order of the first. On v1 the control groups come last: `shoal-spawn`
-/// attaches them when `libcontainer` is done with the rest.
+/// Returns the mount targets common to both, in the order of `one`. Skips cgroup mounts, which `shoal-spawn`
+/// attaches last with cgroup v1.
 fn mount_order<'a>(one: &'a [String], other: &[String]) -> Vec<&'a str> {
     let target = |line: &'a String| {
         let target = line.strip_prefix("mount ")?.split(' ').next()?;
         (!target.starts_with("/sys/fs/cgroup")).then_some(target)
     };
-    let has = |wanted: &&str| {
+    let has = |mount_target: &&str| {
         other
             .iter()
-            .any(|line| line.starts_with(&format!("mount {wanted} ")))
+            .any(|line| line.starts_with(&format!("mount {mount_target} ")))
     };
     one.iter().filter_map(target).filter(has).collect()
 }

@@ -1,4 +1,4 @@
-//! Containers with an init: signals arrive, what is left behind is reaped, and the program's end is the container's.
+//! Tests of containers with an init: signal forwarding, orphan reaping and exit code propagation.
 
 use futures::StreamExt;
 use shoal_agent_runtime::{
@@ -14,7 +14,7 @@ fn with_init(world: &World, script: &str) -> ContainerSpec {
     spec
 }
 
-async fn logged(world: &World, id: &shoal_agent_runtime::ContainerId, text: &str) {
+async fn wait_for_log(world: &World, id: &shoal_agent_runtime::ContainerId, text: &str) {
     let logged = async {
         while !world.log(id).contains(text) {
             tokio::task::yield_now().await;
@@ -24,12 +24,12 @@ async fn logged(world: &World, id: &shoal_agent_runtime::ContainerId, text: &str
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_program_is_beside_it_and_as_confined() {
+async fn program_runs_under_init_with_same_confinement() {
     let world = World::new().await;
-    let look = "grep -E '^(Uid|Gid|Groups|Cap|NoNewPrivs|Seccomp)' /proc/$p/status; \
+    let status_script = "grep -E '^(Uid|Gid|Groups|Cap|NoNewPrivs|Seccomp)' /proc/$p/status; \
         cat /proc/$p/attr/apparmor/current 2>/dev/null";
     let script = format!(
-        "echo $(cat /proc/1/cmdline) $(cat /proc/1/comm) $(ls /proc/1/fd); p=1; a=$({look}); p=$$; b=$({look}); \
+        "echo $(cat /proc/1/cmdline) $(cat /proc/1/comm) $(ls /proc/1/fd); p=1; a=$({status_script}); p=$$; b=$({status_script}); \
         [ \"$a\" = \"$b\" ] && echo same || echo \"$a is not $b\"; \
         [ $$ != 1 ] && echo beside > /proc/1/fd/1; exit 7"
     );
@@ -43,44 +43,44 @@ async fn the_program_is_beside_it_and_as_confined() {
             (7, None, ExitReason::Exited)
         );
     }
-    assert_eq!(world.remains(), Vec::<String>::new());
+    assert_eq!(world.leftovers(), Vec::<String>::new());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn signals_arrive_and_end_what_does_not_handle_them() {
+async fn init_forwards_signals() {
     let world = World::new().await;
     for (script, code) in [
         (
             "trap 'exit 5' TERM; echo ready; while true; do sleep 0.02; done",
             5,
         ),
-        // As process 1 it would have ignored it.
+        // As PID 1, `sleep` would ignore SIGTERM.
         ("echo ready; exec sleep 1000", 143),
     ] {
         let spec = with_init(&world, script);
         let id = spec.id.clone();
         world.runtime.create(spec).await.unwrap();
         world.runtime.start(&id).await.unwrap();
-        logged(&world, &id, "ready").await;
+        wait_for_log(&world, &id, "ready").await;
         world.runtime.kill(&id, Signal::TERM).await.unwrap();
         let exit = tokio::time::timeout(DEADLINE, world.runtime.wait(&id)).await;
         assert_eq!(exit.unwrap().unwrap().code, code, "{script}");
         world.runtime.remove(&id).await.unwrap();
     }
-    assert_eq!(world.remains(), Vec::<String>::new());
+    assert_eq!(world.leftovers(), Vec::<String>::new());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_others_leave_is_reaped() {
+async fn init_reaps_orphans() {
     let world = World::new().await;
-    // Each leaves a child that ends without a parent who waits; sleep never waits for anybody.
+    // Each iteration orphans a child, and `sleep` never reaps children.
     let script = "i=0; while [ $i -lt 20 ]; do sh -c 'true & exec true'; i=$((i+1)); done; \
         echo left; exec sleep 1000";
     let spec = with_init(&world, script);
     let id = spec.id.clone();
     world.runtime.create(spec).await.unwrap();
     world.runtime.start(&id).await.unwrap();
-    logged(&world, &id, "left").await;
+    wait_for_log(&world, &id, "left").await;
     let reaped = async {
         loop {
             let exec = ExecSpec {
@@ -93,23 +93,23 @@ async fn what_others_leave_is_reaped() {
                 stdin: false,
             };
             let session = world.runtime.exec(&id, exec).await.unwrap();
-            let said = session.output.map(|chunk| match chunk.unwrap() {
+            let output = session.output.map(|chunk| match chunk.unwrap() {
                 ExecOutput::Stdout(bytes) | ExecOutput::Stderr(bytes) => bytes,
             });
-            let said = String::from_utf8(said.collect::<Vec<_>>().await.concat()).unwrap();
-            // Its heading, the init, the program, and itself.
-            if said.lines().count() == 4 {
+            let output = String::from_utf8(output.collect::<Vec<_>>().await.concat()).unwrap();
+            // The header, the init, the program and `ps` itself.
+            if output.lines().count() == 4 {
                 break;
             }
         }
     };
     tokio::time::timeout(DEADLINE, reaped).await.unwrap();
     world.runtime.remove(&id).await.unwrap();
-    assert_eq!(world.remains(), Vec::<String>::new());
+    assert_eq!(world.leftovers(), Vec::<String>::new());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_terminal_is_the_programs() {
+async fn program_owns_the_terminal() {
     let world = World::new().await;
     let mut spec = with_init(&world, "read word; echo got $word; sleep 1000");
     spec.tty = true;
@@ -119,16 +119,16 @@ async fn a_terminal_is_the_programs() {
     });
     let id = spec.id.clone();
     world.runtime.create(spec).await.unwrap();
-    let how = AttachSpec {
+    let options = AttachSpec {
         stdin: true,
         replay: false,
     };
-    let mut session = world.runtime.attach(&id, how).await.unwrap();
+    let mut session = world.runtime.attach(&id, options).await.unwrap();
     world.runtime.start(&id).await.unwrap();
     let stdin = session.stdin.as_mut().unwrap();
     stdin.write_all(b"go\n").await.unwrap();
-    logged(&world, &id, "got go\r\n").await;
-    // Control-C: the terminal's signal goes to who has it.
+    wait_for_log(&world, &id, "got go\r\n").await;
+    // Ctrl-C signals the terminal's foreground process group.
     stdin.write_all(&[3]).await.unwrap();
     let exit = tokio::time::timeout(DEADLINE, world.runtime.wait(&id)).await;
     assert_eq!(exit.unwrap().unwrap().code, 130);
@@ -136,7 +136,7 @@ async fn a_terminal_is_the_programs() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_program_that_cannot_run_is_named() {
+async fn exec_failure_is_reported_through_init() {
     let world = World::new().await;
     for (program, code, text) in [
         ("broken", 127, "exec broken: no such file or directory"),
@@ -155,5 +155,5 @@ async fn a_program_that_cannot_run_is_named() {
         assert_eq!(exit.unwrap().unwrap().code, code);
         world.runtime.remove(&id).await.unwrap();
     }
-    assert_eq!(world.remains(), Vec::<String>::new());
+    assert_eq!(world.leftovers(), Vec::<String>::new());
 }

@@ -1,5 +1,4 @@
-//! Logs and figures of real containers, while they run and when they are gone.
-//! Needs root, like everything in this directory.
+//! Tests of the logs and stats of real containers, before and after removal.
 
 use futures::StreamExt;
 use shoal_agent_runtime::{LogError, LogFilter, LogQuery, LogStream, Signal, StatsError};
@@ -18,10 +17,10 @@ fn query(id: &shoal_agent_runtime::ContainerId, tail: Option<u64>, follow: bool)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_log_is_followed_to_the_end_of_its_container_and_outlives_it() {
+async fn log_is_followed_until_exit_and_survives_removal() {
     let world = World::new().await;
     let runtime = &world.runtime;
-    // Waits for a signal between the lines, so that each is seen while it runs.
+    // The script waits for a signal between the lines, so that each is read while the container runs.
     let script = "trap 'echo second >&2; exit 3' TERM; echo first; while :; do sleep 0.05; done";
     let spec = world.spec(&["sh", "-c", script]);
     let id = spec.id.clone();
@@ -55,7 +54,7 @@ async fn a_log_is_followed_to_the_end_of_its_container_and_outlives_it() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_a_container_uses_is_read_while_it_runs() {
+async fn reads_stats_of_running_container() {
     let world = World::new().await;
     let runtime = &world.runtime;
     let mut spec = world.spec(&["sh", "-c", "echo up; sleep 1000"]);
@@ -80,5 +79,5 @@ async fn what_a_container_uses_is_read_while_it_runs() {
         runtime.stats(&id).await,
         Err(StatsError::NotRunning { .. })
     ));
-    assert_eq!(world.remains(), Vec::<String>::new());
+    assert_eq!(world.leftovers(), Vec::<String>::new());
 }

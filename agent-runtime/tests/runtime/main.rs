@@ -1,4 +1,4 @@
-//! The runtime against the real kernel: needs root, control groups and a static busybox.
+//! Integration tests of the runtime against the real kernel. They need root, cgroups and a static busybox.
 
 #![expect(
     clippy::unwrap_used,
@@ -17,11 +17,11 @@ mod failure;
 mod files;
 mod golden;
 mod init;
-mod life;
+mod lifecycle;
 mod logs;
 mod mounts;
 mod network;
 mod operations;
-mod powers;
+mod privileges;
 mod volumes;
 mod world;

@@ -1,4 +1,4 @@
-//! Files, sockets and links: what containers get mounted that is no directory, and where.
+//! Tests of mounting files, sockets and images, including onto symlinks.
 
 use std::fs;
 use std::os::unix::net::UnixListener;
@@ -19,7 +19,7 @@ fn mount(kind: MountKind, source: &Path, target: &str, read_only: bool) -> Mount
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn files_and_sockets_are_mounted_where_the_image_has_none() {
+async fn mounts_files_and_sockets_at_missing_targets() {
     let world = World::new().await;
     let (conf, socket) = (
         world.directory.path().join("app.conf"),
@@ -37,18 +37,18 @@ async fn files_and_sockets_are_mounted_where_the_image_has_none() {
         mount(MountKind::Bind, &socket, "/dev/log", false),
     ];
     let (exit, log) = world.run(spec).await;
-    let said: Vec<&str> = log.lines().filter(|line| !line.starts_with("sh: ")).collect();
+    let lines: Vec<&str> = log.lines().filter(|line| !line.starts_with("sh: ")).collect();
     assert_eq!(
-        (exit.code, said),
+        (exit.code, lines),
         (0, vec!["conf", "conf", "more", "kept", "socket"]),
         "{log}"
     );
     assert_eq!(fs::read_to_string(&conf).unwrap(), "conf\nmore\n");
-    assert_eq!(world.remains(), Vec::<String>::new());
+    assert_eq!(world.leftovers(), Vec::<String>::new());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn links_of_the_image_that_lead_to_nothing_are_followed() {
+async fn follows_dangling_symlinks_in_image() {
     let world = World::new().await;
     let links = [
         ("etc/resolv.conf", "../run/systemd/resolve/stub-resolv.conf"),
@@ -77,11 +77,11 @@ async fn links_of_the_image_that_lead_to_nothing_are_followed() {
             "{run_is_empty}"
         );
     }
-    assert_eq!(world.remains(), Vec::<String>::new());
+    assert_eq!(world.leftovers(), Vec::<String>::new());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn images_are_mounted_whole_or_in_part_and_cannot_be_changed() {
+async fn image_mounts_support_subpaths_and_are_read_only() {
     let world = World::new().await;
     let other = world
         .image_with_links(&[("srv", "/"), ("only", "etc/group")])
@@ -104,12 +104,12 @@ async fn images_are_mounted_whole_or_in_part_and_cannot_be_changed() {
     world.runtime.create(spec.clone()).await.unwrap();
     world.runtime.create(spec.clone()).await.unwrap();
     let removed = world.runtime.images().remove(&other.digest, true).await;
-    let refused = removed.unwrap_err().to_string();
-    assert!(refused.contains(id.short()), "{refused}");
+    let error = removed.unwrap_err().to_string();
+    assert!(error.contains(id.short()), "{error}");
     world.runtime.remove(&id).await.unwrap();
 
     let (exit, log) = world.run(spec.clone()).await;
-    let said: Vec<&str> = log.lines().filter(|line| !line.starts_with("sh: ")).collect();
+    let lines: Vec<&str> = log.lines().filter(|line| !line.starts_with("sh: ")).collect();
     let expect = [
         "/bin/broken",
         "/whole/only",
@@ -117,13 +117,13 @@ async fn images_are_mounted_whole_or_in_part_and_cannot_be_changed() {
         "not a programkept",
         "kept",
     ];
-    assert_eq!((exit.code, said), (0, expect.to_vec()), "{log}");
+    assert_eq!((exit.code, lines), (0, expect.to_vec()), "{log}");
 
-    // Neither a link that leads out nor what is not there.
+    // Both an escaping symlink and a missing path are rejected.
     for path in ["srv/etc", "nothing"] {
         spec.mounts = vec![image("/part", Some(path))];
-        let refused = world.runtime.create(spec.clone()).await.unwrap_err().to_string();
-        assert!(refused.contains("the image has no such file"), "{refused}");
+        let error = world.runtime.create(spec.clone()).await.unwrap_err().to_string();
+        assert!(error.contains("the image has no such file"), "{error}");
     }
-    assert_eq!(world.remains(), Vec::<String>::new());
+    assert_eq!(world.leftovers(), Vec::<String>::new());
 }

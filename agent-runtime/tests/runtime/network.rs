@@ -1,4 +1,4 @@
-//! A network namespace that somebody outside gives a link before the program starts.
+//! Tests of private networks, and of sharing another container's namespaces.
 
 use std::fs;
 use std::net::IpAddr;
@@ -10,20 +10,20 @@ use shoal_agent_runtime::{ContainerState, NamespaceError, Network};
 
 use crate::world::{DEADLINE, World, fresh_id};
 
-/// What the container's program tells of its network.
-const LOOK: &str = "cat /etc/resolv.conf; echo hosts; cat /etc/hosts; echo links; \
+/// Prints the container's network configuration.
+const NETWORK_SCRIPT: &str = "cat /etc/resolv.conf; echo hosts; cat /etc/hosts; echo links; \
     for link in /sys/class/net/*; do echo ${link##*/} $(cat $link/flags); done; \
     cat /proc/sys/net/ipv4/ip_unprivileged_port_start /proc/sys/net/ipv4/ping_group_range \
     /proc/sys/net/ipv4/conf/later/forwarding";
 
-fn namespace_number(path: &Path) -> u64 {
+fn namespace_inode(path: &Path) -> u64 {
     fs::metadata(path).unwrap().ino()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_private_network_is_given_links_before_the_program_starts() {
+async fn interfaces_can_be_added_before_start() {
     let world = World::new().await;
-    let mut spec = world.spec(&["sh", "-c", LOOK]);
+    let mut spec = world.spec(&["sh", "-c", NETWORK_SCRIPT]);
     let id = spec.id.clone();
     spec.network = Network::Private;
     spec.hostname = Some("web".to_owned());
@@ -44,17 +44,17 @@ async fn a_private_network_is_given_links_before_the_program_starts() {
             .join("ns/net")
     );
     assert_ne!(
-        namespace_number(&namespace),
-        namespace_number(Path::new("/proc/self/ns/net"))
+        namespace_inode(&namespace),
+        namespace_inode(Path::new("/proc/self/ns/net"))
     );
-    let given = Command::new("nsenter")
+    let added = Command::new("nsenter")
         .arg(format!("--net={}", namespace.display()))
         .args([
             "ip", "link", "add", "later", "type", "veth", "peer", "name", "other",
         ])
         .status()
         .unwrap();
-    assert!(given.success());
+    assert!(added.success());
 
     world.runtime.start(&id).await.unwrap();
     let exit = tokio::time::timeout(DEADLINE, world.runtime.wait(&id)).await;
@@ -74,7 +74,7 @@ async fn a_private_network_is_given_links_before_the_program_starts() {
         hosts.ends_with("10.7.0.1\tgateway\n10.7.0.3\tweb\nfd00::3\tweb\n"),
         "{hosts}"
     );
-    // Up and a loopback device; a link that is given is not raised by the runtime.
+    // Loopback is up, and the runtime leaves added interfaces down.
     assert_eq!(links, "later 0x1002\nlo 0x9\nother 0x1002\n0\n0\t2147483647\n1\n");
 
     let gone = world.runtime.network_namespace(&id).await.unwrap_err();
@@ -82,11 +82,11 @@ async fn a_private_network_is_given_links_before_the_program_starts() {
     let unknown = world.runtime.network_namespace(&fresh_id()).await.unwrap_err();
     assert!(matches!(unknown, NamespaceError::NotFound(_)), "{unknown}");
     world.runtime.remove(&id).await.unwrap();
-    assert_eq!(world.remains(), Vec::<String>::new());
+    assert_eq!(world.leftovers(), Vec::<String>::new());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_container_has_the_network_of_another_one() {
+async fn shares_network_of_another_container() {
     let world = World::new().await;
     let mut owner = world.spec(&["sh", "-c", "sleep 100"]);
     owner.network = Network::Private;
@@ -101,7 +101,7 @@ async fn a_container_has_the_network_of_another_one() {
     world.runtime.create(sharer.clone()).await.unwrap();
     let shared = world.runtime.network_namespace(&id).await.unwrap();
     let own = world.runtime.network_namespace(&owner_id).await.unwrap();
-    assert_eq!(namespace_number(&shared), namespace_number(&own));
+    assert_eq!(namespace_inode(&shared), namespace_inode(&own));
     world.runtime.start(&id).await.unwrap();
     let exit = tokio::time::timeout(DEADLINE, world.runtime.wait(&id)).await;
     let log = world.log(&id);
@@ -113,16 +113,16 @@ async fn a_container_has_the_network_of_another_one() {
 
     world.runtime.remove(&owner_id).await.unwrap();
     sharer.id = fresh_id();
-    let refused = world.runtime.create(sharer).await.unwrap_err();
+    let error = world.runtime.create(sharer).await.unwrap_err();
     assert!(
-        refused.to_string().starts_with("network_of: no container"),
-        "{refused}"
+        error.to_string().starts_with("network_of: no container"),
+        "{error}"
     );
-    assert_eq!(world.remains(), Vec::<String>::new());
+    assert_eq!(world.leftovers(), Vec::<String>::new());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_container_has_the_processes_and_shared_memory_of_another_one() {
+async fn shares_pid_and_ipc_of_another_container() {
     let world = World::new().await;
     let owner = world.spec(&["sh", "-c", "echo shared > /dev/shm/word; exec sleep 12345"]);
     let owner_id = owner.id.clone();
@@ -137,7 +137,7 @@ async fn a_container_has_the_processes_and_shared_memory_of_another_one() {
     let (exit, log) = world.run(sharer.clone()).await;
     assert_eq!((exit.code, log.as_str()), (0, "shared\n"));
 
-    // What is left of a container goes with the one whose processes it sees.
+    // A container dies with the owner of its PID namespace.
     sharer.id = fresh_id();
     sharer.command = Some(["sleep", "54321"].map(str::to_owned).to_vec());
     world.runtime.create(sharer.clone()).await.unwrap();
@@ -147,10 +147,7 @@ async fn a_container_has_the_processes_and_shared_memory_of_another_one() {
     assert_eq!(exit.unwrap().unwrap().code, 137);
     world.runtime.remove(&sharer.id).await.unwrap();
     sharer.id = fresh_id();
-    let refused = world.runtime.create(sharer).await.unwrap_err();
-    assert!(
-        refused.to_string().starts_with("pid_of: no container"),
-        "{refused}"
-    );
-    assert_eq!(world.remains(), Vec::<String>::new());
+    let error = world.runtime.create(sharer).await.unwrap_err();
+    assert!(error.to_string().starts_with("pid_of: no container"), "{error}");
+    assert_eq!(world.leftovers(), Vec::<String>::new());
 }

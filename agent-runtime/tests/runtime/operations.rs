@@ -1,4 +1,4 @@
-//! What is done with the processes of a running container: paused, listed, counted.
+//! Tests of pause, top, stats and limit updates on a running container.
 
 use std::time::Duration;
 
@@ -10,8 +10,8 @@ use shoal_agent_runtime::{
 use crate::exec;
 use crate::world::{DEADLINE, World};
 
-/// A container that counts in its log for as long as it runs.
-async fn counting(world: &World) -> ContainerId {
+/// Starts a container that keeps writing to its log.
+async fn start_ticker(world: &World) -> ContainerId {
     let script = "trap 'exit 3' QUIT; trap 'exit 4' USR1; while :; do echo tick; sleep 0.02; done";
     let spec = world.spec(&["sh", "-c", script]);
     let id = spec.id.clone();
@@ -20,8 +20,8 @@ async fn counting(world: &World) -> ContainerId {
     id
 }
 
-/// Waits for more in the log than there was.
-async fn goes_on(world: &World, id: &ContainerId) {
+/// Waits until the log grows.
+async fn wait_for_output(world: &World, id: &ContainerId) {
     let before = world.log(id).len();
     let longer = async {
         while world.log(id).len() <= before {
@@ -31,16 +31,16 @@ async fn goes_on(world: &World, id: &ContainerId) {
     tokio::time::timeout(DEADLINE, longer).await.unwrap();
 }
 
-/// The processor time of all its processes.
+/// Returns the container's total CPU time.
 async fn cpu(runtime: &Runtime, id: &ContainerId) -> Duration {
     runtime.stats(id).await.unwrap().cpu.unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_paused_container_stands_still_and_goes_on() {
+async fn pause_freezes_and_unpause_resumes() {
     let world = World::new().await;
-    let id = counting(&world).await;
-    goes_on(&world, &id).await;
+    let id = start_ticker(&world).await;
+    wait_for_output(&world, &id).await;
     let is_paused = async || world.runtime.list().await.unwrap()[0].is_paused;
     assert!(!is_paused().await);
     assert!(matches!(
@@ -64,23 +64,23 @@ async fn a_paused_container_stands_still_and_goes_on() {
     ));
     assert_eq!(cpu(&world.runtime, &id).await, before);
     world.runtime.unpause(&id).await.unwrap();
-    goes_on(&world, &id).await;
+    wait_for_output(&world, &id).await;
     world.runtime.remove(&id).await.unwrap();
     for result in [world.runtime.pause(&id).await, world.runtime.unpause(&id).await] {
         assert!(matches!(result, Err(PauseError::NotFound(_))), "{result:?}");
     }
-    assert_eq!(world.remains(), Vec::<String>::new());
+    assert_eq!(world.leftovers(), Vec::<String>::new());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_paused_container_ends_by_what_ends_it_otherwise() {
+async fn paused_container_can_be_stopped_killed_and_removed() {
     let world = World::new().await;
     // SIGQUIT is the image's stop signal.
     for (signal, code) in [("QUIT", 3), ("KILL", 137)] {
-        let id = counting(&world).await;
-        goes_on(&world, &id).await;
+        let id = start_ticker(&world).await;
+        wait_for_output(&world, &id).await;
         world.runtime.pause(&id).await.unwrap();
-        // Another signal waits until it goes on.
+        // Other signals are delivered only after it is resumed.
         world.runtime.kill(&id, "USR1".parse().unwrap()).await.unwrap();
         assert!(world.runtime.is_paused(&id));
         world.runtime.unpause(&id).await.unwrap();
@@ -89,8 +89,8 @@ async fn a_paused_container_ends_by_what_ends_it_otherwise() {
         assert_eq!(exit.code, 4);
         world.runtime.remove(&id).await.unwrap();
 
-        let id = counting(&world).await;
-        goes_on(&world, &id).await;
+        let id = start_ticker(&world).await;
+        wait_for_output(&world, &id).await;
         world.runtime.pause(&id).await.unwrap();
         world.runtime.kill(&id, signal.parse().unwrap()).await.unwrap();
         let exit = world.runtime.wait(&id);
@@ -102,16 +102,20 @@ async fn a_paused_container_ends_by_what_ends_it_otherwise() {
         ));
         world.runtime.remove(&id).await.unwrap();
     }
-    let id = counting(&world).await;
+    let id = start_ticker(&world).await;
     world.runtime.pause(&id).await.unwrap();
-    let began = std::time::Instant::now();
+    let started = std::time::Instant::now();
     world.runtime.remove(&id).await.unwrap();
-    assert!(began.elapsed() < Duration::from_secs(4), "{:?}", began.elapsed());
-    assert_eq!(world.remains(), Vec::<String>::new());
+    assert!(
+        started.elapsed() < Duration::from_secs(4),
+        "{:?}",
+        started.elapsed()
+    );
+    assert_eq!(world.leftovers(), Vec::<String>::new());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_processes_of_a_container_are_listed_and_no_others() {
+async fn top_lists_only_container_processes() {
     let world = World::new().await;
     let spec = world.spec(&["sh", "-c", "sleep 1001 & sleep 1002 & wait"]);
     let (id, other) = (spec.id.clone(), world.spec(&["sleep", "1003"]));
@@ -138,7 +142,7 @@ async fn the_processes_of_a_container_are_listed_and_no_others() {
         commands.contains(&"sleep 1001") && commands.contains(&"sleep 1002"),
         "{commands:?}"
     );
-    // A forest cannot be had of chosen processes: all are listed, and those of others left out.
+    // A forest listing conflicts with `-q`, so all processes are listed and then filtered.
     for options in [&["-o", "pid,args"][..], &["axf", "-o", "pid,args"]] {
         let table = world.runtime.top(&other_id, &words(options)).await.unwrap();
         assert_eq!(table.processes.len(), 1, "{table:?}");
@@ -168,7 +172,7 @@ async fn the_processes_of_a_container_are_listed_and_no_others() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn everything_that_a_container_uses_is_counted() {
+async fn reads_detailed_stats() {
     let world = World::new().await;
     let mut spec = world.spec(&["sh", "-c", "while :; do :; done"]);
     spec.limits.memory = Some(64 << 20);
@@ -202,29 +206,29 @@ async fn everything_that_a_container_uses_is_counted() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn limits_change_while_a_container_runs() {
     let world = World::new().await;
-    let id = counting(&world).await;
+    let id = start_ticker(&world).await;
     let limits = |memory, pids| Limits {
         memory,
         pids,
         ..Limits::default()
     };
-    for wanted in [
+    for expected in [
         (Some(64 << 20), Some(50)),
         (Some(32 << 20), None),
         (None, Some(70)),
     ] {
-        let (memory, pids) = wanted;
+        let (memory, pids) = expected;
         world
             .runtime
             .update_limits(&id, &limits(memory, pids))
             .await
             .unwrap();
         let stats = world.runtime.detailed_stats(&id).await.unwrap();
-        assert_eq!((stats.basic.memory_limit, stats.pids_limit), wanted);
+        assert_eq!((stats.basic.memory_limit, stats.pids_limit), expected);
     }
-    let refused = world.runtime.update_limits(&id, &limits(Some(1), None)).await;
-    assert!(matches!(refused, Err(LimitsError::Limit { .. })), "{refused:?}");
-    goes_on(&world, &id).await;
+    let result = world.runtime.update_limits(&id, &limits(Some(1), None)).await;
+    assert!(matches!(result, Err(LimitsError::Limit { .. })), "{result:?}");
+    wait_for_output(&world, &id).await;
     world.runtime.remove(&id).await.unwrap();
     let gone = world.runtime.update_limits(&id, &limits(None, None)).await;
     assert!(matches!(gone, Err(LimitsError::NotFound(_))), "{gone:?}");

@@ -1,4 +1,5 @@
-//! A runtime of its own for each test: directories, tag, an image made of busybox, and a look at what is left.
+//! Test fixture: an isolated runtime per test, with its own directories, tag and busybox image, plus leak
+//! checks.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -11,16 +12,16 @@ use sha2::{Digest as _, Sha256};
 use shoal_agent_runtime::image::{ImportSpec, Progress};
 use shoal_agent_runtime::{ContainerId, ContainerSpec, Network, PinnedImage, Runtime, RuntimeConfig};
 
-/// Anything that waits longer than this has failed.
+/// Timeout that only a failing test reaches.
 pub(crate) const DEADLINE: Duration = Duration::from_secs(20);
 
-/// What the image's users and programs are.
+/// Busybox applets that the image links in `/bin`.
 const PROGRAMS: [&str; 20] = [
     "sh", "true", "false", "sleep", "cat", "echo", "id", "ps", "kill", "mount", "head", "dd", "stty", "tty",
     "grep", "ls", "wc", "env", "yes", "su",
 ];
 
-/// One runtime.
+/// An isolated runtime with a test image loaded.
 pub(crate) struct World {
     pub(crate) runtime: Runtime,
     pub(crate) image: PinnedImage,
@@ -32,7 +33,7 @@ impl World {
     pub(crate) async fn new() -> Self {
         assert!(
             rustix::process::geteuid().is_root(),
-            "these tests make containers and need root"
+            "these tests create containers and need root"
         );
         let directory = tempfile::tempdir().unwrap();
         let config = config(directory.path());
@@ -53,7 +54,7 @@ impl World {
         }
     }
 
-    /// The image with these symbolic links in it as well.
+    /// Imports a variant of the test image with additional symlinks.
     pub(crate) async fn image_with_links(&self, links: &[(&str, &str)]) -> PinnedImage {
         let archive = self.directory.path().join("links.tar");
         fs::write(&archive, layer(links)).unwrap();
@@ -66,14 +67,14 @@ impl World {
         }
     }
 
-    /// A container that runs this command.
+    /// Returns the spec of a container that runs `command`.
     pub(crate) fn spec(&self, command: &[&str]) -> ContainerSpec {
         let mut spec = ContainerSpec::new(fresh_id(), self.image.clone(), Network::None);
         spec.command = Some(command.iter().map(|word| (*word).to_owned()).collect());
         spec
     }
 
-    /// Creates, starts, waits and removes; returns the exit code and the log.
+    /// Creates, starts, waits for and removes a container. Returns its exit status and log.
     pub(crate) async fn run(&self, spec: ContainerSpec) -> (shoal_agent_runtime::Exit, String) {
         let id = spec.id.clone();
         self.runtime.create(spec).await.unwrap();
@@ -87,52 +88,54 @@ impl World {
         (exit, log)
     }
 
-    /// The text of a container's log, both streams together.
+    /// Returns a container's log, with both streams merged.
     pub(crate) fn log(&self, id: &ContainerId) -> String {
-        log_of(&self.config, id)
+        read_log(&self.config, id)
     }
 
-    /// The directories with an image in them, the runtime closed.
+    /// Closes the runtime and returns its config, its directory and the image's digest.
     pub(crate) fn into_parts(mut self) -> (RuntimeConfig, tempfile::TempDir, String) {
         let other = tempfile::tempdir().unwrap();
         let directory = std::mem::replace(&mut self.directory, other);
         (self.config.clone(), directory, self.image.digest.clone())
     }
 
-    /// What the host has of this runtime: run directories, cgroups, snapshots, processes, mounts.
-    pub(crate) fn remains(&self) -> Vec<String> {
-        remains(&self.config)
+    /// Lists this runtime's leftover run directories, cgroups, snapshots, processes and mounts.
+    pub(crate) fn leftovers(&self) -> Vec<String> {
+        leftovers(&self.config)
     }
 }
 
-/// A test that failed leaves nothing running either.
+/// Cleans up even after a failed test.
 impl Drop for World {
     fn drop(&mut self) {
-        sweep(&self.config);
+        clean_up(&self.config);
     }
 }
 
-pub(crate) fn sweep(config: &RuntimeConfig) {
-    let until = std::time::Instant::now() + DEADLINE;
-    while !remains(config).iter().all(|remain| remain.starts_with('/')) && std::time::Instant::now() < until {
+pub(crate) fn clean_up(config: &RuntimeConfig) {
+    let deadline = std::time::Instant::now() + DEADLINE;
+    while !leftovers(config).iter().all(|leftover| leftover.starts_with('/'))
+        && std::time::Instant::now() < deadline
+    {
         processes(config).into_iter().for_each(kill);
     }
     let hierarchies = fs::read_dir("/sys/fs/cgroup").unwrap().flatten();
-    for place in hierarchies
+    for parent in hierarchies
         .map(|h| h.path().join(format!("shoal-{}", config.tag)))
         .filter(|p| p.exists())
     {
-        let groups: Vec<PathBuf> = fs::read_dir(&place)
+        let groups: Vec<PathBuf> = fs::read_dir(&parent)
             .unwrap()
             .flatten()
             .map(|g| g.path())
             .filter(|p| p.is_dir())
             .collect();
-        for group in groups.iter().chain([&place]) {
+        for group in groups.iter().chain([&parent]) {
             let members = fs::read_to_string(group.join("cgroup.procs")).unwrap_or_default();
             members.lines().filter_map(|pid| pid.parse().ok()).for_each(kill);
             while fs::remove_dir(group).is_err_and(|e| e.kind() != std::io::ErrorKind::NotFound)
-                && std::time::Instant::now() < until
+                && std::time::Instant::now() < deadline
             {}
         }
     }
@@ -144,7 +147,7 @@ fn kill(pid: i32) {
     }
 }
 
-/// The shims and helpers of a runtime, by the tag in their command lines.
+/// Returns the PIDs of a runtime's shims and helpers, identified by the tag on their command lines.
 pub(crate) fn processes(config: &RuntimeConfig) -> Vec<i32> {
     let needle = format!("\0{}\0", config.tag);
     let ours = |pid: &i32| {
@@ -158,8 +161,8 @@ pub(crate) fn processes(config: &RuntimeConfig) -> Vec<i32> {
     names.filter(ours).collect()
 }
 
-/// The text of a container's log, both streams together; a torn record fails the test.
-pub(crate) fn log_of(config: &RuntimeConfig, id: &ContainerId) -> String {
+/// Returns a container's log, with both streams merged. Panics on a corrupt record.
+pub(crate) fn read_log(config: &RuntimeConfig, id: &ContainerId) -> String {
     let path = config.logs_dir.join(id.as_str()).join(format!("{id}-json.log"));
     let text = fs::read_to_string(path).unwrap_or_default();
     let records = text.split_inclusive('\n').filter(|line| line.ends_with('\n'));
@@ -169,7 +172,7 @@ pub(crate) fn log_of(config: &RuntimeConfig, id: &ContainerId) -> String {
         .collect()
 }
 
-pub(crate) fn remains(config: &RuntimeConfig) -> Vec<String> {
+pub(crate) fn leftovers(config: &RuntimeConfig) -> Vec<String> {
     let mut found = Vec::new();
     let mut list = |directory: &Path| {
         let entries = fs::read_dir(directory).into_iter().flatten().flatten();
@@ -198,19 +201,19 @@ pub(crate) fn remains(config: &RuntimeConfig) -> Vec<String> {
     found
 }
 
-/// Runs with an event loop of its own, and ends everything that it started: a daemon's life.
-pub(crate) fn daemon<T>(life: impl Future<Output = T>) -> T {
-    // What cargo still has to build is nobody's fault.
+/// Simulates one daemon run: runs `future` on a new Tokio runtime, then drops all its tasks.
+pub(crate) fn run_daemon<T>(future: impl Future<Output = T>) -> T {
+    // Build first, so that compile time does not count against the deadline.
     binaries();
-    let threads = tokio::runtime::Builder::new_multi_thread()
+    let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(2)
         .enable_all()
         .build()
         .unwrap();
-    threads.block_on(async { tokio::time::timeout(DEADLINE, life).await.unwrap() })
+    runtime.block_on(async { tokio::time::timeout(DEADLINE, future).await.unwrap() })
 }
 
-/// Directories below one, and the binaries with crash points in them.
+/// Returns a config with a unique tag, directories below `directory`, and binaries built with crash points.
 pub(crate) fn config(directory: &Path) -> RuntimeConfig {
     static COUNT: AtomicU32 = AtomicU32::new(0);
     let count = COUNT.fetch_add(1, Ordering::Relaxed);
@@ -239,7 +242,7 @@ pub(crate) fn fresh_id() -> ContainerId {
     hex::encode(hash).parse().unwrap()
 }
 
-/// Built once: cargo puts other packages' binaries nowhere that a test could name.
+/// Builds the shim and `shoal-spawn` once. Cargo does not expose other packages' binaries to a test.
 fn binaries() -> (PathBuf, PathBuf) {
     static BUILT: OnceLock<PathBuf> = OnceLock::new();
     let directory = BUILT.get_or_init(|| {
@@ -251,10 +254,10 @@ fn binaries() -> (PathBuf, PathBuf) {
             .args(["--features", "shoal-shim/crash-points,shoal-spawn/crash-points"])
             .status()
             .unwrap();
-        assert!(status.success(), "the shim and shoal-spawn do not build");
+        assert!(status.success(), "failed to build shoal-shim and shoal-spawn");
         let target = Path::new(env!("CARGO_TARGET_TMPDIR"));
         for name in ["shoal-shim", "shoal-spawn"] {
-            // Renamed into place: another test process may be running the one that is there.
+            // Rename into place, because another test process may be running the existing binary.
             let staged = target.join(format!("{name}.{}", std::process::id()));
             fs::copy(target.parent().unwrap().join("debug").join(name), &staged).unwrap();
             fs::rename(&staged, target.join(name)).unwrap();
@@ -264,7 +267,7 @@ fn binaries() -> (PathBuf, PathBuf) {
     (directory.join("shoal-shim"), directory.join("shoal-spawn"))
 }
 
-/// `docker save` of an image with a static busybox and two users.
+/// Builds a `docker save` archive of an image with a static busybox and two users.
 fn image_archive() -> Vec<u8> {
     let layer = layer(&[]);
     let diff_id = format!("sha256:{}", hex::encode(Sha256::digest(&layer)));

@@ -1,6 +1,7 @@
-//! The lists of keys in `docs/compose.md` are written from the tables.
+//! Generates the key lists in `docs/compose.md` and `docs/swarm.md` from the tables, and checks that they are
+//! current.
 //!
-//! `SHOAL_BLESS=1 cargo test -p shoal-compose` writes them anew.
+//! Regenerate them with `SHOAL_BLESS=1 cargo test -p shoal-compose`.
 
 use super::*;
 use std::{collections::BTreeMap, fmt::Write as _, fs, path::PathBuf};
@@ -8,8 +9,8 @@ use std::{collections::BTreeMap, fmt::Write as _, fs, path::PathBuf};
 const BEGIN: &str = "<!-- written from compose/src/keys.rs -->\n";
 const WIDTH: usize = 120;
 
-/// Every table but the service's own, with the path of its keys.
-const ELSEWHERE: [(&str, Keys); 27] = [
+/// Tables other than `SERVICE`, with the path prefix of their keys.
+const OTHER_TABLES: [(&str, Keys); 27] = [
     ("", TOP),
     ("services.*.build.", BUILD),
     ("services.*.deploy.", DEPLOY),
@@ -42,8 +43,11 @@ const ELSEWHERE: [(&str, Keys); 27] = [
     ("volumes.*.", VOLUME),
 ];
 
-/// The reasons of one rule, each with the keys that it is for.
-fn reasons(tables: &[(&str, Keys)], reason: fn(Rule) -> Option<&'static str>) -> Vec<(String, &'static str)> {
+/// Groups keys by the reason that `reason` extracts from their rule.
+fn group_by_reason(
+    tables: &[(&str, Keys)],
+    reason: fn(Rule) -> Option<&'static str>,
+) -> Vec<(String, &'static str)> {
     let mut order: Vec<&str> = Vec::new();
     let mut keys: BTreeMap<&str, Vec<String>> = BTreeMap::new();
     for (path, table) in tables {
@@ -60,14 +64,14 @@ fn reasons(tables: &[(&str, Keys)], reason: fn(Rule) -> Option<&'static str>) ->
     rows.map(|reason| (keys[reason].join(", "), reason)).collect()
 }
 
-fn table(out: &mut String, title: &str, rows: &[(String, &str)]) {
+fn write_table(out: &mut String, title: &str, rows: &[(String, &str)]) {
     writeln!(out, "\n{title}\n\n| key | why |\n|---|---|").unwrap();
     for (keys, reason) in rows {
         writeln!(out, "| {keys} | {reason} |").unwrap();
     }
 }
 
-fn wrapped(words: impl Iterator<Item = String>) -> String {
+fn wrap(words: impl Iterator<Item = String>) -> String {
     let (mut out, mut line) = (String::new(), String::new());
     for word in words {
         if !line.is_empty() && line.len() + 1 + word.len() > WIDTH {
@@ -83,90 +87,108 @@ fn wrapped(words: impl Iterator<Item = String>) -> String {
     out + &line
 }
 
-fn written() -> String {
-    let noted = |rule| match rule {
-        Noted(reason) => Some(reason),
-        Done | Ignored(_) | Refused(_) => None,
+fn generate_lists() -> String {
+    let no_effect = |rule| match rule {
+        NoEffect(reason) => Some(reason),
+        Supported | Ignored(_) | Unsupported(_) => None,
     };
     let ignored = |rule| match rule {
         Ignored(reason) => Some(reason),
-        Done | Noted(_) | Refused(_) => None,
+        Supported | NoEffect(_) | Unsupported(_) => None,
     };
-    let refused = |rule| match rule {
-        Refused(reason) => Some(reason),
-        Done | Noted(_) | Ignored(_) => None,
+    let unsupported = |rule| match rule {
+        Unsupported(reason) => Some(reason),
+        Supported | NoEffect(_) | Ignored(_) => None,
     };
-    let done: Vec<_> = SERVICE.iter().filter(|(_, rule)| *rule == Done).collect();
-    let listed = done.iter().enumerate().map(|(index, (key, _))| {
-        let end = if index + 1 == done.len() { "." } else { "," };
+    let supported: Vec<_> = SERVICE.iter().filter(|(_, rule)| *rule == Supported).collect();
+    let listed = supported.iter().enumerate().map(|(index, (key, _))| {
+        let end = if index + 1 == supported.len() { "." } else { "," };
         format!("`{key}`{end}")
     });
-    let mut out = wrapped(
-        ["Carried".to_owned(), "out as said above:".to_owned()]
+    let mut out = wrap(
+        ["Carried".to_owned(), "out as described above:".to_owned()]
             .into_iter()
             .chain(listed),
     );
     out.push('\n');
-    table(&mut out, "A note:", &reasons(&[("", SERVICE)], noted));
-    table(&mut out, "A warning:", &reasons(&[("", SERVICE)], ignored));
-    table(&mut out, "An error:", &reasons(&[("", SERVICE)], refused));
-    out.push_str("\n## Other keys that are not carried out\n");
-    table(&mut out, "A note:", &reasons(&ELSEWHERE, noted));
-    table(&mut out, "A warning:", &reasons(&ELSEWHERE, ignored));
-    table(&mut out, "An error:", &reasons(&ELSEWHERE, refused));
+    write_table(&mut out, "A note:", &group_by_reason(&[("", SERVICE)], no_effect));
+    write_table(
+        &mut out,
+        "A warning:",
+        &group_by_reason(&[("", SERVICE)], ignored),
+    );
+    write_table(
+        &mut out,
+        "An error:",
+        &group_by_reason(&[("", SERVICE)], unsupported),
+    );
+    out.push_str("\n## Other unsupported keys\n");
+    write_table(&mut out, "A note:", &group_by_reason(&OTHER_TABLES, no_effect));
+    write_table(&mut out, "A warning:", &group_by_reason(&OTHER_TABLES, ignored));
+    write_table(
+        &mut out,
+        "An error:",
+        &group_by_reason(&OTHER_TABLES, unsupported),
+    );
     out
 }
 
 #[test]
-fn the_document_lists_the_keys_of_the_tables() {
+fn compose_doc_matches_key_tables() {
     let path = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../docs/compose.md");
     let document = fs::read_to_string(&path).unwrap();
     let (prose, lists) = document
         .split_once(BEGIN)
-        .expect("the line that the lists follow");
-    let written = written();
+        .expect("missing the marker before the generated lists");
+    let generated = generate_lists();
     if std::env::var_os("SHOAL_BLESS").is_some() {
-        fs::write(&path, format!("{prose}{BEGIN}{written}")).unwrap();
+        fs::write(&path, format!("{prose}{BEGIN}{generated}")).unwrap();
     } else {
-        assert_eq!(lists, written, "run SHOAL_BLESS=1 cargo test -p shoal-compose");
+        assert_eq!(lists, generated, "run SHOAL_BLESS=1 cargo test -p shoal-compose");
     }
 }
 
 const SWARM_BEGIN: &str = "<!-- written from compose/src/keys.rs -->\n";
 const SWARM_END: &str = "<!-- until here -->\n";
 
-/// Keys of a service that `docker stack deploy` passes over with a warning, or refuses.
+/// Service keys that `docker stack deploy` ignores with a warning or rejects.
 const NOT_IN_SWARM: &str = "cgroup_parent cgroupns_mode container_name cpu_quota cpu_shares cpuset devices \
     domainname expose extends external_links ipc links mac_address mem_limit memswap_limit network_mode pid \
     privileged restart security_opt shm_size userns_mode volumes_from";
 
 #[test]
-fn the_document_on_swarm_lists_the_keys_that_differ() {
+fn swarm_doc_matches_key_tables() {
     let path = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../docs/swarm.md");
     let document = fs::read_to_string(&path).unwrap();
     let (before, rest) = document
         .split_once(SWARM_BEGIN)
-        .expect("the line before the list");
-    let (listed, after) = rest.split_once(SWARM_END).expect("the line after the list");
-    let (done, left): (Vec<&str>, Vec<&str>) = NOT_IN_SWARM
+        .expect("missing the marker before the list");
+    let (listed, after) = rest
+        .split_once(SWARM_END)
+        .expect("missing the marker after the list");
+    let (supported, unsupported): (Vec<&str>, Vec<&str>) = NOT_IN_SWARM
         .split_whitespace()
-        .partition(|key| rule(SERVICE, key) == Some(Done));
+        .partition(|key| rule(SERVICE, key) == Some(Supported));
     let line = |title: &str, keys: &[&str]| {
         let words = title.split(' ').map(str::to_owned);
         let keys = keys.iter().enumerate().map(|(index, key)| {
             let end = if index + 1 == keys.len() { "." } else { "," };
             format!("`{key}`{end}")
         });
-        wrapped(words.chain(keys)) + "\n"
+        wrap(words.chain(keys)) + "\n"
     };
-    let written = line(
-        "Carried out by Shoal, passed over or refused by `docker stack deploy`:",
-        &done,
+    let generated = line(
+        "Supported by Shoal, but ignored or rejected by `docker stack deploy`:",
+        &supported,
     ) + "\n"
-        + &line("Carried out by neither:", &left);
+        + &line("Supported by neither:", &unsupported);
     if std::env::var_os("SHOAL_BLESS").is_some() {
-        fs::write(&path, format!("{before}{SWARM_BEGIN}{written}{SWARM_END}{after}")).unwrap();
+        fs::write(
+            &path,
+            format!("{before}{SWARM_BEGIN}{generated}{SWARM_END}{after}"),
+        )
+        .unwrap();
     } else {
-        assert_eq!(listed, written, "run SHOAL_BLESS=1 cargo test -p shoal-compose");
+        assert_eq!(listed, generated, "run SHOAL_BLESS=1 cargo test -p shoal-compose");
     }
 }

@@ -1,29 +1,31 @@
-//! `extends`: a service on top of another one, of the same file or of another.
+//! Resolves `extends`, which merges a service over another one from the same or a different file.
 //!
-//! The rules are those of merging files. Chains end at a bound, and one that comes back to itself is named.
+//! It uses the rules for merging files. Chain length is bounded, and cycles are reported.
 
-use super::sources::{Place, Services, Sources};
+use super::sources::{FileContext, FileResolver, Services};
 use crate::{
-    chain::{self, Next},
+    chain::{self, StepCheck},
     keys, merge, paths,
     reader::Field,
-    tree::{Entry, Node, Value, entries_of, take_entry},
+    tree::{Entry, Node, Value, entries_mut, take_entry},
 };
 use std::rc::Rc;
 
-impl Sources<'_, '_> {
-    pub(super) fn extend_all(&mut self, mut tree: Node, place: Place<'_>) -> Node {
+impl FileResolver<'_, '_> {
+    pub(super) fn extend_all(&mut self, mut tree: Node, context: FileContext<'_>) -> Node {
         let extends = |entry: &Entry| entry.value.get("extends").is_some();
         match tree.get("services").map(|services| &services.value) {
             Some(Value::Mapping(services)) if services.iter().any(extends) => {}
             _ => return tree,
         }
-        let whole = services_of(tree.clone());
-        for entry in entries_of(&mut tree, "services").into_iter().flatten() {
-            // Running out of room was reported.
-            if extends(entry) && self.has_room() {
+        let services_by_name = into_services(tree.clone());
+        for entry in entries_mut(&mut tree, "services").into_iter().flatten() {
+            // Exceeding the size budget has already been reported.
+            if extends(entry) && self.within_budget() {
                 let mut chain = vec![entry.key.clone()];
-                if let Some(service) = self.extended((&whole, ""), &entry.key, place, &mut chain) {
+                if let Some(service) =
+                    self.resolve_service((&services_by_name, ""), &entry.key, context, &mut chain)
+                {
                     entry.value = service;
                 }
             }
@@ -31,12 +33,13 @@ impl Sources<'_, '_> {
         tree
     }
 
-    /// A service of `tree` on top of what it extends; `file` is the tree's path, empty for the file in hand.
-    fn extended(
+    /// Returns the service `name` merged over its base. `file` is the path of `tree`, or empty for the
+    /// current file.
+    fn resolve_service(
         &mut self,
         (tree, file): (&Rc<Services>, &str),
         name: &str,
-        place: Place<'_>,
+        context: FileContext<'_>,
         chain: &mut Vec<String>,
     ) -> Option<Node> {
         let service = tree.get(name)?;
@@ -44,9 +47,9 @@ impl Sources<'_, '_> {
             return Some(service.clone());
         };
         let field = Field::new(extends, format!("services.{name}.extends"));
-        let (base, path) = self.base(&field, place.folder)?;
+        let (base, path) = self.parse_extends(&field, context.dir)?;
         let (other, other_file) = match &path {
-            Some(path) if path != file => (self.extended_file(&field, path, place)?, path.as_str()),
+            Some(path) if path != file => (self.load_services(&field, path, context)?, path.as_str()),
             Some(_) | None => (Rc::clone(tree), file),
         };
         let step = if other_file.is_empty() {
@@ -54,7 +57,7 @@ impl Sources<'_, '_> {
         } else {
             format!("{base} in {other_file}")
         };
-        if let Next::Refused(message) = chain::next(chain, &step) {
+        if let StepCheck::Rejected(message) = chain::check_step(chain, &step) {
             if let Some(message) = message {
                 self.reader.error(&field, message);
             }
@@ -71,19 +74,19 @@ impl Sources<'_, '_> {
             return None;
         }
         chain.push(step);
-        let below = self.extended((&other, other_file), &base, place, chain);
+        let base_service = self.resolve_service((&other, other_file), &base, context, chain);
         chain.pop();
-        let below = below?;
-        if !self.spend(&field, &below) {
+        let base_service = base_service?;
+        if !self.charge(&field, &base_service) {
             return None;
         }
         let mut own = service.clone();
         take_entry(&mut own, "extends");
-        Some(merge::merge_service(below, own))
+        Some(merge::merge_service(base_service, own))
     }
 
-    /// The service that is extended, and the file that it is in if that is another one.
-    fn base(&mut self, field: &Field<'_>, folder: &str) -> Option<(String, Option<String>)> {
+    /// Parses `extends` into the base service's name and its file, if one is given.
+    fn parse_extends(&mut self, field: &Field<'_>, dir: &str) -> Option<(String, Option<String>)> {
         if !field.is_mapping() {
             return Some((self.reader.text(field)?, None));
         }
@@ -99,27 +102,32 @@ impl Sources<'_, '_> {
             self.reader
                 .error(field, "expected the name of a service to extend");
         }
-        Some((service?, file.map(|file| paths::absolute(&file, folder, "/"))))
+        Some((service?, file.map(|file| paths::absolute(&file, dir, "/"))))
     }
 
-    fn extended_file(&mut self, field: &Field<'_>, path: &str, place: Place<'_>) -> Option<Rc<Services>> {
-        let key = (path.to_owned(), place.folder.to_owned());
-        if let Some(known) = self.extended.get(&key) {
-            return known.clone();
+    fn load_services(
+        &mut self,
+        field: &Field<'_>,
+        path: &str,
+        context: FileContext<'_>,
+    ) -> Option<Rc<Services>> {
+        let key = (path.to_owned(), context.dir.to_owned());
+        if let Some(cached) = self.extended.get(&key) {
+            return cached.clone();
         }
         let tree = self.open(field, path).map(|tree| {
-            let mut tree = self.with_values(tree, place.environment);
+            let mut tree = self.interpolate(tree, context.environment);
             merge::drop_resets(&mut tree);
-            self.rebase(&mut tree, paths::folder_of(path), place.folder);
-            services_of(tree)
+            self.rebase(&mut tree, paths::parent_dir(path), context.dir);
+            into_services(tree)
         });
         self.extended.insert(key, tree.clone());
         tree
     }
 }
 
-fn services_of(mut tree: Node) -> Rc<Services> {
-    let entries = entries_of(&mut tree, "services")
+fn into_services(mut tree: Node) -> Rc<Services> {
+    let entries = entries_mut(&mut tree, "services")
         .map(std::mem::take)
         .unwrap_or_default();
     Rc::new(

@@ -1,73 +1,79 @@
-//! `include`: other files' services, networks, volumes, secrets and configs beside the file's own.
+//! Resolves `include`, which imports another file's services, networks, volumes, secrets and configs.
 //!
-//! Each included file is complete in itself: it has a folder and variables of its own, below the caller's. What both files
-//! name must be the same.
+//! Each included file is loaded independently, with its own directory and variables; the caller's variables
+//! take precedence. A name defined in both files must have the same definition.
 
 use super::{
-    sources::{Place, Sources},
+    sources::{FileContext, FileResolver},
     variables,
 };
 use crate::{
-    chain::{self, Next},
+    chain::{self, StepCheck},
     keys, merge, paths,
     reader::Field,
-    tree::{Entry, Node, Value, entries_of, same, take_entry},
+    tree::{Entry, Node, Value, entries_mut, same_content, take_entry},
 };
 use std::collections::BTreeMap;
 
-/// What an included file brings along.
-const BROUGHT: [&str; 6] = ["services", "networks", "volumes", "secrets", "configs", "models"];
+/// Top-level keys imported from an included file.
+const IMPORTED_KEYS: [&str; 6] = ["services", "networks", "volumes", "secrets", "configs", "models"];
 
 /// One entry of `include`.
 #[derive(Default)]
-struct Included {
-    /// Several are merged in their order.
+struct IncludeEntry {
+    /// Multiple files are merged in order.
     paths: Vec<String>,
-    folder: Option<String>,
+    dir: Option<String>,
     env_files: Option<Vec<String>>,
 }
 
-impl Sources<'_, '_> {
-    /// `chain` are the files that led here.
-    pub(super) fn include_all(&mut self, mut tree: Node, place: Place<'_>, chain: &mut Vec<String>) -> Node {
+impl FileResolver<'_, '_> {
+    /// Resolves all `include` entries of `tree`. `chain` lists the files that include this one.
+    pub(super) fn include_all(
+        &mut self,
+        mut tree: Node,
+        context: FileContext<'_>,
+        chain: &mut Vec<String>,
+    ) -> Node {
         let Some(include) = take_entry(&mut tree, "include") else {
             return tree;
         };
         let field = Field::new(&include, "include");
         for item in self.reader.one_or_list(&field) {
-            let Some(included) = self.read_include(&item, place.folder) else {
+            let Some(included) = self.read_include(&item, context.dir) else {
                 continue;
             };
-            if let Some(other) = self.included(&item, &included, place, chain) {
-                self.bring(&item, &mut tree, other);
+            if let Some(other) = self.load_entry(&item, &included, context, chain) {
+                self.import(&item, &mut tree, other);
             }
         }
         tree
     }
 
-    fn read_include(&mut self, field: &Field<'_>, folder: &str) -> Option<Included> {
-        let mut included = Included::default();
-        let path = |text: &str| paths::absolute(text, folder, "/");
-        let mut written = Vec::new();
+    fn read_include(&mut self, field: &Field<'_>, dir: &str) -> Option<IncludeEntry> {
+        let mut included = IncludeEntry::default();
+        let path = |text: &str| paths::absolute(text, dir, "/");
+        let mut raw_paths = Vec::new();
         if field.is_mapping() {
             for (key, inner) in self.reader.entries(field, keys::INCLUDE) {
                 let items = self.reader.one_or_list(&inner);
                 let texts: Vec<_> = items.iter().filter_map(|item| self.reader.text(item)).collect();
                 match key {
-                    "path" => written = texts,
-                    "project_directory" => included.folder = texts.first().map(|text| path(text)),
+                    "path" => raw_paths = texts,
+                    "project_directory" => included.dir = texts.first().map(|text| path(text)),
                     _ => included.env_files = Some(texts.iter().map(|text| path(text)).collect()),
                 }
             }
         } else {
-            written.push(self.reader.text(field)?);
+            raw_paths.push(self.reader.text(field)?);
         }
-        if let Some(remote) = written.iter().find(|path| is_remote(path)) {
-            let message = format!("not supported: {remote} is not a file; fetch it and name its path");
+        if let Some(remote) = raw_paths.iter().find(|path| is_remote(path)) {
+            let message =
+                format!("not supported: {remote} is not a local file; download it and use its path");
             self.reader.error(field, message);
             return None;
         }
-        included.paths = written
+        included.paths = raw_paths
             .iter()
             .filter(|text| !text.is_empty())
             .map(|text| path(text))
@@ -79,28 +85,28 @@ impl Sources<'_, '_> {
         Some(included)
     }
 
-    /// The files of one entry, merged and complete.
-    fn included(
+    /// Loads and merges the files of one entry.
+    fn load_entry(
         &mut self,
         field: &Field<'_>,
-        included: &Included,
-        place: Place<'_>,
+        included: &IncludeEntry,
+        context: FileContext<'_>,
         chain: &mut Vec<String>,
     ) -> Option<Node> {
         let first = included.paths.first()?;
-        let folder = included
-            .folder
+        let dir = included
+            .dir
             .clone()
-            .unwrap_or_else(|| paths::folder_of(first).to_owned());
-        let env_files = (included.env_files.as_deref(), folder.as_str());
-        let environment = variables::environment(self.reader, self.files, place.environment, env_files);
-        let inner = Place {
+            .unwrap_or_else(|| paths::parent_dir(first).to_owned());
+        let env_files = (included.env_files.as_deref(), dir.as_str());
+        let environment = variables::environment(self.reader, self.files, context.environment, env_files);
+        let inner = FileContext {
             environment: &environment,
-            folder: &folder,
+            dir: &dir,
         };
         let mut merged: Option<Node> = None;
         for path in &included.paths {
-            if let Next::Refused(message) = chain::next(chain, path) {
+            if let StepCheck::Rejected(message) = chain::check_step(chain, path) {
                 if let Some(message) = message {
                     self.reader.error(field, message);
                 }
@@ -108,7 +114,7 @@ impl Sources<'_, '_> {
             }
             let tree = self.open(field, path)?;
             chain.push(path.clone());
-            let tree = self.complete(tree, inner, chain);
+            let tree = self.resolve(tree, inner, chain);
             chain.pop();
             merged = Some(match merged {
                 None => tree,
@@ -117,17 +123,17 @@ impl Sources<'_, '_> {
         }
         let mut merged = merged?;
         merge::drop_resets(&mut merged);
-        resolve_names(&mut merged, &environment);
-        self.rebase(&mut merged, &folder, place.folder);
-        self.spend(field, &merged).then_some(merged)
+        fill_environment(&mut merged, &environment);
+        self.rebase(&mut merged, &dir, context.dir);
+        self.charge(field, &merged).then_some(merged)
     }
 
-    fn bring(&mut self, field: &Field<'_>, tree: &mut Node, mut other: Node) {
-        for kind in BROUGHT {
-            let brought = entries_of(&mut other, kind)
+    fn import(&mut self, field: &Field<'_>, tree: &mut Node, mut other: Node) {
+        for kind in IMPORTED_KEYS {
+            let imported = entries_mut(&mut other, kind)
                 .map(std::mem::take)
                 .unwrap_or_default();
-            if brought.is_empty() {
+            if imported.is_empty() {
                 continue;
             }
             if tree.get(kind).is_none_or(Node::is_null) {
@@ -140,18 +146,18 @@ impl Sources<'_, '_> {
                     });
                 }
             }
-            let Some(own) = entries_of(tree, kind) else {
+            let Some(existing) = entries_mut(tree, kind) else {
                 continue;
             };
-            let places: BTreeMap<String, usize> =
-                own.iter().map(|entry| entry.key.clone()).zip(0..).collect();
-            for entry in brought {
-                match places.get(&entry.key).and_then(|place| own.get(*place)) {
-                    None => own.push(entry),
-                    Some(known) if same(&known.value, &entry.value) => {}
+            let indexes: BTreeMap<String, usize> =
+                existing.iter().map(|entry| entry.key.clone()).zip(0..).collect();
+            for entry in imported {
+                match indexes.get(&entry.key).and_then(|index| existing.get(*index)) {
+                    None => existing.push(entry),
+                    Some(known) if same_content(&known.value, &entry.value) => {}
                     Some(_) => {
                         let message = format!(
-                            "{kind}.{} is in the file already, and says something else",
+                            "{kind}.{} is already defined differently in the including file",
                             entry.key
                         );
                         self.reader.error(field, message);
@@ -162,9 +168,9 @@ impl Sources<'_, '_> {
     }
 }
 
-/// Gives variables that are named without a value those of the included file's own env files.
-fn resolve_names(tree: &mut Node, environment: &BTreeMap<String, String>) {
-    for service in entries_of(tree, "services").into_iter().flatten() {
+/// Fills in `environment` entries that have no value from the included file's variables.
+fn fill_environment(tree: &mut Node, environment: &BTreeMap<String, String>) {
+    for service in entries_mut(tree, "services").into_iter().flatten() {
         let Value::Mapping(keys) = &mut service.value.value else {
             continue;
         };
@@ -193,7 +199,7 @@ fn resolve_names(tree: &mut Node, environment: &BTreeMap<String, String>) {
     }
 }
 
-/// Compose takes repositories and registries too.
+/// Returns whether `path` is a Git or OCI reference, which Docker Compose also accepts.
 fn is_remote(path: &str) -> bool {
     path.contains("://") || path.starts_with("git@") || path.starts_with("github.com/")
 }

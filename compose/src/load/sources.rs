@@ -1,11 +1,11 @@
-//! Each file as one tree that needs no other: variables, `extends` and `include` are settled here.
+//! Turns each file into a self-contained tree by resolving variables, `extends` and `include`.
 //!
-//! Relative paths of files in other folders are written out. Further files, chains of them and what they add have bounds; a
-//! chain that ends in itself is named.
+//! Relative paths from files in other directories are made absolute. The number of referenced files, the
+//! length of chains and the data they add are bounded.
 
-use super::{Files, parsed, read_text, unreadable, variables};
+use super::{Files, file_error_message, parse_file, read_text, variables};
 use crate::{
-    parse::{Cost, MAX_ALIASED_BYTES, MAX_NODES, cost_of},
+    parse::{MAX_ALIASED_BYTES, MAX_NODES, TreeSize, tree_size},
     paths,
     reader::{Field, Reader},
     tree::Node,
@@ -13,42 +13,42 @@ use crate::{
 use shoal_core::written::Comments;
 use std::{collections::BTreeMap, rc::Rc};
 
-/// Most further files of one stack; the largest known has 40.
+/// Maximum number of referenced files per stack. The most seen in practice is 40.
 const MAX_FILES: usize = 200;
 
 /// The services of one file, by name.
 pub(super) type Services = BTreeMap<String, Node>;
 
-/// What a file is read with.
+/// The variables and directory with which a file is loaded.
 #[derive(Clone, Copy)]
-pub(super) struct Place<'a> {
+pub(super) struct FileContext<'a> {
     pub(super) environment: &'a BTreeMap<String, String>,
-    /// Where its relative paths begin.
-    pub(super) folder: &'a str,
+    /// Base directory for relative paths.
+    pub(super) dir: &'a str,
 }
 
-pub(super) struct Sources<'a, 'r> {
+pub(super) struct FileResolver<'a, 'r> {
     pub(super) reader: &'a mut Reader<'r>,
     pub(super) files: &'a mut dyn Files,
-    /// The stack's name, for the variable that holds it.
+    /// The stack's name, for `COMPOSE_PROJECT_NAME`.
     pub(super) project: Option<String>,
     pub(super) skip_interpolation: bool,
-    /// Files that services are extended from, by their path and the folder of the file that names them.
+    /// Cache of files used by `extends`, keyed by path and by the referring file's directory.
     pub(super) extended: BTreeMap<(String, String), Option<Rc<Services>>>,
     pub(super) opened: usize,
-    /// What extending and including copied.
-    pub(super) spent: Cost,
+    /// Total size copied by `extends` and `include`.
+    pub(super) used: TreeSize,
 }
 
-impl Sources<'_, '_> {
-    /// The tree with everything that it takes from elsewhere; `chain` are the files that include it.
-    pub(super) fn complete(&mut self, tree: Node, place: Place<'_>, chain: &mut Vec<String>) -> Node {
-        let tree = self.with_values(tree, place.environment);
-        let tree = self.extend_all(tree, place);
-        self.include_all(tree, place, chain)
+impl FileResolver<'_, '_> {
+    /// Resolves the variables, `extends` and `include` of `tree`. `chain` lists the files that include it.
+    pub(super) fn resolve(&mut self, tree: Node, context: FileContext<'_>, chain: &mut Vec<String>) -> Node {
+        let tree = self.interpolate(tree, context.environment);
+        let tree = self.extend_all(tree, context);
+        self.include_all(tree, context, chain)
     }
 
-    pub(super) fn with_values(&mut self, mut tree: Node, environment: &BTreeMap<String, String>) -> Node {
+    pub(super) fn interpolate(&mut self, mut tree: Node, environment: &BTreeMap<String, String>) -> Node {
         if !self.skip_interpolation {
             let lookup = |name: &str| match environment.get(name) {
                 None if name == super::PROJECT_NAME => self.project.clone(),
@@ -59,33 +59,35 @@ impl Sources<'_, '_> {
         tree
     }
 
-    /// A further file's tree; what is wrong with it is reported at `field`, or in the file.
+    /// Reads and parses a referenced file. Read errors are reported at `field`, and syntax errors in the file
+    /// itself.
     pub(super) fn open(&mut self, field: &Field<'_>, path: &str) -> Option<Node> {
         self.opened += 1;
         if self.opened > MAX_FILES {
             self.reader
-                .error(field, format!("more than {MAX_FILES} further files"));
+                .error(field, format!("more than {MAX_FILES} referenced files"));
             return None;
         }
         match read_text(self.files, path, Comments::Trailing) {
-            Ok(text) => parsed(self.reader, path, &text),
+            Ok(text) => parse_file(self.reader, path, &text),
             Err(error) => {
-                self.reader.error(field, unreadable("file", path, &error));
+                self.reader.error(field, file_error_message("file", path, &error));
                 None
             }
         }
     }
 
-    pub(super) fn has_room(&self) -> bool {
-        self.spent.nodes <= MAX_NODES && self.spent.bytes <= MAX_ALIASED_BYTES
+    pub(super) fn within_budget(&self) -> bool {
+        self.used.nodes <= MAX_NODES && self.used.bytes <= MAX_ALIASED_BYTES
     }
 
-    /// Bounds what small files can grow to by naming large ones often.
-    pub(super) fn spend(&mut self, field: &Field<'_>, node: &Node) -> bool {
-        let cost = cost_of(node);
-        self.spent.nodes = self.spent.nodes.saturating_add(cost.nodes);
-        self.spent.bytes = self.spent.bytes.saturating_add(cost.bytes);
-        let fits = self.has_room();
+    /// Charges `node` to the size budget and returns whether it fits. This stops a small file from growing by
+    /// referencing a large one repeatedly.
+    pub(super) fn charge(&mut self, field: &Field<'_>, node: &Node) -> bool {
+        let cost = tree_size(node);
+        self.used.nodes = self.used.nodes.saturating_add(cost.nodes);
+        self.used.bytes = self.used.bytes.saturating_add(cost.bytes);
+        let fits = self.within_budget();
         if !fits {
             let message = format!(
                 "extending and including add more than {MAX_NODES} values or {MAX_ALIASED_BYTES} bytes"
@@ -95,10 +97,10 @@ impl Sources<'_, '_> {
         fits
     }
 
-    /// Writes out the relative paths of a file in `folder`, unless they begin in `here` as all others do.
-    pub(super) fn rebase(&self, tree: &mut Node, folder: &str, here: &str) {
-        if folder != here {
-            paths::rebase(tree, folder);
+    /// Makes the relative paths of a file in `dir` absolute, unless `dir` is `current_dir`.
+    pub(super) fn rebase(&self, tree: &mut Node, dir: &str, current_dir: &str) {
+        if dir != current_dir {
+            paths::rebase(tree, dir);
         }
     }
 }

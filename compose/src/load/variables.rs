@@ -1,26 +1,27 @@
-//! Variables: where they come from, and their values in the texts of a tree.
+//! Collects variables from the caller and env files, and substitutes them in a tree.
 //!
-//! Called once for each file, before files are merged. A variable that is not set becomes nothing, with a warning.
+//! Substitution runs on each file before merging. An unset variable expands to the empty string, with a
+//! warning.
 
-use super::{FileError, Files, read_text, unreadable, whole_file};
+use super::{FileError, Files, file_error_message, file_location, read_text};
 use crate::{
     dotenv,
     interpolate::{Lookup, interpolate},
     reader::Reader,
-    tree::{At, Node, Value},
+    tree::{Location, Node, Value},
 };
 use shoal_core::written::Comments;
 use std::collections::BTreeMap;
 
-/// The caller's variables, with those of env files below them.
+/// Returns the variables from the env files, overridden by the caller's.
 pub(super) fn environment(
     reader: &mut Reader<'_>,
     files: &mut dyn Files,
     caller: &BTreeMap<String, String>,
-    (env_files, folder): (Option<&[String]>, &str),
+    (env_files, dir): (Option<&[String]>, &str),
 ) -> BTreeMap<String, String> {
     let mut environment = BTreeMap::new();
-    let default = [format!("{}/.env", folder.trim_end_matches('/'))];
+    let default = [format!("{}/.env", dir.trim_end_matches('/'))];
     let (paths, required) = match env_files {
         Some(paths) => (paths, true),
         None => (default.as_slice(), false),
@@ -30,62 +31,71 @@ pub(super) fn environment(
             Ok(text) => text,
             Err(FileError::NotFound) if !required => continue,
             Err(error) => {
-                let at = whole_file(reader, path);
-                reader.report.error(at, "", unreadable("env file", path, &error));
+                let at = file_location(reader, path);
+                reader
+                    .report
+                    .error(at, "", file_error_message("env file", path, &error));
                 continue;
             }
         };
         let lookup = |name: &str| caller.get(name).cloned();
-        environment.extend(env_file(reader, path, dotenv::read(&text, false, &lookup)));
+        environment.extend(env_file(
+            reader,
+            path,
+            dotenv::parse_with_missing(&text, false, &lookup),
+        ));
     }
     environment.extend(caller.clone());
     environment
 }
 
-/// The variables of an env file, whose faults are reported.
+/// Reports an env file's errors and warnings, and returns its variables.
 pub(crate) fn env_file(
     reader: &mut Reader<'_>,
     path: &str,
-    read: Result<dotenv::Read, dotenv::EnvFileError>,
+    read: Result<dotenv::ParsedEnvFile, dotenv::EnvFileError>,
 ) -> BTreeMap<String, String> {
     match read {
         Ok(read) => {
             for (line, name) in &read.missing {
-                let at = line_of(reader, path, *line);
-                let message = format!("{}; write '…' around a value with dollar signs", not_set(name));
+                let at = line_location(reader, path, *line);
+                let message = format!(
+                    "{}; use single quotes around a value with dollar signs",
+                    unset_message(name)
+                );
                 reader.report.warn_about(at, ("", name), message);
             }
             read.values
         }
         Err(error) => {
-            let at = line_of(reader, path, error.line);
+            let at = line_location(reader, path, error.line);
             reader.report.error(at, "", error.message);
             BTreeMap::new()
         }
     }
 }
 
-fn line_of(reader: &mut Reader<'_>, path: &str, line: u32) -> At {
-    At {
+fn line_location(reader: &mut Reader<'_>, path: &str, line: u32) -> Location {
+    Location {
         line,
         column: 1,
-        ..whole_file(reader, path)
+        ..file_location(reader, path)
     }
 }
 
-fn not_set(name: &str) -> String {
-    format!("variable {name} is not set; it becomes nothing")
+fn unset_message(name: &str) -> String {
+    format!("variable {name} is not set; using an empty string")
 }
 
-/// Most bytes that variables may add to one file: a large variable named often ends in an error.
+/// Maximum bytes that variables may add to one file, in case a large variable is used many times.
 const MAX_SUBSTITUTED_BYTES: usize = 16 << 20;
 
-/// Puts values in the place of variables.
+/// Replaces the variables in `tree` with their values.
 pub(super) fn substitute(reader: &mut Reader<'_>, tree: &mut Node, lookup: &Lookup<'_>) {
     let mut substitution = Substitution {
         lookup,
         reader,
-        spent: 0,
+        added_bytes: 0,
     };
     substitution.walk(tree, "", false);
 }
@@ -93,19 +103,19 @@ pub(super) fn substitute(reader: &mut Reader<'_>, tree: &mut Node, lookup: &Look
 struct Substitution<'a, 'r> {
     lookup: &'a Lookup<'a>,
     reader: &'a mut Reader<'r>,
-    spent: usize,
+    added_bytes: usize,
 }
 
-/// Mappings in which an empty text is something else than nothing.
-const PAIRS: [&str; 5] = ["annotations", "args", "environment", "labels", "sysctls"];
+/// Mappings in which an empty string differs from null.
+const STRING_MAPS: [&str; 5] = ["annotations", "args", "environment", "labels", "sysctls"];
 
 impl Substitution<'_, '_> {
-    /// `is_text` where the value of a variable is a text whatever it says: an empty one is no key with nothing in it, and
-    /// `True` no boolean, which programs would get as `true`.
+    /// Substitutes variables recursively. With `is_text`, the result is always a string: an empty one is not
+    /// null, and `True` is not a boolean, which the program would receive as `true`.
     fn walk(&mut self, node: &mut Node, path: &str, is_text: bool) {
         match &mut node.value {
             Value::Scalar(scalar) if scalar.text.contains('$') => {
-                if let Some(text) = self.replaced(&scalar.text, node.at, path) {
+                if let Some(text) = self.substitute_text(&scalar.text, node.at, path) {
                     scalar.plain &= !is_text;
                     scalar.text = text;
                 }
@@ -119,7 +129,7 @@ impl Substitution<'_, '_> {
             Value::Mapping(entries) => {
                 let dot = if path.is_empty() { "" } else { "." };
                 let key = path.rsplit('.').next().unwrap_or_default();
-                let in_pairs = PAIRS.contains(&key);
+                let in_pairs = STRING_MAPS.contains(&key);
                 for entry in entries {
                     self.walk(&mut entry.value, &format!("{path}{dot}{}", entry.key), in_pairs);
                 }
@@ -127,28 +137,28 @@ impl Substitution<'_, '_> {
         }
     }
 
-    fn replaced(&mut self, text: &str, at: At, path: &str) -> Option<String> {
+    fn substitute_text(&mut self, text: &str, at: Location, path: &str) -> Option<String> {
         let report = &mut *self.reader.report;
-        if self.spent > MAX_SUBSTITUTED_BYTES {
+        if self.added_bytes > MAX_SUBSTITUTED_BYTES {
             return None;
         }
         match interpolate(text, self.lookup) {
-            Ok(done) => {
-                for name in done.missing {
-                    report.warn_about(at, (path, &name), not_set(&name));
+            Ok(result) => {
+                for name in result.missing {
+                    report.warn_about(at, (path, &name), unset_message(&name));
                 }
-                self.spent += done.text.len();
-                if self.spent > MAX_SUBSTITUTED_BYTES {
+                self.added_bytes += result.text.len();
+                if self.added_bytes > MAX_SUBSTITUTED_BYTES {
                     report.error(
                         at,
                         path,
                         format!("variables add more than {MAX_SUBSTITUTED_BYTES} bytes"),
                     );
                 }
-                Some(done.text)
+                Some(result.text)
             }
             Err(error) => {
-                report.unfilled(at, path, error.to_string());
+                report.interpolation_error(at, path, error.to_string());
                 None
             }
         }

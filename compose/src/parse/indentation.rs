@@ -1,32 +1,33 @@
-//! Brackets and quotes that go on at any column, as go-yaml and so Docker take them.
+//! Accepts multi-line brackets and quotes at any indentation, as go-yaml and therefore Docker do.
 //!
-//! The YAML specification, and the parser here, want their further lines deeper than the key before them. Called once a file
-//! was refused: lines that begin too far left are moved right, which changes no value, and the file is parsed again.
+//! The YAML specification and our parser require continuation lines to be indented more than their key. After
+//! a parse error, such lines are padded, which changes no value, and the file is parsed again.
 
-/// The text with its lines moved, and by how many columns each; `None` if none had to be.
-pub(super) fn widen(text: &str) -> Option<(String, Vec<u32>)> {
+/// Pads under-indented continuation lines. Returns the new text and the padding per line, or `None` if no
+/// line needs any.
+pub(super) fn pad_continuations(text: &str) -> Option<(String, Vec<u32>)> {
     let mut scanner = Scanner::default();
     let mut out = String::with_capacity(text.len() + 64);
-    let mut moved = Vec::new();
+    let mut padding = Vec::new();
     for line in text.split_inclusive('\n') {
-        let spaces = scanner.missing(line);
+        let spaces = scanner.padding_for(line);
         out.extend(std::iter::repeat_n(' ', spaces));
         out.push_str(line);
-        moved.push(u32::try_from(spaces).unwrap_or(u32::MAX));
+        padding.push(u32::try_from(spaces).unwrap_or(u32::MAX));
         scanner.read(line);
     }
-    moved.iter().any(|spaces| *spaces > 0).then_some((out, moved))
+    padding.iter().any(|spaces| *spaces > 0).then_some((out, padding))
 }
 
-/// What is open at the end of a line.
+/// Tracks the quotes and brackets that are open at the end of a line.
 #[derive(Default)]
 struct Scanner {
     quote: Option<char>,
     brackets: usize,
-    /// Least column of further lines within quotes or brackets.
-    least: usize,
-    /// A text written with `|` or `>` goes on as long as lines are deeper than this.
-    block_text: Option<usize>,
+    /// Minimum indentation of continuation lines.
+    min_indent: usize,
+    /// Inside a block scalar (`|` or `>`), the indentation that its lines must exceed.
+    block_scalar: Option<usize>,
 }
 
 fn indentation(line: &str) -> usize {
@@ -38,9 +39,9 @@ impl Scanner {
         self.quote.is_some() || self.brackets > 0
     }
 
-    fn missing(&self, line: &str) -> usize {
+    fn padding_for(&self, line: &str) -> usize {
         if self.is_open() && !line.trim().is_empty() {
-            self.least.saturating_sub(indentation(line))
+            self.min_indent.saturating_sub(indentation(line))
         } else {
             0
         }
@@ -48,53 +49,53 @@ impl Scanner {
 
     fn read(&mut self, line: &str) {
         let mut start = indentation(line);
-        if let Some(parent) = self.block_text {
+        if let Some(parent) = self.block_scalar {
             if line.trim().is_empty() || start > parent {
                 return;
             }
-            self.block_text = None;
+            self.block_scalar = None;
         }
         if !self.is_open() {
             while line[start..].starts_with("- ") {
                 start += 1 + indentation(&line[start + 1..]);
             }
-            self.least = start + 1;
+            self.min_indent = start + 1;
         }
         let mut chars = line[start..].chars().peekable();
-        // A value may begin here: only there do quotes and brackets open.
-        let (mut may_begin, mut after_space) = (true, true);
-        while let Some(found) = chars.next() {
+        // Quotes and brackets only open at the start of a value.
+        let (mut at_value_start, mut after_space) = (true, true);
+        while let Some(ch) = chars.next() {
             if let Some(quote) = self.quote {
-                match found {
+                match ch {
                     '\\' if quote == '"' => drop(chars.next()),
                     '\'' if quote == '\'' && chars.peek() == Some(&'\'') => drop(chars.next()),
-                    _ if found == quote => self.quote = None,
+                    _ if ch == quote => self.quote = None,
                     _ => {}
                 }
-                (may_begin, after_space) = (false, false);
+                (at_value_start, after_space) = (false, false);
                 continue;
             }
             let ends = chars.peek().is_none_or(|next| next.is_whitespace());
-            match found {
+            match ch {
                 '#' if after_space => return,
                 ' ' | '\t' | '\r' | '\n' => {}
-                '"' | '\'' if may_begin => self.quote = Some(found),
-                '[' | '{' if may_begin => self.brackets += 1,
+                '"' | '\'' if at_value_start => self.quote = Some(ch),
+                '[' | '{' if at_value_start => self.brackets += 1,
                 ']' | '}' if self.brackets > 0 => {
                     self.brackets -= 1;
-                    may_begin = false;
+                    at_value_start = false;
                 }
-                ',' if self.brackets > 0 => may_begin = true,
-                ':' if ends || self.brackets > 0 => may_begin = true,
-                '|' | '>' if may_begin && self.brackets == 0 => {
-                    self.block_text = Some(self.least - 1);
+                ',' if self.brackets > 0 => at_value_start = true,
+                ':' if ends || self.brackets > 0 => at_value_start = true,
+                '|' | '>' if at_value_start && self.brackets == 0 => {
+                    self.block_scalar = Some(self.min_indent - 1);
                     return;
                 }
-                // A tag or an anchor stands before its value.
-                '!' | '&' if may_begin => while chars.next_if(|next| !next.is_whitespace()).is_some() {},
-                _ => may_begin = false,
+                // A tag or anchor precedes its value.
+                '!' | '&' if at_value_start => while chars.next_if(|next| !next.is_whitespace()).is_some() {},
+                _ => at_value_start = false,
             }
-            after_space = found.is_whitespace();
+            after_space = ch.is_whitespace();
         }
     }
 }
@@ -104,7 +105,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_is_open_is_moved() {
+    fn pads_only_continuation_lines() {
         for (text, expect) in [
             ("a: 1\nb: [x]\n", None),
             ("a: [\n1\n]\n", Some("a: [\n 1\n ]\n")),
@@ -121,7 +122,11 @@ mod tests {
             ("a: !t &x [\n\n]", Some("a: !t &x [\n\n ]")),
             ("a: \"\\\"\nb\"", Some("a: \"\\\"\n b\"")),
         ] {
-            assert_eq!(widen(text).map(|(text, _)| text).as_deref(), expect, "{text}");
+            assert_eq!(
+                pad_continuations(text).map(|(text, _)| text).as_deref(),
+                expect,
+                "{text}"
+            );
         }
     }
 }

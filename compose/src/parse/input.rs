@@ -1,6 +1,6 @@
-//! The parser's input, adjusted to allow a tab between a key's colon and its value, as YAML and Docker do.
+//! A parser input that allows a tab between a key's colon and its value, as YAML and Docker do.
 //!
-//! `saphyr-parser` refuses that unless it is told that the skipped white space contained a space.
+//! `saphyr-parser` rejects that unless the input reports that the skipped whitespace contained a space.
 
 use saphyr_parser::input::SkipTabs;
 use saphyr_parser::{BufferedInput, Input};
@@ -70,7 +70,7 @@ mod tests {
     use saphyr_parser::{Event, Parser};
 
     #[test]
-    fn a_tab_separates_a_value_and_stays_inside_one() {
+    fn tab_separates_value_and_is_kept_inside_one() {
         let text = "a:\tb\nc:\t\t-1\nd:\t{e:\tf}\ng:\n  - |\n    h:\ti\n  - 'j:\tk'\n";
         let events = Parser::new(TabTolerant::new(text)).map(|event| event.unwrap().0);
         let scalars: Vec<String> = events

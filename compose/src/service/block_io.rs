@@ -1,6 +1,4 @@
-//! `blkio_config`: how a container reads and writes the disks of its node.
-//!
-//! Called by the reader of a service. Whether a node has the devices shows when it makes the container.
+//! Reads `blkio_config`. Whether the devices exist is only checked when a node creates the container.
 
 use crate::{
     keys,
@@ -16,17 +14,17 @@ pub(super) fn read(reader: &mut Reader<'_>, field: &Field<'_>) -> BlockIo {
             continue;
         }
         for item in reader.list(&inner) {
-            let Some((path, amount)) = of_device(reader, &item, key) else {
+            let Some((path, amount)) = read_device(reader, &item, key) else {
                 continue;
             };
             let device = io.devices.entry(path).or_default();
             match (key, amount) {
-                (_, Amount::Weight(weight)) => device.weight = weight,
-                ("device_read_bps", Amount::Rate(rate)) => device.read_bps = rate,
-                ("device_read_iops", Amount::Rate(rate)) => device.read_iops = rate,
-                ("device_write_bps", Amount::Rate(rate)) => device.write_bps = rate,
+                (_, DeviceSetting::Weight(weight)) => device.weight = weight,
+                ("device_read_bps", DeviceSetting::Rate(rate)) => device.read_bps = rate,
+                ("device_read_iops", DeviceSetting::Rate(rate)) => device.read_iops = rate,
+                ("device_write_bps", DeviceSetting::Rate(rate)) => device.write_bps = rate,
                 // device_write_iops
-                (_, Amount::Rate(rate)) => device.write_iops = rate,
+                (_, DeviceSetting::Rate(rate)) => device.write_iops = rate,
             }
         }
     }
@@ -34,30 +32,30 @@ pub(super) fn read(reader: &mut Reader<'_>, field: &Field<'_>) -> BlockIo {
     io
 }
 
-/// What is said of a device; zero is Docker's way to write "nothing".
-enum Amount {
+/// A per-device setting. As in Docker, zero means unset.
+enum DeviceSetting {
     Weight(Option<u16>),
     Rate(Option<u64>),
 }
 
-/// `path` with `weight` or `rate`.
-fn of_device(reader: &mut Reader<'_>, field: &Field<'_>, list: &str) -> Option<(String, Amount)> {
+/// Reads an item with `path` and either `weight` or `rate`.
+fn read_device(reader: &mut Reader<'_>, field: &Field<'_>, list: &str) -> Option<(String, DeviceSetting)> {
     let (keys, amount) = match list {
         "weight_device" => (keys::DEVICE_WEIGHT, "weight"),
         _ => (keys::DEVICE_RATE, "rate"),
     };
-    let (mut path, mut found) = (None, None);
+    let (mut path, mut setting) = (None, None);
     for (key, inner) in reader.entries(field, keys) {
         match key {
             "path" => path = reader.text(&inner),
-            "weight" => found = Some(Amount::Weight(weight(reader, &inner))),
+            "weight" => setting = Some(DeviceSetting::Weight(weight(reader, &inner))),
             // rate
             _ => {
                 let rate = match list.ends_with("_bps") {
                     true => reader.bytes(&inner).map(|bytes| bytes.0),
-                    false => reader.parsed(&inner, "a number of operations a second"),
+                    false => reader.parsed(&inner, "a number of operations per second"),
                 };
-                found = Some(Amount::Rate(rate.filter(|rate| *rate != 0)));
+                setting = Some(DeviceSetting::Rate(rate.filter(|rate| *rate != 0)));
             }
         }
     }
@@ -66,7 +64,7 @@ fn of_device(reader: &mut Reader<'_>, field: &Field<'_>, list: &str) -> Option<(
             reader.error(field, format!("expected path and {amount}, found no {key}"));
         }
     }
-    path.zip(found)
+    path.zip(setting)
 }
 
 fn weight(reader: &mut Reader<'_>, field: &Field<'_>) -> Option<u16> {

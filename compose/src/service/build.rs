@@ -1,6 +1,6 @@
-//! `build`: how the image of a service is made, for whoever carries builds out.
+//! Reads `build` into settings for the caller, which runs the build. They are not part of the stack.
 //!
-//! Paths are absolute here; whether they lead to something is seen by who builds. Nothing of it is in the stack.
+//! Paths are made absolute, but not checked for existence.
 
 use super::Scope;
 use crate::{
@@ -11,45 +11,45 @@ use crate::{
 use shoal_core::model::PayloadKind;
 use std::collections::BTreeMap;
 
-/// How the image of a service is built.
+/// Settings for building a service's image.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Build {
-    /// The service's image, whose name the build gets.
+    /// The name to give the built image.
     pub image: String,
-    /// Whether it is built each time: no registry is asked for an image of that name, and none that is there is used.
+    /// Whether to always build, instead of using a local or pulled image of that name.
     pub always: bool,
-    /// A directory, or the address of a repository as it was written.
+    /// An absolute directory, or a repository URL as written.
     pub context: String,
-    /// The Dockerfile's path, if it is not that of the context.
+    /// Path of the Dockerfile, if it is not the default.
     pub dockerfile: Option<String>,
-    /// The Dockerfile itself, in place of a file.
+    /// Inline contents of the Dockerfile.
     pub dockerfile_inline: Option<String>,
     /// Values for ARG.
     pub arguments: BTreeMap<String, String>,
     pub target: String,
     pub labels: BTreeMap<String, String>,
-    /// Of RUN steps: empty, `default`, `host` or `none`.
+    /// Network for RUN steps: empty, `default`, `host` or `none`.
     pub network: String,
     pub no_cache: bool,
-    /// Whether registries are asked for the images that it is built on.
+    /// Whether to always pull base images.
     pub pull: bool,
     pub secrets: Vec<BuildSecret>,
-    /// Names and addresses.
+    /// Extra hosts, as (name, address).
     pub extra_hosts: Vec<(String, String)>,
     pub shm_bytes: Option<u64>,
-    /// Further names of the image.
+    /// Additional names for the image.
     pub tags: Vec<String>,
 }
 
-/// What `RUN --mount=type=secret` shows.
+/// A secret for `RUN --mount=type=secret`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BuildSecret {
     pub id: String,
     pub source: SecretSource,
 }
 
-/// Is this context the address of a repository or archive?
-pub(crate) fn is_address(context: &str) -> bool {
+/// Returns whether a build context is the URL of a repository or archive.
+pub(crate) fn is_remote_context(context: &str) -> bool {
     context.contains("://") || context.starts_with("git@") || context.starts_with("github.com/")
 }
 
@@ -70,7 +70,7 @@ pub(super) fn read(reader: &mut Reader<'_>, field: &Field<'_>, scope: &Scope<'_>
             "dockerfile_inline" => build.dockerfile_inline = reader.text(&inner),
             "args" => {
                 let pairs = reader.pairs(&inner).into_iter();
-                // Without a value it is the caller's, and without that the file's default.
+                // An argument without a value takes the caller's variable, or else the Dockerfile's default.
                 build.arguments = pairs
                     .filter_map(|(name, value)| {
                         let value = value.or_else(|| scope.environment.get(&name).cloned())?;
@@ -84,24 +84,27 @@ pub(super) fn read(reader: &mut Reader<'_>, field: &Field<'_>, scope: &Scope<'_>
             "no_cache" => build.no_cache = reader.boolean(&inner).unwrap_or_default(),
             "pull" => build.pull = reader.boolean(&inner).unwrap_or_default(),
             "secrets" => build.secrets = secrets(reader, &inner, scope),
-            "extra_hosts" => build.extra_hosts = super::names::extra_hosts(reader, &inner),
+            "extra_hosts" => build.extra_hosts = super::dns::extra_hosts(reader, &inner),
             "shm_size" => build.shm_bytes = reader.bytes(&inner).map(|size| size.0),
             _ => build.tags = reader.texts(&inner),
         }
     }
     let home = scope.environment.get("HOME").map_or("/", String::as_str);
-    build.context = match is_address(&context) {
+    build.context = match is_remote_context(&context) {
         true => context,
         false => paths::absolute(&context, scope.project_dir, home),
     };
     if let (Some((_, field)), true) = (&dockerfile, build.dockerfile_inline.is_some()) {
-        reader.error(field, "dockerfile_inline stands beside it: remove one of them");
+        reader.error(
+            field,
+            "dockerfile and dockerfile_inline cannot both be set: remove one of them",
+        );
     }
     build.dockerfile = dockerfile.map(|(path, _)| paths::absolute(&path, &build.context, home));
     build
 }
 
-/// Of RUN steps. Networks of the cluster have services in them only.
+/// Reads the network for RUN steps. Only services can join cluster networks.
 fn network(reader: &mut Reader<'_>, field: &Field<'_>) -> String {
     let name = reader.text(field).unwrap_or_default();
     if matches!(name.as_str(), "default" | "host" | "none") {
@@ -109,7 +112,7 @@ fn network(reader: &mut Reader<'_>, field: &Field<'_>) -> String {
     }
     reader.warn(
         field,
-        "not carried out: steps of a build have the network default, host or none",
+        "ignored: build steps can only use the network default, host or none",
     );
     String::new()
 }
@@ -123,7 +126,7 @@ fn secrets(reader: &mut Reader<'_>, field: &Field<'_>, scope: &Scope<'_>) -> Vec
                 match key {
                     "source" => source = reader.text(&inner).unwrap_or_default(),
                     "target" => target = reader.text(&inner).unwrap_or_default(),
-                    // The mount in the Dockerfile says who may read it.
+                    // Owner and mode are set by the mount in the Dockerfile.
                     _ => {}
                 }
             }
@@ -134,16 +137,17 @@ fn secrets(reader: &mut Reader<'_>, field: &Field<'_>, scope: &Scope<'_>) -> Vec
             .payloads
             .secret_source(&source, (scope.environment, scope.project_dir))
         {
-            Some(found) => secrets.push(BuildSecret {
+            Some(secret_source) => secrets.push(BuildSecret {
                 id: if target.is_empty() { source } else { target },
-                source: found,
+                source: secret_source,
             }),
             None => {
                 let known = scope.payloads.names(PayloadKind::Secret);
                 let known = known.filter(|name| **name != source);
-                let meant = super::meant(reader, &source, known);
+                let hint = super::did_you_mean(reader, &source, known);
                 let message = format!(
-                    "not carried out: the file has no secret {source:?} with a file or a variable that is set{meant}"
+                    "ignored: no secret {source:?} is declared with a file or with a variable that is \
+                     set{hint}"
                 );
                 reader.warn(&item, message);
             }

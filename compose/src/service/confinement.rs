@@ -1,12 +1,12 @@
-//! What a container shares with its host: devices, namespaces, privileges, filters.
+//! Reads the keys that reduce a container's isolation: devices, namespaces, privileges and security options.
 //!
-//! A word that asks for what every container has is taken without a message; one that would leave the container less
-//! confined than the file says is an error.
+//! A value that requests the default is accepted silently. An unsupported value that would leave the
+//! container less confined than specified is an error.
 
 use super::{Scope, devices, mounts, network};
 use crate::{
     keys,
-    load::{read_text, unreadable},
+    load::{file_error_message, read_text},
     reader::{Field, Reader},
     tree::Value,
 };
@@ -17,10 +17,10 @@ use shoal_core::{
     seccomp::Seccomp,
 };
 
-const EVERYTHING: &str = "rwm";
+const ALL_PERMISSIONS: &str = "rwm";
 
-/// Takes the keys of this file; says whether `key` was one of them.
-pub(super) fn take(
+/// Reads `key` if this module handles it, and returns whether it does.
+pub(super) fn read_key(
     reader: &mut Reader<'_>,
     container: &mut ContainerSpec,
     key: &str,
@@ -41,33 +41,34 @@ pub(super) fn take(
             }
         }
         "gpus" => {
-            let asked = devices::gpus(reader, field);
-            container.cdi.extend(asked);
+            let requested = devices::gpus(reader, field);
+            container.cdi.extend(requested);
         }
         "device_cgroup_rules" => container.device_rules = reader.texts(field),
-        "pid" if names_other(field) => container.pid_service = network::shared(reader, field, scope),
-        "pid" => container.host_pid = shared(reader, field, "processes", &["private"]),
-        "ipc" if names_other(field) => container.ipc_service = network::shared(reader, field, scope),
+        "pid" if refers_to_container(field) => {
+            container.pid_service = network::shared_service(reader, field, scope)
+        }
+        "pid" => container.host_pid = uses_host_namespace(reader, field, "processes", &["private"]),
+        "ipc" if refers_to_container(field) => {
+            container.ipc_service = network::shared_service(reader, field, scope)
+        }
         "ipc" => {
-            if shared(reader, field, "memory", &["private", "shareable"]) {
+            if uses_host_namespace(reader, field, "memory", &["private", "shareable"]) {
                 container.ipc = IpcMode::Host;
             }
         }
         "userns_mode" => {
-            // Without user namespaces every container is in the host's.
-            shared(reader, field, "users", &["private"]);
+            // User namespaces are not used, so every container is in the host's.
+            uses_host_namespace(reader, field, "users", &["private"]);
         }
         "uts" => {
-            if shared(reader, field, "host name", &["private"]) && container.hostname.is_none() {
+            if uses_host_namespace(reader, field, "host name", &["private"]) && container.hostname.is_none() {
                 container.hostname = Some("{{.Node.Hostname}}".to_owned());
             }
         }
         "cgroup" | "cgroupns_mode" => {
-            if shared(reader, field, "control groups", &["private"]) {
-                reader.warn(
-                    field,
-                    "not carried out: a container always has a cgroup namespace of its own",
-                );
+            if uses_host_namespace(reader, field, "control groups", &["private"]) {
+                reader.warn(field, "ignored: a container always has its own cgroup namespace");
             }
         }
         "security_opt" => {
@@ -80,33 +81,40 @@ pub(super) fn take(
     true
 }
 
-/// `service:NAME` or `container:NAME`.
-fn names_other(field: &Field<'_>) -> bool {
+/// Returns whether the value is `service:NAME` or `container:NAME`.
+fn refers_to_container(field: &Field<'_>) -> bool {
     match &field.node.value {
         Value::Scalar(scalar) => scalar.text.starts_with("service:") || scalar.text.starts_with("container:"),
         Value::Sequence(_) | Value::Mapping(_) => false,
     }
 }
 
-/// Whether the container has the host's; `own` are the words for its own.
-fn shared(reader: &mut Reader<'_>, field: &Field<'_>, what: &str, own: &[&str]) -> bool {
+/// Returns whether the value selects the host's namespace. `private_modes` lists the values that select a
+/// private one.
+fn uses_host_namespace(
+    reader: &mut Reader<'_>,
+    field: &Field<'_>,
+    resource: &str,
+    private_modes: &[&str],
+) -> bool {
     let text = reader.text(field).unwrap_or_default();
     if text == "host" {
         return true;
     }
-    if names_other(field) {
-        let message = format!("not supported: another container's {what} cannot be shared, only the host's");
+    if refers_to_container(field) {
+        let message =
+            format!("not supported: another container's {resource} cannot be shared, only the host's");
         reader.error(field, message);
-    } else if !text.is_empty() && !own.contains(&text.as_str()) {
+    } else if !text.is_empty() && !private_modes.contains(&text.as_str()) {
         reader.error(
             field,
-            format!("expected host or {}, found {text:?}", own.join(" or ")),
+            format!("expected host or {}, found {text:?}", private_modes.join(" or ")),
         );
     }
     false
 }
 
-/// `HOST[:CONTAINER][:PERMISSIONS]`, or the long form.
+/// Reads `HOST[:CONTAINER][:PERMISSIONS]` or the long syntax.
 fn device(reader: &mut Reader<'_>, field: &Field<'_>) -> Option<Device> {
     let (host_path, path, permissions) = if field.is_mapping() {
         let (mut source, mut target, mut permissions) = (None, None, None);
@@ -121,19 +129,19 @@ fn device(reader: &mut Reader<'_>, field: &Field<'_>) -> Option<Device> {
     } else {
         let text = reader.text(field)?;
         let parts: Vec<&str> = text.split(':').collect();
-        let own = |text: &str| Some(text.to_owned());
+        let some = |text: &str| Some(text.to_owned());
         match parts.as_slice() {
-            [host] => (text.clone(), own(host), None),
+            [host] => (text.clone(), some(host), None),
             [host, permissions] if are_permissions(permissions) => {
-                ((*host).to_owned(), None, own(permissions))
+                ((*host).to_owned(), None, some(permissions))
             }
-            [host, path] => ((*host).to_owned(), own(path), None),
-            [host, path, permissions] => ((*host).to_owned(), own(path), own(permissions)),
+            [host, path] => ((*host).to_owned(), some(path), None),
+            [host, path, permissions] => ((*host).to_owned(), some(path), some(permissions)),
             _ => (String::new(), None, None),
         }
     };
     let path = path.unwrap_or_else(|| host_path.clone());
-    let permissions = permissions.unwrap_or_else(|| EVERYTHING.to_owned());
+    let permissions = permissions.unwrap_or_else(|| ALL_PERMISSIONS.to_owned());
     if !host_path.starts_with('/') || !path.starts_with('/') || !are_permissions(&permissions) {
         reader.error(
             field,
@@ -150,7 +158,7 @@ fn device(reader: &mut Reader<'_>, field: &Field<'_>) -> Option<Device> {
 }
 
 fn are_permissions(text: &str) -> bool {
-    (1..=3).contains(&text.len()) && text.chars().all(|c| EVERYTHING.contains(c))
+    (1..=3).contains(&text.len()) && text.chars().all(|c| ALL_PERMISSIONS.contains(c))
 }
 
 fn security_option(
@@ -171,10 +179,10 @@ fn security_option(
             Err(message) => reader.error(field, message),
         },
         ("systempaths", "unconfined") => container.system_paths_unconfined = true,
-        // What every container has: the default AppArmor profile, and no label of SELinux.
+        // These are the defaults: the default AppArmor profile, and no SELinux label.
         ("apparmor", "docker-default") | ("label", "disable") => {}
         ("apparmor", profile) if !profile.is_empty() => container.apparmor = Some(profile.to_owned()),
-        ("label", _) => reader.warn(field, "not carried out: SELinux labels are not built yet"),
+        ("label", _) => reader.warn(field, "ignored: SELinux labels are not implemented yet"),
         _ => reader.error(
             field,
             format!(
@@ -188,6 +196,6 @@ fn security_option(
 fn seccomp_profile(path: &str, scope: &mut Scope<'_>) -> Result<Seccomp, String> {
     let path = mounts::absolute(path, scope);
     let json = read_text(scope.files, &path, Comments::WholeLines)
-        .map_err(|error| unreadable("seccomp profile", &path, &error))?;
+        .map_err(|error| file_error_message("seccomp profile", &path, &error))?;
     Seccomp::from_json(&json).map_err(|error| format!("{path}: {error}"))
 }

@@ -1,8 +1,8 @@
-//! `depends_on`: what must have happened to other services first, and what follows for those.
+//! Reads `depends_on` and applies its effects on the services that are depended on.
 //!
-//! A service that others await to end, and that says nothing about restarts, runs once.
+//! A service that others wait to complete runs only once, unless it sets a restart policy.
 
-use super::{by_name, meant};
+use super::{by_name, did_you_mean};
 use crate::{
     keys,
     reader::{Field, Reader},
@@ -17,10 +17,10 @@ const CONDITIONS: &[(&str, StartCondition)] = &[
     ("service_completed_successfully", StartCondition::Completed),
 ];
 
-/// Settles the dependencies of the stack's services, once all of them are read.
-pub(crate) fn settle(reader: &mut Reader<'_>, services: &[(&str, Field<'_>)], stack: &mut StackSpec) {
+/// Resolves dependencies after all services have been read.
+pub(crate) fn resolve(reader: &mut Reader<'_>, services: &[(&str, Field<'_>)], stack: &mut StackSpec) {
     let mut awaited = BTreeSet::new();
-    let written = by_name(services);
+    let declared = by_name(services);
     for (name, service) in services {
         let Some(depends) = service.node.get("depends_on").filter(|node| !node.is_null()) else {
             continue;
@@ -40,7 +40,7 @@ pub(crate) fn settle(reader: &mut Reader<'_>, services: &[(&str, Field<'_>)], st
                     dependencies.push(dependency);
                 }
             } else if required {
-                missing(reader, &inner, other, &written);
+                report_missing(reader, &inner, other, &declared);
             }
         }
         if let Some(spec) = stack.services.get_mut(*name) {
@@ -54,7 +54,7 @@ pub(crate) fn settle(reader: &mut Reader<'_>, services: &[(&str, Field<'_>)], st
     }
 }
 
-/// Every dependency, whether the stack is wrong without it, and where it stands.
+/// Returns each dependency with whether it is required and its location.
 fn read<'a>(reader: &mut Reader<'_>, field: &Field<'a>) -> Vec<(Dependency, bool, Field<'a>)> {
     let started = |service: &str| Dependency {
         service: service.to_owned(),
@@ -68,9 +68,9 @@ fn read<'a>(reader: &mut Reader<'_>, field: &Field<'a>) -> Vec<(Dependency, bool
             .collect();
     }
     let mut all = Vec::new();
-    for (name, inner) in reader.named(field) {
+    for (name, inner) in reader.named_entries(field) {
         let (mut dependency, mut required) = (started(name), true);
-        // A merge writes the list's form as keys with nothing in them.
+        // Merging converts the list syntax to keys with null values.
         let keys = match &inner.node.value {
             Value::Scalar(_) if inner.node.is_null() => Vec::new(),
             Value::Scalar(_) | Value::Sequence(_) | Value::Mapping(_) => {
@@ -80,7 +80,7 @@ fn read<'a>(reader: &mut Reader<'_>, field: &Field<'a>) -> Vec<(Dependency, bool
         for (key, value) in keys {
             match key {
                 "condition" => {
-                    dependency.condition = reader.word(&value, CONDITIONS).unwrap_or(dependency.condition);
+                    dependency.condition = reader.keyword(&value, CONDITIONS).unwrap_or(dependency.condition);
                 }
                 "restart" => dependency.restart = reader.boolean(&value).unwrap_or_default(),
                 _ => required = reader.boolean(&value).unwrap_or(true),
@@ -91,20 +91,25 @@ fn read<'a>(reader: &mut Reader<'_>, field: &Field<'a>) -> Vec<(Dependency, bool
     all
 }
 
-fn missing(reader: &mut Reader<'_>, field: &Field<'_>, name: &str, services: &BTreeMap<String, &Node>) {
+fn report_missing(
+    reader: &mut Reader<'_>,
+    field: &Field<'_>,
+    name: &str,
+    services: &BTreeMap<String, &Node>,
+) {
     let Some(other) = services.get(name) else {
-        let hint = meant(reader, name, services.keys());
+        let hint = did_you_mean(reader, name, services.keys());
         reader.error(field, format!("there is no service {name:?} to wait for{hint}"));
         return;
     };
-    // One that cannot be read has its own message.
+    // A service that failed to parse has already been reported.
     if other
         .get("profiles")
-        .is_some_and(|profiles| !profiles.asks_nothing())
+        .is_some_and(|profiles| !profiles.is_empty_or_false())
     {
         reader.error(
             field,
-            format!("{name} is in none of the active profiles; switch one on, or say required: false"),
+            format!("{name} is not in an active profile; enable one of its profiles, or set required: false"),
         );
     }
 }
@@ -113,16 +118,17 @@ fn run_once(reader: &mut Reader<'_>, service: &Field<'_>, spec: &mut ServiceSpec
     if spec.mode.is_job() {
         return;
     }
-    let given = |path: &[&str]| {
+    let is_set = |path: &[&str]| {
         let found = path.iter().try_fold(service.node, |node, key| node.get(key));
         found.is_some_and(|node| !node.is_null())
     };
-    if !given(&["restart"]) && !given(&["deploy", "restart_policy", "condition"]) {
+    if !is_set(&["restart"]) && !is_set(&["deploy", "restart_policy", "condition"]) {
         spec.task.restart.condition = RestartCondition::None;
     } else if spec.task.restart.condition == RestartCondition::Any {
         reader.warn(
             service,
-            "others wait until it has ended, and its restart policy starts it again each time; say restart: on-failure",
+            "other services wait for it to complete, but its policy always restarts it; set restart: \
+             on-failure",
         );
     }
 }

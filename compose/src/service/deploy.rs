@@ -1,9 +1,8 @@
-//! `deploy` and `restart`: how many tasks, where, and how they are restarted and replaced.
+//! Reads `deploy` and `restart`: replicas, placement, and restart and update policies.
 //!
-//! Compose's `restart` is carried out as the restart policy that comes nearest; `docker stack deploy`
-//! ignores it.
+//! Compose's `restart` is mapped to the closest restart policy, whereas `docker stack deploy` ignores it.
 
-use super::limits::{Amounts, resources};
+use super::limits::{ResourceSettings, resources};
 use crate::{
     keys,
     reader::{Field, Reader},
@@ -13,7 +12,7 @@ use shoal_core::model::{
     UpdateConfig, UpdateOrder,
 };
 
-/// The words of `deploy.mode`.
+/// The values of `deploy.mode`.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub(super) enum DeployMode {
     #[default]
@@ -29,7 +28,7 @@ impl DeployMode {
     }
 }
 
-/// What `deploy` said.
+/// The parsed `deploy` section.
 #[derive(Default)]
 pub(super) struct Deploy<'a> {
     pub(super) mode: DeployMode,
@@ -37,7 +36,7 @@ pub(super) struct Deploy<'a> {
     pub(super) replicas: Option<(u32, Field<'a>)>,
     pub(super) labels: Labels,
     pub(super) placement: Placement,
-    pub(super) amounts: Amounts<'a>,
+    pub(super) amounts: ResourceSettings<'a>,
     pub(super) restart: Option<(RestartPolicy, Field<'a>)>,
     pub(super) update: UpdateConfig,
     pub(super) rollback: UpdateConfig,
@@ -64,7 +63,7 @@ pub(super) fn read<'a>(reader: &mut Reader<'_>, field: &Field<'a>) -> Deploy<'a>
             }
             "rollback_config" => {
                 deploy.rollback = update_config(reader, &inner);
-                // Swarm takes the word and pauses: a rollback is not rolled back.
+                // Swarm accepts `rollback` here but pauses, because a rollback cannot be rolled back.
                 if deploy.rollback.failure_action == FailureAction::Rollback {
                     deploy.rollback.failure_action = FailureAction::Pause;
                 }
@@ -72,28 +71,28 @@ pub(super) fn read<'a>(reader: &mut Reader<'_>, field: &Field<'a>) -> Deploy<'a>
             }
             // endpoint_mode
             _ => {
-                let words = [("vip", EndpointMode::Vip), ("dnsrr", EndpointMode::DnsRoundRobin)];
-                deploy.endpoint_mode = reader.word(&inner, &words).unwrap_or_default();
+                let choices = [("vip", EndpointMode::Vip), ("dnsrr", EndpointMode::DnsRoundRobin)];
+                deploy.endpoint_mode = reader.keyword(&inner, &choices).unwrap_or_default();
             }
         }
     }
     for field in updates.iter().filter(|_| deploy.mode.is_job()) {
         reader.error(
             field,
-            "a job is not updated task by task: a change ends all of its tasks and runs it again",
+            "a job has no rolling updates: a change stops all of its tasks and runs it again",
         );
     }
     deploy
 }
 
 fn mode(reader: &mut Reader<'_>, field: &Field<'_>) -> DeployMode {
-    let words = [
+    let choices = [
         ("replicated", DeployMode::Replicated),
         ("global", DeployMode::Global),
         ("replicated-job", DeployMode::ReplicatedJob),
         ("global-job", DeployMode::GlobalJob),
     ];
-    reader.word(field, &words).unwrap_or_default()
+    reader.keyword(field, &choices).unwrap_or_default()
 }
 
 fn placement(reader: &mut Reader<'_>, field: &Field<'_>) -> Placement {
@@ -103,8 +102,8 @@ fn placement(reader: &mut Reader<'_>, field: &Field<'_>) -> Placement {
             "constraints" => placement.constraints = reader.texts(&inner),
             "preferences" => {
                 for item in reader.list(&inner) {
-                    for (_, over) in reader.entries(&item, keys::PREFERENCE) {
-                        placement.preferences.extend(spread(reader, &over));
+                    for (_, descriptor) in reader.entries(&item, keys::PREFERENCE) {
+                        placement.preferences.extend(spread(reader, &descriptor));
                     }
                 }
             }
@@ -116,15 +115,17 @@ fn placement(reader: &mut Reader<'_>, field: &Field<'_>) -> Placement {
     placement
 }
 
-/// What tasks are spread over. Swarm knows labels alone and passes over the rest; over nodes they are spread in any case.
+/// Reads a spread preference. Like Swarm, this only supports labels. Tasks are always spread over nodes
+/// anyway.
 fn spread(reader: &mut Reader<'_>, field: &Field<'_>) -> Option<Preference> {
-    let over = reader.text(field)?;
-    if over.starts_with("node.labels.") || over.starts_with("engine.labels.") {
-        return Some(Preference::Spread(over));
+    let descriptor = reader.text(field)?;
+    if descriptor.starts_with("node.labels.") || descriptor.starts_with("engine.labels.") {
+        return Some(Preference::Spread(descriptor));
     }
-    if !matches!(over.as_str(), "node.id" | "node.hostname") {
+    if !matches!(descriptor.as_str(), "node.id" | "node.hostname") {
         let message = format!(
-            "not carried out: tasks are spread over node.labels.<name> or engine.labels.<name>, and not over {over:?}"
+            "ignored: expected node.labels.<name> or engine.labels.<name> to spread over, found \
+             {descriptor:?}"
         );
         reader.warn(field, message);
     }
@@ -136,7 +137,7 @@ fn restart_policy(reader: &mut Reader<'_>, field: &Field<'_>) -> RestartPolicy {
         ("none", RestartCondition::None),
         ("on-failure", RestartCondition::OnFailure),
         ("any", RestartCondition::Any),
-        // Words of `restart`, which Compose takes here too.
+        // Compose also accepts the values of `restart` here.
         ("no", RestartCondition::None),
         ("false", RestartCondition::None),
         ("always", RestartCondition::Any),
@@ -146,14 +147,14 @@ fn restart_policy(reader: &mut Reader<'_>, field: &Field<'_>) -> RestartPolicy {
     for (key, inner) in reader.entries(field, keys::RESTART_POLICY) {
         match key {
             "condition" => {
-                policy.condition = reader.word(&inner, &conditions).unwrap_or(policy.condition);
+                policy.condition = reader.keyword(&inner, &conditions).unwrap_or(policy.condition);
             }
             "delay" => policy.delay = reader.duration(&inner),
-            // Zero attempts is Swarm's way to write "no bound".
+            // As in Swarm, zero attempts means unlimited.
             "max_attempts" => {
                 policy.max_attempts = reader
                     .parsed(&inner, "a number of attempts")
-                    .filter(|most| *most > 0);
+                    .filter(|max| *max > 0);
             }
             _ => policy.window = reader.duration(&inner).filter(|window| !window.is_zero()),
         }
@@ -161,7 +162,7 @@ fn restart_policy(reader: &mut Reader<'_>, field: &Field<'_>) -> RestartPolicy {
     policy
 }
 
-/// `restart: no|always|unless-stopped|on-failure[:attempts]`.
+/// Reads `restart: no|always|unless-stopped|on-failure[:attempts]`.
 pub(super) fn restart(reader: &mut Reader<'_>, field: &Field<'_>) -> Option<RestartPolicy> {
     let text = reader.text(field)?;
     let (word, attempts) = match text.split_once(':') {
@@ -169,7 +170,7 @@ pub(super) fn restart(reader: &mut Reader<'_>, field: &Field<'_>) -> Option<Rest
         None => (text.as_str(), None),
     };
     let condition = match (word, text.contains(':'), attempts) {
-        // An unquoted `no` is the boolean false to YAML 1.1 tools that rewrote the file.
+        // YAML 1.1 tools that rewrite the file turn an unquoted `no` into `false`.
         ("no" | "false", false, _) => RestartCondition::None,
         ("always" | "unless-stopped", false, _) => RestartCondition::Any,
         ("on-failure", false, _) | ("on-failure", true, Some(_)) => RestartCondition::OnFailure,
@@ -183,8 +184,8 @@ pub(super) fn restart(reader: &mut Reader<'_>, field: &Field<'_>) -> Option<Rest
     };
     Some(RestartPolicy {
         condition,
-        // Docker takes zero for no bound.
-        max_attempts: attempts.filter(|most| *most > 0),
+        // As in Docker, zero means unlimited.
+        max_attempts: attempts.filter(|max| *max > 0),
         ..RestartPolicy::default()
     })
 }
@@ -210,28 +211,28 @@ fn update_config(reader: &mut Reader<'_>, field: &Field<'_>) -> UpdateConfig {
             "delay" => update.delay = reader.duration(&inner).unwrap_or(update.delay),
             "monitor" => update.monitor = reader.duration(&inner).unwrap_or(update.monitor),
             "failure_action" => {
-                update.failure_action = reader.word(&inner, &actions).unwrap_or(update.failure_action);
+                update.failure_action = reader.keyword(&inner, &actions).unwrap_or(update.failure_action);
             }
-            "order" => update.order = reader.word(&inner, &orders).unwrap_or(update.order),
+            "order" => update.order = reader.keyword(&inner, &orders).unwrap_or(update.order),
             _ => update.max_failure_ratio_permille = permille(reader, &inner),
         }
     }
     update
 }
 
-/// A share between 0 and 1, in thousandths.
+/// Reads a ratio between 0 and 1 and returns it in thousandths.
 fn permille(reader: &mut Reader<'_>, field: &Field<'_>) -> u32 {
-    const WHAT: &str = "a share between 0 and 1";
-    let share: f64 = reader.parsed(field, WHAT).unwrap_or(0.0);
-    if (0.0..=1.0).contains(&share) {
+    const EXPECTED: &str = "a ratio between 0 and 1";
+    let ratio: f64 = reader.parsed(field, EXPECTED).unwrap_or(0.0);
+    if (0.0..=1.0).contains(&ratio) {
         #[expect(
             clippy::cast_possible_truncation,
             clippy::cast_sign_loss,
             reason = "between 0 and 1000 by the check above"
         )]
-        let permille = (share * 1000.0).round() as u32;
+        let permille = (ratio * 1000.0).round() as u32;
         return permille;
     }
-    reader.error(field, format!("expected {WHAT}, found {share}"));
+    reader.error(field, format!("expected {EXPECTED}, found {ratio}"));
     0
 }

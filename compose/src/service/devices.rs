@@ -1,7 +1,7 @@
-//! `gpus`, and what `deploy.resources.reservations` says of devices and generic resources.
+//! Reads `gpus`, `runtime`, and the devices and generic resources of `deploy.resources.reservations`.
 //!
-//! A node's CDI files say what a container gets with a card, so that a file's further wishes (a driver's capabilities and
-//! options) change nothing.
+//! The node's CDI files define how a GPU is set up, so a request's driver capabilities and options have no
+//! effect.
 
 use crate::{
     keys,
@@ -14,7 +14,7 @@ use shoal_core::{
 };
 use std::collections::BTreeMap;
 
-/// `gpus: all`, or a list of requests.
+/// Reads `gpus: all` or a list of requests.
 pub(super) fn gpus(reader: &mut Reader<'_>, field: &Field<'_>) -> CdiDevices {
     if matches!(field.node.value, Value::Sequence(_)) {
         return requests(reader, field);
@@ -31,7 +31,8 @@ pub(super) fn gpus(reader: &mut Reader<'_>, field: &Field<'_>) -> CdiDevices {
     devices
 }
 
-/// `runtime`, once the environment and the requests for devices are known. NVIDIA's runtime only adds graphics cards.
+/// Applies `runtime` after the environment and device requests have been read. NVIDIA's runtime only adds
+/// GPUs.
 pub(super) fn runtime(reader: &mut Reader<'_>, field: &Field<'_>, container: &mut ContainerSpec) {
     match reader.text(field).as_deref() {
         None | Some("" | "runc" | "io.containerd.runc.v2") => {}
@@ -50,12 +51,12 @@ pub(super) fn runtime(reader: &mut Reader<'_>, field: &Field<'_>, container: &mu
         }
         Some(name) => reader.error(
             field,
-            format!("not supported: there is one runtime, Shoal's own, and not {name}"),
+            format!("not supported: runtime {name}; Shoal only has its built-in runtime"),
         ),
     }
 }
 
-/// The list of `gpus` or of `deploy.resources.reservations.devices`.
+/// Reads the list in `gpus` or `deploy.resources.reservations.devices`.
 pub(super) fn requests(reader: &mut Reader<'_>, field: &Field<'_>) -> CdiDevices {
     let mut devices = CdiDevices::default();
     for item in reader.list(field) {
@@ -83,7 +84,7 @@ fn request(reader: &mut Reader<'_>, item: &Field<'_>, devices: &mut CdiDevices) 
     }
     let ids = ids.filter(|ids| !ids.is_empty());
     if count.is_some() && ids.is_some() {
-        return reader.error(item, "count and device_ids exclude each other");
+        return reader.error(item, "count and device_ids cannot both be set");
     }
     let are_names = |ids: &Vec<String>| ids.iter().all(|id| is_device_name(id));
     match ids {
@@ -92,14 +93,15 @@ fn request(reader: &mut Reader<'_>, item: &Field<'_>, devices: &mut CdiDevices) 
             item,
             "expected device_ids with names such as vendor.com/class=name, which the driver cdi needs",
         ),
-        // The list of `gpus` need not say what it is for.
+        // Capabilities are optional, since items of `gpus` may omit them.
         _ if !capabilities.is_empty()
             && !capabilities
                 .iter()
                 .any(|name| matches!(name.as_str(), "gpu" | "compute" | "utility" | "video")) =>
         {
             let message = format!(
-                "not supported: devices with the capabilities {}; write driver: cdi, and their names as device_ids",
+                "not supported: devices with the capabilities {}; use driver: cdi and list their names \
+                 in device_ids",
                 capabilities.join(", ")
             );
             reader.error(item, message);
@@ -111,7 +113,7 @@ fn request(reader: &mut Reader<'_>, item: &Field<'_>, devices: &mut CdiDevices) 
     }
 }
 
-/// `generic_resources`: a kind and a number each.
+/// Reads `generic_resources` as counts by kind.
 pub(super) fn generic(reader: &mut Reader<'_>, field: &Field<'_>) -> BTreeMap<String, u64> {
     let mut reserved = BTreeMap::new();
     for item in reader.list(field) {

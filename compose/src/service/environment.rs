@@ -1,12 +1,12 @@
-//! The container's environment, and labels from files.
+//! Reads the container's environment and label files.
 //!
-//! `env_file` first, later files over earlier ones; `environment` over all of them. A variable named
-//! without a value takes the one it has where the file is read, and is left out where it has none.
+//! Later `env_file`s override earlier ones, and `environment` overrides them all. A variable without a value
+//! takes the caller's value, or is omitted if the caller has none.
 
 use super::Scope;
 use crate::{
     dotenv, keys,
-    load::{FileError, read_text, unreadable, variables::env_file},
+    load::{FileError, file_error_message, read_text, variables::env_file},
     reader::{Field, Reader},
 };
 use shoal_core::written::Comments;
@@ -27,7 +27,7 @@ struct EnvFile<'a> {
 }
 
 impl<'a> Environment<'a> {
-    pub(super) fn take(&mut self, key: &str, field: &Field<'a>) -> bool {
+    pub(super) fn read_key(&mut self, key: &str, field: &Field<'a>) -> bool {
         match key {
             "env_file" => self.files = Some(field.clone()),
             "environment" => self.pairs = Some(field.clone()),
@@ -53,14 +53,14 @@ impl<'a> Environment<'a> {
         if let Some(name) = env.keys().find(|name| name.is_empty() || name.contains('=')) {
             let name = name.clone();
             if let Some(field) = &self.pairs {
-                reader.error(field, format!("{name:?} cannot be the name of a variable"));
+                reader.error(field, format!("{name:?} is not a valid variable name"));
             }
         }
         env
     }
 }
 
-/// `label_file`: files of labels, written like env files.
+/// Reads `label_file`: files of labels in env file syntax.
 pub(super) fn label_files(
     reader: &mut Reader<'_>,
     field: Option<&Field<'_>>,
@@ -103,7 +103,7 @@ fn env_files<'a>(reader: &mut Reader<'_>, field: &Field<'a>) -> Vec<EnvFile<'a>>
                 match key {
                     "path" => file.path = reader.text(&inner).unwrap_or_default(),
                     "required" => file.required = reader.boolean(&inner).unwrap_or(true),
-                    _ => file.raw = reader.word(&inner, &[("raw", true)]).unwrap_or_default(),
+                    _ => file.raw = reader.keyword(&inner, &[("raw", true)]).unwrap_or_default(),
                 }
             }
         } else {
@@ -133,10 +133,14 @@ fn read_pairs(
         Ok(text) => text,
         Err(FileError::NotFound) if !file.required => return BTreeMap::new(),
         Err(error) => {
-            reader.error(&file.field, unreadable("file", &path, &error));
+            reader.error(&file.field, file_error_message("file", &path, &error));
             return BTreeMap::new();
         }
     };
     let lookup = |name: &str| scope.environment.get(name).cloned();
-    env_file(reader, &path, dotenv::read(&text, file.raw, &lookup))
+    env_file(
+        reader,
+        &path,
+        dotenv::parse_with_missing(&text, file.raw, &lookup),
+    )
 }

@@ -1,6 +1,6 @@
-//! `healthcheck`: how the container is asked whether it works.
+//! Reads `healthcheck`.
 //!
-//! Absent values stay absent: the image's, then Docker's, are the runtime's business.
+//! Unset values stay unset, and later fall back to the image's and then to Docker's defaults.
 
 use crate::{
     keys,
@@ -20,7 +20,7 @@ pub(super) fn read(reader: &mut Reader<'_>, field: &Field<'_>) -> Option<HealthC
             "timeout" => health.timeout = reader.duration(&inner),
             "start_period" => health.start_period = reader.duration(&inner),
             "start_interval" => health.start_interval = reader.duration(&inner),
-            _ => health.retries = reader.parsed(&inner, "a number of tries"),
+            _ => health.retries = reader.parsed(&inner, "a number of retries"),
         }
     }
     if disable {
@@ -35,7 +35,7 @@ fn test(reader: &mut Reader<'_>, field: &Field<'_>) -> Option<HealthTest> {
     }
     let mut words = reader.texts(field);
     if words.is_empty() {
-        // The image's own test, as with Docker.
+        // As in Docker, an empty list inherits the image's test.
         return None;
     }
     let first = words.remove(0);
@@ -46,7 +46,7 @@ fn test(reader: &mut Reader<'_>, field: &Field<'_>) -> Option<HealthTest> {
             if !rest.is_empty() {
                 reader.warn(
                     field,
-                    "of CMD-SHELL only the first text is run, as with Docker; write one text, or CMD instead",
+                    "CMD-SHELL runs only its first string, as with Docker; use a single string, or CMD",
                 );
             }
             Some(HealthTest::CmdShell(std::mem::take(command)))

@@ -1,10 +1,10 @@
-//! `post_start` and `pre_stop`: commands that are run in the container after its start and before its stop.
+//! Reads `post_start` and `pre_stop`: commands that run in the container after it starts and before it stops.
 //!
-//! A command as one text is split into words as the service's own is.
+//! A command given as a string is split like the service's `command`.
 
 use super::{
     Scope,
-    program::{user, words},
+    program::{read_command, user},
 };
 use crate::{
     keys,
@@ -12,8 +12,8 @@ use crate::{
 };
 use shoal_core::model::{ContainerSpec, Hook};
 
-/// Takes the keys of this file; says whether `key` was one of them.
-pub(super) fn take(
+/// Reads `key` if this module handles it, and returns whether it does.
+pub(super) fn read_key(
     reader: &mut Reader<'_>,
     container: &mut ContainerSpec,
     key: &str,
@@ -37,11 +37,11 @@ fn hook(reader: &mut Reader<'_>, field: &Field<'_>, scope: &Scope<'_>) -> Option
         match key {
             "command" => {
                 has_command = true;
-                hook.command = words(reader, &inner).unwrap_or_default();
+                hook.command = read_command(reader, &inner).unwrap_or_default();
             }
             "environment" => {
                 let pairs = reader.pairs(&inner).into_iter();
-                // As the service's own: a name without a value takes the caller's, or is left out.
+                // As for the service, a variable without a value takes the caller's value or is omitted.
                 hook.env = pairs
                     .filter_map(|(name, value)| {
                         let value = value.or_else(|| scope.environment.get(&name).cloned())?;

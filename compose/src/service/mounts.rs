@@ -1,8 +1,9 @@
-//! A service's `volumes` (short and long) and `tmpfs`.
+//! Reads a service's `volumes`, in short and long syntax, and `tmpfs`.
 //!
-//! Relative paths start in the project directory, `~` in the caller's home. A named volume must be declared.
+//! Relative paths are resolved against the project directory, and `~` against the caller's home. A named
+//! volume must be declared.
 
-use super::{Scope, meant, parse_tmpfs};
+use super::{Scope, did_you_mean, parse_tmpfs};
 use crate::{
     keys,
     paths::{self, is_path},
@@ -14,8 +15,8 @@ use shoal_core::model::{
 };
 use std::collections::BTreeMap;
 
-/// Takes the keys of this file; says whether `key` was one of them.
-pub(super) fn take(
+/// Reads `key` if this module handles it, and returns whether it does.
+pub(super) fn read_key(
     reader: &mut Reader<'_>,
     container: &mut ContainerSpec,
     key: &str,
@@ -26,15 +27,15 @@ pub(super) fn take(
         "tmpfs" => reader.one_or_list(field),
         _ => return false,
     };
-    let places = container.mounts.iter().enumerate();
-    let mut by_target: BTreeMap<String, usize> = places
-        .map(|(place, mount)| (paths::absolute(&mount.target, "", ""), place))
+    let indexed = container.mounts.iter().enumerate();
+    let mut by_target: BTreeMap<String, usize> = indexed
+        .map(|(index, mount)| (paths::absolute(&mount.target, "", ""), index))
         .collect();
     for item in items {
         let mount = match key {
             "tmpfs" => short_tmpfs(reader, &item),
-            _ if item.is_mapping() => long(reader, &item, scope),
-            _ => short(reader, &item, scope),
+            _ if item.is_mapping() => read_long(reader, &item, scope),
+            _ => read_short(reader, &item, scope),
         };
         let Some(mut mount) = mount else { continue };
         if !mount.target.starts_with('/') {
@@ -53,24 +54,25 @@ pub(super) fn take(
             scope.project_binds.borrow_mut().insert(path.clone());
         }
         let target = paths::absolute(&mount.target, "", "");
-        // Other spellings stay as written: a changed target would replace the tasks of a deployed stack.
+        // Only normalize targets with `..`: changing other spellings would replace the tasks of an already
+        // deployed stack.
         if mount.target.split('/').any(|part| part == "..") {
             mount.target.clone_from(&target);
         }
-        let place = *by_target.entry(target).or_insert(container.mounts.len());
-        if let Some(other) = container.mounts.get_mut(place) {
+        let index = *by_target.entry(target).or_insert(container.mounts.len());
+        if let Some(other) = container.mounts.get_mut(index) {
             if (&other.source, other.read_only) == (&mount.source, mount.read_only) {
                 continue;
             }
             let message = format!(
-                "{} is mounted twice; the last one counts, as with Compose",
+                "{} is mounted twice; the last one wins, as with Compose",
                 mount.target
             );
             reader.warn(&item, message);
             *other = mount;
         } else {
             if let MountSource::Bind { path, .. } = &mount.source {
-                mind_docker(reader, &item, path);
+                note_docker_paths(reader, &item, path);
             }
             container.mounts.push(mount);
         }
@@ -78,23 +80,23 @@ pub(super) fn take(
     true
 }
 
-/// Programs look for containers behind Docker's socket and in its folder.
-fn mind_docker(reader: &mut Reader<'_>, field: &Field<'_>, path: &str) {
+/// Adds a note for binds of Docker's socket or data directory, where tools expect to find containers.
+fn note_docker_paths(reader: &mut Reader<'_>, field: &Field<'_>, path: &str) {
     if matches!(path, "/var/run/docker.sock" | "/run/docker.sock") {
         reader.note(
             field,
-            "where no Docker runs, Shoal answers on this socket: with the containers of the program's own node, and with the \
-             cluster's services on a manager",
+            "on nodes without Docker, Shoal serves this socket: it shows the node's containers and, on \
+             a manager, the cluster's services",
         );
     } else if path == "/var/lib/docker" || path.starts_with("/var/lib/docker/") {
         reader.note(
             field,
-            "containers are not run by Docker: neither they nor their logs are in this folder",
+            "containers are not run by Docker: neither they nor their logs are in this directory",
         );
     }
 }
 
-/// The words of a bind's propagation; a recursive one says the same, since what is mounted below comes along.
+/// Propagation options of a bind. The recursive forms are equivalent, because submounts are always included.
 const PROPAGATION: &[(&str, Propagation)] = &[
     ("rprivate", Propagation::Private),
     ("private", Propagation::Private),
@@ -104,8 +106,8 @@ const PROPAGATION: &[(&str, Propagation)] = &[
     ("shared", Propagation::Shared),
 ];
 
-/// `[source:]target[:option,…]`.
-fn short(reader: &mut Reader<'_>, field: &Field<'_>, scope: &Scope<'_>) -> Option<Mount> {
+/// Reads the short syntax, `[source:]target[:option,…]`.
+fn read_short(reader: &mut Reader<'_>, field: &Field<'_>, scope: &Scope<'_>) -> Option<Mount> {
     let text = reader.text(field)?;
     let parts: Vec<&str> = text.split(':').collect();
     let (source, target, options) = match parts.as_slice() {
@@ -126,13 +128,13 @@ fn short(reader: &mut Reader<'_>, field: &Field<'_>, scope: &Scope<'_>) -> Optio
             "ro" => read_only = true,
             "rw" | "cached" | "delegated" | "consistent" | "bind" | "rbind" | "volume" => {}
             "nocopy" => no_copy = true,
-            // SELinux labels that let the container use the files: without labels it may.
+            // SELinux relabelling is unnecessary, because containers have no label.
             "z" | "Z" => {}
             _ => match PROPAGATION.iter().find(|(word, _)| *word == option) {
                 Some((_, found)) => propagation = *found,
                 None => reader.note(
                     field,
-                    format!("the option {option:?} means nothing; it is ignored, as with Docker"),
+                    format!("unknown option {option:?} is ignored, as with Docker"),
                 ),
             },
         }
@@ -152,7 +154,7 @@ fn short(reader: &mut Reader<'_>, field: &Field<'_>, scope: &Scope<'_>) -> Optio
             propagation,
             recursive: BindRecursive::Enabled,
         },
-        Some(name) => declared(reader, field, name, scope)?.mounted(no_copy, None, &Labels::new()),
+        Some(name) => find_volume(reader, field, name, scope)?.to_mount_source(no_copy, None, &Labels::new()),
     };
     Some(Mount {
         source,
@@ -167,11 +169,11 @@ enum MountType {
     Volume,
     Tmpfs,
     Image,
-    NotBuilt,
+    Unsupported,
 }
 
 #[derive(Default)]
-struct Long {
+struct LongSyntax {
     source: Option<String>,
     target: Option<String>,
     read_only: bool,
@@ -185,46 +187,46 @@ struct Long {
     mode: Option<u32>,
 }
 
-fn long(reader: &mut Reader<'_>, field: &Field<'_>, scope: &Scope<'_>) -> Option<Mount> {
+fn read_long(reader: &mut Reader<'_>, field: &Field<'_>, scope: &Scope<'_>) -> Option<Mount> {
     let types = [
         ("bind", MountType::Bind),
         ("volume", MountType::Volume),
         ("tmpfs", MountType::Tmpfs),
         ("image", MountType::Image),
-        ("cluster", MountType::NotBuilt),
-        ("npipe", MountType::NotBuilt),
+        ("cluster", MountType::Unsupported),
+        ("npipe", MountType::Unsupported),
     ];
     let mut kind = None;
-    let mut read = Long::default();
+    let mut parsed = LongSyntax::default();
     for (key, inner) in reader.entries(field, keys::MOUNT) {
         match key {
-            "type" => kind = reader.word(&inner, &types),
-            "source" => read.source = reader.text(&inner),
-            "target" => read.target = reader.text(&inner),
-            "read_only" => read.read_only = reader.boolean(&inner).unwrap_or_default(),
+            "type" => kind = reader.keyword(&inner, &types),
+            "source" => parsed.source = reader.text(&inner),
+            "target" => parsed.target = reader.text(&inner),
+            "read_only" => parsed.read_only = reader.boolean(&inner).unwrap_or_default(),
             "consistency" => {}
-            "bind" => bind_options(reader, &inner, &mut read),
+            "bind" => bind_options(reader, &inner, &mut parsed),
             "image" => {
                 for (_, value) in reader.entries(&inner, keys::MOUNT_IMAGE) {
                     let path = reader.text(&value).unwrap_or_default();
-                    read.subpath =
+                    parsed.subpath =
                         Some(path.trim_start_matches('/').to_owned()).filter(|path| !path.is_empty());
                 }
             }
             "volume" => {
                 for (key, value) in reader.entries(&inner, keys::MOUNT_VOLUME) {
                     match key {
-                        "labels" => read.labels = reader.plain_pairs(&value),
-                        "nocopy" => read.no_copy = reader.boolean(&value).unwrap_or_default(),
-                        _ => read.subpath = reader.text(&value).filter(|path| !path.is_empty()),
+                        "labels" => parsed.labels = reader.plain_pairs(&value),
+                        "nocopy" => parsed.no_copy = reader.boolean(&value).unwrap_or_default(),
+                        _ => parsed.subpath = reader.text(&value).filter(|path| !path.is_empty()),
                     }
                 }
             }
             _ => {
                 for (key, value) in reader.entries(&inner, keys::MOUNT_TMPFS) {
                     match key {
-                        "size" => read.size = reader.bytes(&value),
-                        _ => read.mode = mode(reader, &value),
+                        "size" => parsed.size = reader.bytes(&value),
+                        _ => parsed.mode = mode(reader, &value),
                     }
                 }
             }
@@ -232,71 +234,71 @@ fn long(reader: &mut Reader<'_>, field: &Field<'_>, scope: &Scope<'_>) -> Option
     }
     let Some(kind) = kind else {
         if field.node.get("type").is_none() {
-            reader.error(field, "the mount names no type (bind, volume, tmpfs or image)");
+            reader.error(field, "the mount has no type (bind, volume, tmpfs or image)");
         }
         return None;
     };
-    let Some(target) = read.target.take() else {
-        reader.error(field, "the mount names no target");
+    let Some(target) = parsed.target.take() else {
+        reader.error(field, "the mount has no target");
         return None;
     };
-    let source = source_of(reader, field, kind, (read.source.take(), &read), scope)?;
+    let source = mount_source(reader, field, kind, (parsed.source.take(), &parsed), scope)?;
     Some(Mount {
         source,
         target,
-        // Nothing of an image can be written to.
-        read_only: read.read_only || kind == MountType::Image,
+        // Image mounts are always read-only.
+        read_only: parsed.read_only || kind == MountType::Image,
     })
 }
 
-fn source_of(
+fn mount_source(
     reader: &mut Reader<'_>,
     field: &Field<'_>,
     kind: MountType,
-    (source, read): (Option<String>, &Long),
+    (source, parsed): (Option<String>, &LongSyntax),
     scope: &Scope<'_>,
 ) -> Option<MountSource> {
     match (kind, source) {
         (MountType::Bind, Some(path)) => Some(MountSource::Bind {
             path: absolute(&path, scope),
-            create: read.create.unwrap_or(true),
-            propagation: read.propagation,
-            recursive: read.recursive,
+            create: parsed.create.unwrap_or(true),
+            propagation: parsed.propagation,
+            recursive: parsed.recursive,
         }),
         (MountType::Bind, None) => {
-            reader.error(field, "the bind names no source");
+            reader.error(field, "the bind mount has no source");
             None
         }
         (MountType::Volume, name) => {
-            let subpath = read.subpath.clone();
+            let subpath = parsed.subpath.clone();
             match name.filter(|name| !name.is_empty()) {
                 Some(name) => {
-                    let volume = declared(reader, field, &name, scope)?;
-                    Some(volume.mounted(read.no_copy, subpath, &read.labels))
+                    let volume = find_volume(reader, field, &name, scope)?;
+                    Some(volume.to_mount_source(parsed.no_copy, subpath, &parsed.labels))
                 }
                 None => Some(MountSource::Volume {
                     name: None,
-                    no_copy: read.no_copy,
+                    no_copy: parsed.no_copy,
                     subpath,
                     driver: VolumeDriver::default(),
-                    labels: read.labels.clone(),
+                    labels: parsed.labels.clone(),
                 }),
             }
         }
         (MountType::Tmpfs, _) => Some(MountSource::Tmpfs {
-            size: read.size,
-            mode: read.mode,
+            size: parsed.size,
+            mode: parsed.mode,
         }),
         (MountType::Image, Some(image)) => Some(MountSource::Image {
             image,
             digest: None,
-            subpath: read.subpath.clone(),
+            subpath: parsed.subpath.clone(),
         }),
         (MountType::Image, None) => {
-            reader.error(field, "the mount names no image as its source");
+            reader.error(field, "the image mount has no source");
             None
         }
-        (MountType::NotBuilt, _) => {
+        (MountType::Unsupported, _) => {
             reader.error(
                 field,
                 "not supported: mounts are of type bind, volume, tmpfs or image",
@@ -306,32 +308,33 @@ fn source_of(
     }
 }
 
-fn bind_options(reader: &mut Reader<'_>, field: &Field<'_>, read: &mut Long) {
+fn bind_options(reader: &mut Reader<'_>, field: &Field<'_>, parsed: &mut LongSyntax) {
     for (key, value) in reader.entries(field, keys::MOUNT_BIND) {
         match key {
-            "create_host_path" => read.create = reader.boolean(&value),
-            "propagation" => read.propagation = reader.word(&value, PROPAGATION).unwrap_or_default(),
-            _ => read.recursive = reader.word(&value, &BindRecursive::WORDS).unwrap_or_default(),
+            "create_host_path" => parsed.create = reader.boolean(&value),
+            "propagation" => parsed.propagation = reader.keyword(&value, PROPAGATION).unwrap_or_default(),
+            _ => parsed.recursive = reader.keyword(&value, &BindRecursive::WORDS).unwrap_or_default(),
         }
     }
 }
 
-/// `target[:size=64m,mode=1777]`, with whatever mount(8) takes.
+/// Reads `target[:size=64m,mode=1777]`, with mount(8) options.
 fn short_tmpfs(reader: &mut Reader<'_>, field: &Field<'_>) -> Option<Mount> {
     let mount = parse_tmpfs(&reader.text(field)?);
     mount.map_err(|reason| reader.error(field, reason)).ok()
 }
 
-/// A file mode. `0o1777` and `01777` are octal. People mean `1777` as octal too, but `docker compose config` writes that
-/// mode as the decimal `1023`: a plain number is decimal where only that reading gives the owner every permission.
+/// Reads a file mode. `0o1777` and `01777` are octal. Users also mean `1777` as octal, but `docker compose
+/// config` writes that mode as decimal `1023`. A plain number is therefore decimal if only that reading gives
+/// the owner all permissions.
 fn mode(reader: &mut Reader<'_>, field: &Field<'_>) -> Option<u32> {
     let text = reader.text(field)?;
     let digits = text.trim_start_matches("0o");
     let octal = u32::from_str_radix(digits, 8).ok();
     let decimal = text.parse::<u32>().ok().filter(|_| !text.starts_with('0'));
-    let is_open_to_owner = |mode: &u32| *mode <= 0o7777 && mode & 0o700 == 0o700;
+    let owner_has_rwx = |mode: &u32| *mode <= 0o7777 && mode & 0o700 == 0o700;
     let mut readings = octal.into_iter().chain(decimal);
-    match readings.find(is_open_to_owner).or(octal) {
+    match readings.find(owner_has_rwx).or(octal) {
         Some(mode) if mode <= 0o7777 => Some(mode),
         _ => {
             reader.error(
@@ -343,7 +346,7 @@ fn mode(reader: &mut Reader<'_>, field: &Field<'_>) -> Option<u32> {
     }
 }
 
-fn declared<'s>(
+fn find_volume<'s>(
     reader: &mut Reader<'_>,
     field: &Field<'_>,
     name: &str,
@@ -351,7 +354,7 @@ fn declared<'s>(
 ) -> Option<&'s Volume> {
     let volume = scope.volumes.get(name);
     if volume.is_none() {
-        let hint = meant(reader, name, scope.volumes.keys());
+        let hint = did_you_mean(reader, name, scope.volumes.keys());
         reader.error(
             field,
             format!("the volume {name:?} is not declared under `volumes:`{hint}"),
@@ -361,8 +364,8 @@ fn declared<'s>(
 }
 
 impl Volume {
-    /// A mount of it; `labels` are the mount's own.
-    fn mounted(&self, no_copy: bool, subpath: Option<String>, labels: &Labels) -> MountSource {
+    /// Returns a mount source for this volume, with the mount's `labels` added.
+    fn to_mount_source(&self, no_copy: bool, subpath: Option<String>, labels: &Labels) -> MountSource {
         let mut all = self.labels.clone();
         all.extend(labels.clone());
         MountSource::Volume {
@@ -375,7 +378,7 @@ impl Volume {
     }
 }
 
-/// An absolute path, from the project directory or the caller's home.
+/// Resolves `path` against the project directory or the caller's home.
 pub(super) fn absolute(path: &str, scope: &Scope<'_>) -> String {
     let home = scope.environment.get("HOME").map_or("/", String::as_str);
     paths::absolute(path, scope.project_dir, home)

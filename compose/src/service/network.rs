@@ -1,12 +1,12 @@
-//! `network_mode` and `networks`: which networks a service joins, and in which order.
+//! Reads `network_mode` and `networks`: the networks that a service joins, and their order.
 //!
-//! The first network has the way out. Their order is that of `gw_priority`, then of `priority`, then of the
-//! file; one that is known to be internal comes last, since it has no way out.
+//! The first network provides egress. Networks are ordered by `gw_priority`, then `priority`, then file
+//! order. Those known to be internal come last, since they have no egress.
 
-use super::{Scope, meant, ports};
+use super::{Scope, did_you_mean, ports};
 use crate::{
     keys,
-    networks::{DEFAULT, Declared, Predefined},
+    networks::{DEFAULT, DeclaredNetwork, Predefined},
     reader::{Field, Reader},
     tree::Value,
 };
@@ -16,92 +16,103 @@ use std::{
     net::{IpAddr, Ipv4Addr, Ipv6Addr},
 };
 
-/// The keys as they were found; what they mean depends on each other and on the file's `networks`.
+/// The raw network keys. They are resolved together, because they depend on each other and on the top-level
+/// `networks`.
 #[derive(Default)]
-pub(super) struct Network<'a> {
+pub(super) struct NetworkKeys<'a> {
     mode: Option<Field<'a>>,
     networks: Option<Field<'a>>,
     ports: Option<Field<'a>>,
 }
 
-/// What came of them.
-pub(super) struct Settled<'a> {
+/// The resolved network settings.
+pub(super) struct ResolvedNetwork<'a> {
     pub(super) mode: NetworkMode,
-    /// The service of the file whose network it shares.
+    /// The service whose network namespace is shared.
     pub(super) shared: Option<String>,
     pub(super) networks: Vec<NetworkUse>,
     pub(super) ports: Vec<PublishedPort>,
-    /// Where the first address stands that the file chooses.
-    pub(super) chosen: Option<Field<'a>>,
+    /// Location of the first static address.
+    pub(super) static_address: Option<Field<'a>>,
 }
 
-/// A network that a service names, before they are put in order.
-struct Place<'a> {
+/// A service's entry in `networks`, before sorting.
+struct Attachment<'a> {
     name: String,
     field: Field<'a>,
     aliases: Vec<String>,
-    /// Addresses that the container shall have, and where they stand.
-    chosen: Vec<(IpAddr, Field<'a>)>,
+    /// Static addresses and their locations.
+    static_addresses: Vec<(IpAddr, Field<'a>)>,
     mac_address: Option<MacAddress>,
     gateway_priority: i64,
     priority: i64,
 }
 
-impl<'a> Network<'a> {
-    /// Takes the keys of this file; says whether `key` was one of them.
-    pub(super) fn take(&mut self, key: &str, field: &Field<'a>) -> bool {
-        let place = match key {
+impl<'a> NetworkKeys<'a> {
+    /// Stores `key` if this module handles it, and returns whether it does.
+    pub(super) fn read_key(&mut self, key: &str, field: &Field<'a>) -> bool {
+        let slot = match key {
             "network_mode" => &mut self.mode,
             "networks" => &mut self.networks,
             "ports" => &mut self.ports,
             _ => return false,
         };
-        *place = Some(field.clone());
+        *slot = Some(field.clone());
         true
     }
 
-    pub(super) fn settle(self, reader: &mut Reader<'_>, scope: &Scope<'_>) -> Settled<'a> {
-        let mut named = self
+    pub(super) fn resolve(self, reader: &mut Reader<'_>, scope: &Scope<'_>) -> ResolvedNetwork<'a> {
+        let mut attachments = self
             .networks
             .as_ref()
-            .map(|field| places(reader, field))
+            .map(|field| read_attachments(reader, field))
             .unwrap_or_default();
-        for place in &mut named {
-            place
-                .chosen
-                .retain(|(address, field)| fits(reader, (*address, field), (&place.name, scope)));
+        for attachment in &mut attachments {
+            attachment.static_addresses.retain(|(address, field)| {
+                check_static_address(reader, (*address, field), (&attachment.name, scope))
+            });
         }
-        let chosen = named.iter().flat_map(|place| &place.chosen).next();
+        let chosen = attachments
+            .iter()
+            .flat_map(|attachment| &attachment.static_addresses)
+            .next();
         let chosen = chosen.map(|(_, field)| field.clone());
-        let shared = self.mode.as_ref().and_then(|mode| shared(reader, mode, scope));
-        let (mode, networks) = match (&self.mode, named.is_empty()) {
+        let shared = self
+            .mode
+            .as_ref()
+            .and_then(|mode| shared_service(reader, mode, scope));
+        let (mode, networks) = match (&self.mode, attachments.is_empty()) {
             (Some(_), true) if shared.is_some() => (NetworkMode::Service, Vec::new()),
             (Some(mode), true) => (network_mode(reader, mode), Vec::new()),
             (Some(mode), false) => {
-                reader.error(mode, "a service has either network_mode or networks");
+                reader.error(mode, "network_mode and networks cannot both be set");
                 (NetworkMode::Networks, Vec::new())
             }
-            (None, true) => in_default(scope),
-            (None, false) => in_networks(reader, named, scope),
+            (None, true) => join_default(scope),
+            (None, false) => join_networks(reader, attachments, scope),
         };
         let ports = self.ports.map(|field| ports::read(reader, &field, mode));
-        Settled {
+        ResolvedNetwork {
             mode,
             shared: shared.filter(|_| mode == NetworkMode::Service),
             networks,
             ports: ports.unwrap_or_default(),
-            chosen,
+            static_address: chosen,
         }
     }
 }
 
-/// The service that `service:NAME` or `container:NAME` stands for.
-pub(super) fn shared(reader: &mut Reader<'_>, field: &Field<'_>, scope: &Scope<'_>) -> Option<String> {
+/// Returns the service that `service:NAME` or `container:NAME` refers to.
+pub(super) fn shared_service(
+    reader: &mut Reader<'_>,
+    field: &Field<'_>,
+    scope: &Scope<'_>,
+) -> Option<String> {
     let text = reader.text(field)?;
     if let Some(container) = text.strip_prefix("container:") {
         let service = scope.containers.get(container);
         if service.is_none() {
-            let hint = meant(reader, container, scope.containers.keys());
+            let hint = did_you_mean(reader, container, scope.containers.keys());
             let message = format!(
                 "not supported: no service of the file has the container_name {container:?}{hint}; \
                  only services of one stack share network, processes or IPC"
@@ -117,12 +128,12 @@ fn network_mode(reader: &mut Reader<'_>, field: &Field<'_>) -> NetworkMode {
     let Some(text) = reader.text(field) else {
         return NetworkMode::Networks;
     };
-    // What Docker calls its default is the bridge.
+    // Docker's default network is the bridge.
     let name = if text == "default" { "bridge" } else { &text };
-    if let Some(predefined) = Predefined::named(name) {
-        return in_predefined(reader, field, predefined);
+    if let Some(predefined) = Predefined::from_name(name) {
+        return predefined_mode(reader, field, predefined);
     }
-    // Of a container that nobody has there is a message already.
+    // An unknown container has already been reported.
     if !text.starts_with("container:") {
         let message = format!("expected host, none, bridge or service:NAME, found {text:?}");
         reader.error(field, message);
@@ -130,27 +141,27 @@ fn network_mode(reader: &mut Reader<'_>, field: &Field<'_>) -> NetworkMode {
     NetworkMode::Networks
 }
 
-fn in_predefined(reader: &mut Reader<'_>, field: &Field<'_>, predefined: Predefined) -> NetworkMode {
+fn predefined_mode(reader: &mut Reader<'_>, field: &Field<'_>, predefined: Predefined) -> NetworkMode {
     match predefined {
         Predefined::Host => NetworkMode::Host,
         Predefined::None => NetworkMode::None,
         Predefined::Bridge => {
             reader.warn(
                 field,
-                "carried out as the network ingress: a way out and published ports, \
-                 but its members do not reach each other",
+                "mapped to the ingress network: it provides egress and published ports, but its \
+                 members cannot reach each other",
             );
             NetworkMode::Networks
         }
     }
 }
 
-fn in_default(scope: &Scope<'_>) -> (NetworkMode, Vec<NetworkUse>) {
+fn join_default(scope: &Scope<'_>) -> (NetworkMode, Vec<NetworkUse>) {
     match scope.networks.get(DEFAULT) {
-        Some(Declared::Predefined(Predefined::Host)) => (NetworkMode::Host, Vec::new()),
-        Some(Declared::Predefined(Predefined::None)) => (NetworkMode::None, Vec::new()),
-        Some(Declared::Predefined(Predefined::Bridge)) => (NetworkMode::Networks, Vec::new()),
-        Some(Declared::Network(_)) | None => {
+        Some(DeclaredNetwork::Predefined(Predefined::Host)) => (NetworkMode::Host, Vec::new()),
+        Some(DeclaredNetwork::Predefined(Predefined::None)) => (NetworkMode::None, Vec::new()),
+        Some(DeclaredNetwork::Predefined(Predefined::Bridge)) => (NetworkMode::Networks, Vec::new()),
+        Some(DeclaredNetwork::Network(_)) | None => {
             let network = NetworkUse {
                 network: DEFAULT.to_owned(),
                 aliases: Vec::new(),
@@ -161,21 +172,21 @@ fn in_default(scope: &Scope<'_>) -> (NetworkMode, Vec<NetworkUse>) {
     }
 }
 
-/// The networks as the file lists or maps them.
-fn places<'a>(reader: &mut Reader<'_>, field: &Field<'a>) -> Vec<Place<'a>> {
+/// Reads a service's `networks` in list or mapping syntax.
+fn read_attachments<'a>(reader: &mut Reader<'_>, field: &Field<'a>) -> Vec<Attachment<'a>> {
     if !field.is_mapping() {
         let items = reader.list(field);
         return items
             .into_iter()
-            .filter_map(|item| Some(Place::new(&reader.text(&item)?, item)))
+            .filter_map(|item| Some(Attachment::new(&reader.text(&item)?, item)))
             .collect();
     }
-    let mut places = Vec::new();
-    for (name, inner) in reader.named(field) {
-        let mut place = Place::new(name, inner.clone());
-        // A merge writes the list's form as keys with nothing in them.
+    let mut attachments = Vec::new();
+    for (name, inner) in reader.named_entries(field) {
+        let mut attachment = Attachment::new(name, inner.clone());
+        // Merging converts the list syntax to keys with null values.
         let keys = match &inner.node.value {
-            Value::Scalar(_) | Value::Sequence(_) if inner.node.asks_nothing() => Vec::new(),
+            Value::Scalar(_) | Value::Sequence(_) if inner.node.is_empty_or_false() => Vec::new(),
             Value::Scalar(_) | Value::Sequence(_) | Value::Mapping(_) => {
                 reader.entries(&inner, keys::NETWORK_USE)
             }
@@ -183,44 +194,44 @@ fn places<'a>(reader: &mut Reader<'_>, field: &Field<'a>) -> Vec<Place<'a>> {
         for (key, value) in keys {
             const NUMBER: &str = "a number";
             match key {
-                "aliases" => place.aliases = reader.texts(&value),
-                "ipv4_address" if !value.node.asks_nothing() => {
+                "aliases" => attachment.aliases = reader.texts(&value),
+                "ipv4_address" if !value.node.is_empty_or_false() => {
                     let address = reader.parsed::<Ipv4Addr>(&value, "an IPv4 address");
-                    place
-                        .chosen
+                    attachment
+                        .static_addresses
                         .extend(address.map(|address| (address.into(), value)));
                 }
-                "ipv6_address" if !value.node.asks_nothing() => {
+                "ipv6_address" if !value.node.is_empty_or_false() => {
                     let address = reader.parsed::<Ipv6Addr>(&value, "an IPv6 address");
-                    place
-                        .chosen
+                    attachment
+                        .static_addresses
                         .extend(address.map(|address| (address.into(), value)));
                 }
                 "ipv4_address" | "ipv6_address" => {}
-                "mac_address" => place.mac_address = mac_address(reader, &value),
-                "priority" => place.priority = reader.parsed(&value, NUMBER).unwrap_or(0),
+                "mac_address" => attachment.mac_address = mac_address(reader, &value),
+                "priority" => attachment.priority = reader.parsed(&value, NUMBER).unwrap_or(0),
                 // gw_priority
-                _ => place.gateway_priority = reader.parsed(&value, NUMBER).unwrap_or(0),
+                _ => attachment.gateway_priority = reader.parsed(&value, NUMBER).unwrap_or(0),
             }
         }
-        places.push(place);
+        attachments.push(attachment);
     }
-    places
+    attachments
 }
 
-/// The hardware address of a link.
+/// Reads a MAC address.
 pub(super) fn mac_address(reader: &mut Reader<'_>, field: &Field<'_>) -> Option<MacAddress> {
-    reader.parsed(field, "a hardware address of one link such as 02:42:ac:11:00:02")
+    reader.parsed(field, "a unicast MAC address such as 02:42:ac:11:00:02")
 }
 
-/// An address is one of the subnet that the file gives the network, as Docker has it. Where it gives none, nobody can know
-/// one; Swarm passes the address over.
-fn fits(
+/// Returns whether a static address can be used. As in Docker, it must be in one of the network's subnets. If
+/// the file declares no subnet of that family, the address is ignored, as in Swarm.
+fn check_static_address(
     reader: &mut Reader<'_>,
     (address, field): (IpAddr, &Field<'_>),
     (network, scope): (&str, &Scope<'_>),
 ) -> bool {
-    let Some(spec) = scope.networks.get(network).and_then(Declared::own) else {
+    let Some(spec) = scope.networks.get(network).and_then(DeclaredNetwork::owned_spec) else {
         return true;
     };
     let subnets = spec.subnets.iter();
@@ -240,7 +251,7 @@ fn fits(
         }
         false => {
             let message = format!(
-                "not carried out: the file gives the network {network} no subnet that has the address \
+                "ignored: the network {network} declares no subnet for this address \
                  (ipam.config.subnet)"
             );
             reader.warn(field, message);
@@ -260,13 +271,13 @@ fn addresses(chosen: &[(IpAddr, Field<'_>)]) -> Addresses {
     addresses
 }
 
-impl<'a> Place<'a> {
+impl<'a> Attachment<'a> {
     fn new(name: &str, field: Field<'a>) -> Self {
         Self {
             name: name.to_owned(),
             field,
             aliases: Vec::new(),
-            chosen: Vec::new(),
+            static_addresses: Vec::new(),
             mac_address: None,
             gateway_priority: 0,
             priority: 0,
@@ -274,51 +285,51 @@ impl<'a> Place<'a> {
     }
 }
 
-fn in_networks(
+fn join_networks(
     reader: &mut Reader<'_>,
-    mut places: Vec<Place<'_>>,
+    mut attachments: Vec<Attachment<'_>>,
     scope: &Scope<'_>,
 ) -> (NetworkMode, Vec<NetworkUse>) {
-    let internal = |name: &str| scope.networks.get(name).is_some_and(Declared::is_internal);
-    places.sort_by_key(|place| {
-        let wanted = (-place.gateway_priority, -place.priority);
-        (internal(&place.name), wanted)
+    let internal = |name: &str| scope.networks.get(name).is_some_and(DeclaredNetwork::is_internal);
+    attachments.sort_by_key(|attachment| {
+        let priority = (-attachment.gateway_priority, -attachment.priority);
+        (internal(&attachment.name), priority)
     });
-    let alone = places.len() == 1;
+    let is_only_network = attachments.len() == 1;
     let (mut uses, mut joined) = (Vec::new(), BTreeSet::new());
-    for place in places {
-        match scope.networks.get(&place.name) {
-            Some(Declared::Predefined(predefined)) if alone => {
-                return (in_predefined(reader, &place.field, *predefined), uses);
+    for attachment in attachments {
+        match scope.networks.get(&attachment.name) {
+            Some(DeclaredNetwork::Predefined(predefined)) if is_only_network => {
+                return (predefined_mode(reader, &attachment.field, *predefined), uses);
             }
-            Some(Declared::Predefined(_)) => {
+            Some(DeclaredNetwork::Predefined(_)) => {
                 reader.error(
-                    &place.field,
-                    "Docker's own networks host, none and bridge cannot be joined beside others",
+                    &attachment.field,
+                    "the predefined networks host, none and bridge cannot be combined with others",
                 );
             }
-            Some(Declared::Network(_)) if !joined.insert(place.name.clone()) => {
-                reader.error(&place.field, format!("{} is joined twice", place.name));
+            Some(DeclaredNetwork::Network(_)) if !joined.insert(attachment.name.clone()) => {
+                reader.error(&attachment.field, format!("{} is joined twice", attachment.name));
             }
-            Some(Declared::Network(_)) => uses.push(NetworkUse {
+            Some(DeclaredNetwork::Network(_)) => uses.push(NetworkUse {
                 links: Vec::new(),
-                addresses: addresses(&place.chosen),
-                network: place.name,
-                aliases: place.aliases,
-                mac_address: place.mac_address,
+                addresses: addresses(&attachment.static_addresses),
+                network: attachment.name,
+                aliases: attachment.aliases,
+                mac_address: attachment.mac_address,
             }),
-            None => undeclared(reader, &place, scope),
+            None => report_undeclared(reader, &attachment, scope),
         }
     }
     (NetworkMode::Networks, uses)
 }
 
-fn undeclared(reader: &mut Reader<'_>, place: &Place<'_>, scope: &Scope<'_>) {
-    let name = &place.name;
-    let hint = match Predefined::named(name) {
+fn report_undeclared(reader: &mut Reader<'_>, attachment: &Attachment<'_>, scope: &Scope<'_>) {
+    let name = &attachment.name;
+    let hint = match Predefined::from_name(name) {
         Some(_) => format!("; did you mean network_mode: {name}?"),
-        None => meant(reader, name, scope.networks.keys()),
+        None => did_you_mean(reader, name, scope.networks.keys()),
     };
     let message = format!("the network {name:?} is not declared under `networks:`{hint}");
-    reader.error(&place.field, message);
+    reader.error(&attachment.field, message);
 }

@@ -1,8 +1,8 @@
-//! A service's `secrets` and `configs`: which of the file's it has, where and for whom.
+//! Reads a service's `secrets` and `configs`, with their targets, owners and modes.
 //!
-//! Targets and modes that are not given are Swarm's: `/run/secrets/NAME` and `/NAME`, readable by everybody.
+//! The defaults are Swarm's: `/run/secrets/NAME` for secrets and `/NAME` for configs, both world-readable.
 
-use super::{Scope, meant};
+use super::{Scope, did_you_mean};
 use crate::{
     keys,
     reader::{Field, Reader},
@@ -11,10 +11,10 @@ use crate::{
 use shoal_core::model::{ContainerSpec, PayloadKind, PayloadUse};
 use std::collections::BTreeSet;
 
-const READABLE: u32 = 0o444;
+const DEFAULT_MODE: u32 = 0o444;
 
-/// Takes the keys of this file; says whether `key` was one of them.
-pub(super) fn take(
+/// Reads `key` if this module handles it, and returns whether it does.
+pub(super) fn read_key(
     reader: &mut Reader<'_>,
     container: &mut ContainerSpec,
     key: &str,
@@ -35,12 +35,12 @@ pub(super) fn take(
             continue;
         };
         if !scope.payloads.declares(kind, &payload.source) {
-            let hint = meant(reader, &payload.source, scope.payloads.names(kind));
-            let (word, name) = (kind.name(), &payload.source);
-            let message = format!("the {word} {name:?} is not declared under `{key}:`{hint}");
+            let hint = did_you_mean(reader, &payload.source, scope.payloads.names(kind));
+            let (kind_name, name) = (kind.name(), &payload.source);
+            let message = format!("the {kind_name} {name:?} is not declared under `{key}:`{hint}");
             reader.error(&item, message);
         } else if !targets.insert(payload.target.clone()) {
-            reader.error(&item, format!("{} is there twice", payload.target));
+            reader.error(&item, format!("duplicate target {}", payload.target));
         } else {
             container.payloads.push(payload);
         }
@@ -55,10 +55,10 @@ fn read(reader: &mut Reader<'_>, field: &Field<'_>, kind: PayloadKind) -> Option
         target: String::new(),
         uid: 0,
         gid: 0,
-        mode: READABLE,
+        mode: DEFAULT_MODE,
     };
     if field.is_mapping() {
-        const NUMBER: &str = "the number of a user or group in the container";
+        const NUMBER: &str = "a numeric user or group ID";
         for (key, inner) in reader.entries(field, keys::PAYLOAD_USE) {
             match key {
                 "source" => payload.source = reader.text(&inner)?,
@@ -88,12 +88,13 @@ fn read(reader: &mut Reader<'_>, field: &Field<'_>, kind: PayloadKind) -> Option
     Some(payload)
 }
 
-/// What people write without the zero that makes it octal.
-const MEANT_OCTAL: [&str; 14] = [
+/// Modes that users commonly write without the leading zero that makes them octal.
+const LIKELY_OCTAL: [&str; 14] = [
     "400", "440", "444", "500", "550", "555", "600", "640", "644", "660", "700", "750", "755", "777",
 ];
 
-/// A file mode as Compose reads it: a number that begins with 0 is octal, and so is any text; other numbers are decimal.
+/// Reads a file mode as Compose does: strings and numbers with a leading 0 are octal, and other numbers are
+/// decimal.
 fn mode(reader: &mut Reader<'_>, field: &Field<'_>) -> Option<u32> {
     let text = reader.text(field)?;
     let octal = text.trim_start_matches("0o");
@@ -111,10 +112,13 @@ fn mode(reader: &mut Reader<'_>, field: &Field<'_>) -> Option<u32> {
         );
         return None;
     };
-    if is_decimal && MEANT_OCTAL.contains(&text.as_str()) {
+    if is_decimal && LIKELY_OCTAL.contains(&text.as_str()) {
         reader.warn(
             field,
-            format!("a number without a zero before it is decimal, as with Docker: {text} is mode 0{mode:o}; write 0{text}"),
+            format!(
+                "a number without a leading zero is decimal, as with Docker: {text} is mode 0{mode:o}; \
+                 write 0{text}"
+            ),
         );
     }
     Some(mode)

@@ -1,10 +1,10 @@
-//! `platform`: the nodes on which a service may run.
+//! Converts `platform` to placement constraints.
 //!
-//! An image is taken for the platform of its node, so that the platform of the image is that of the node.
+//! A node always pulls the image for its own platform, so selecting the nodes also selects the image variant.
 
 use crate::reader::{Field, Reader};
 
-/// The placement constraints that stand for `[OS/]ARCHITECTURE[/VARIANT]`.
+/// Returns the placement constraints for `[OS/]ARCHITECTURE[/VARIANT]`.
 pub(super) fn constraints(reader: &mut Reader<'_>, field: &Field<'_>) -> Vec<String> {
     let text = reader.text(field).unwrap_or_default();
     let (os, architecture) = match text.split_once('/') {
@@ -21,14 +21,11 @@ pub(super) fn constraints(reader: &mut Reader<'_>, field: &Field<'_>) -> Vec<Str
     }
     match architecture {
         "" => Vec::new(),
-        // Nodes of a further architecture run these too.
+        // 64-bit nodes can also run these, so no single constraint fits.
         "arm" | "386" | "i386" => {
-            reader.warn(
-                field,
-                "not carried out: the image of the node's own platform is taken",
-            );
+            reader.warn(field, "ignored: the image for the node's own platform is used");
             Vec::new()
         }
-        one => vec![format!("node.platform.arch=={one}")],
+        arch => vec![format!("node.platform.arch=={arch}")],
     }
 }

@@ -1,8 +1,8 @@
-//! `ports`: the short form `[[address:]published:]target[/protocol]`, and the long one.
+//! Reads `ports`, in the short syntax `[[address:]published:]target[/protocol]` and the long syntax.
 //!
-//! A port without a published number is given one when it is deployed. As in Swarm, a port is published on
-//! every node (`mode: ingress`) unless it says `host`. A service on the host's own network publishes
-//! nothing: its program has the ports it listens on, and naming them keeps two such tasks off one node.
+//! A port without a published number is assigned one on deploy. As in Swarm, a port is published on every
+//! node (`mode: ingress`) unless its mode is `host`. On the host network nothing is mapped, but listing the
+//! ports keeps two conflicting tasks off the same node.
 
 use crate::{
     keys,
@@ -15,20 +15,20 @@ use shoal_core::{
 };
 use std::{collections::BTreeSet, net::IpAddr, ops::RangeInclusive};
 
-/// Ports that a service may repeat: merged files do so, and each repetition of a range takes time.
+/// Limit on duplicate ports. Merged files can repeat ports, and expanding each repeated range takes time.
 const MAX_REPEATED: usize = 4 * MAX_PORTS;
 
 pub(super) fn read(reader: &mut Reader<'_>, field: &Field<'_>, network: NetworkMode) -> Vec<PublishedPort> {
     let mut ports: Vec<PublishedPort> = Vec::new();
     let (mut seen, mut repeated) = (BTreeSet::new(), 0);
     for item in reader.list(field) {
-        let Some(written) = (match item.is_mapping() {
-            true => long(reader, &item),
-            false => short(reader, &item),
+        let Some(entry) = (match item.is_mapping() {
+            true => read_long(reader, &item),
+            false => read_short(reader, &item),
         }) else {
             continue;
         };
-        for port in spread(reader, &item, &written) {
+        for port in expand(reader, &item, &entry) {
             let port = match network {
                 NetworkMode::Host => on_host_network(reader, &item, port),
                 NetworkMode::Networks | NetworkMode::None | NetworkMode::Service => port,
@@ -51,8 +51,8 @@ pub(super) fn read(reader: &mut Reader<'_>, field: &Field<'_>, network: NetworkM
     ports
 }
 
-/// An entry as it was written, ranges and all.
-struct Written {
+/// A port entry before ranges are expanded.
+struct PortEntry {
     address: Option<String>,
     published: Option<String>,
     target: String,
@@ -60,7 +60,7 @@ struct Written {
     mode: PortMode,
 }
 
-fn short(reader: &mut Reader<'_>, field: &Field<'_>) -> Option<Written> {
+fn read_short(reader: &mut Reader<'_>, field: &Field<'_>) -> Option<PortEntry> {
     let text = reader.text(field)?;
     let (ports, protocol) = text.split_once('/').unwrap_or((&text, "tcp"));
     let protocol = self::protocol(reader, field, protocol)?;
@@ -75,7 +75,7 @@ fn short(reader: &mut Reader<'_>, field: &Field<'_>) -> Option<Written> {
         },
         None => (None, None),
     };
-    Some(Written {
+    Some(PortEntry {
         address,
         published: published.filter(|text| !text.is_empty()),
         target: target.to_owned(),
@@ -84,8 +84,8 @@ fn short(reader: &mut Reader<'_>, field: &Field<'_>) -> Option<Written> {
     })
 }
 
-fn long(reader: &mut Reader<'_>, field: &Field<'_>) -> Option<Written> {
-    let mut written = Written {
+fn read_long(reader: &mut Reader<'_>, field: &Field<'_>) -> Option<PortEntry> {
+    let mut entry = PortEntry {
         address: None,
         published: None,
         target: String::new(),
@@ -94,29 +94,29 @@ fn long(reader: &mut Reader<'_>, field: &Field<'_>) -> Option<Written> {
     };
     for (key, inner) in reader.entries(field, keys::PORT) {
         match key {
-            "target" => written.target = reader.text(&inner)?,
-            "published" => written.published = reader.text(&inner).filter(|text| !text.is_empty()),
+            "target" => entry.target = reader.text(&inner)?,
+            "published" => entry.published = reader.text(&inner).filter(|text| !text.is_empty()),
             "protocol" => {
                 let text = reader.text(&inner)?;
-                written.protocol = protocol(reader, &inner, &text)?;
+                entry.protocol = protocol(reader, &inner, &text)?;
             }
             "mode" => {
                 let words = [("host", PortMode::Host), ("ingress", PortMode::Ingress)];
-                written.mode = reader.word(&inner, &words)?;
+                entry.mode = reader.keyword(&inner, &words)?;
             }
-            "host_ip" => written.address = reader.text(&inner),
-            // name and app_protocol, which nothing reads with Docker either.
+            "host_ip" => entry.address = reader.text(&inner),
+            // `name` and `app_protocol` have no effect in Docker either.
             _ => {}
         }
     }
-    if written.target.is_empty() {
-        reader.error(field, "the port names no target");
+    if entry.target.is_empty() {
+        reader.error(field, "the port has no target");
         return None;
     }
-    Some(written)
+    Some(entry)
 }
 
-/// In small letters or not, as with Docker.
+/// Parses a protocol case-insensitively, as Docker does.
 fn protocol(reader: &mut Reader<'_>, field: &Field<'_>, text: &str) -> Option<Protocol> {
     match text.to_ascii_lowercase().as_str() {
         "tcp" => Some(Protocol::Tcp),
@@ -132,32 +132,32 @@ fn protocol(reader: &mut Reader<'_>, field: &Field<'_>, text: &str) -> Option<Pr
     }
 }
 
-/// One port for each number of the ranges.
-fn spread(reader: &mut Reader<'_>, field: &Field<'_>, written: &Written) -> Vec<PublishedPort> {
-    let published = match written.published.as_deref() {
+/// Expands the entry's ranges to individual ports.
+fn expand(reader: &mut Reader<'_>, field: &Field<'_>, entry: &PortEntry) -> Vec<PublishedPort> {
+    let published = match entry.published.as_deref() {
         None | Some("0") => Some(None),
-        Some(text) => range(text).map(Some),
+        Some(text) => parse_range(text).map(Some),
     };
-    let (Some(published), Some(target)) = (published, range(&written.target)) else {
+    let (Some(published), Some(target)) = (published, parse_range(&entry.target)) else {
         let found = match &field.node.value {
             Value::Scalar(scalar) => format!("{:?}", scalar.text),
             Value::Sequence(_) | Value::Mapping(_) => {
-                let published = written.published.as_deref().unwrap_or_default();
-                format!("{published:?} and {:?}", written.target)
+                let published = entry.published.as_deref().unwrap_or_default();
+                format!("{published:?} and {:?}", entry.target)
             }
         };
         let message = format!("expected ports from 1 to 65535 such as 8080:80, found {found}");
         reader.error(field, message);
         return Vec::new();
     };
-    let Some(host_ip) = host_address(reader, field, written.address.as_deref()) else {
+    let Some(host_ip) = host_address(reader, field, entry.address.as_deref()) else {
         return Vec::new();
     };
-    // One port of a container has the first of the range that is free.
+    // A range published for a single target port uses the first free port in the range.
     let last = match &published {
         Some(range) if target.len() == 1 && range.len() > 1 => *range.end(),
         Some(range) if range.len() != target.len() => {
-            reader.error(field, "the published range and the target's differ in length");
+            reader.error(field, "the published and target ranges differ in length");
             return Vec::new();
         }
         Some(_) | None => 0,
@@ -171,14 +171,15 @@ fn spread(reader: &mut Reader<'_>, field: &Field<'_>, written: &Written) -> Vec<
         published_last: last,
         target,
         published,
-        protocol: written.protocol,
-        mode: written.mode,
+        protocol: entry.protocol,
+        mode: entry.mode,
         host_ip,
     });
     ports.take(MAX_PORTS + 1).collect()
 }
 
-/// The address to publish on, `Some(None)` for all; `None` if it is none (then there is a message).
+/// Parses the host address. Returns `Some(None)` for all addresses, and `None` after reporting an invalid
+/// one.
 fn host_address(reader: &mut Reader<'_>, field: &Field<'_>, text: Option<&str>) -> Option<Option<IpAddr>> {
     let text = text.unwrap_or_default();
     let bare = text.strip_prefix('[').and_then(|rest| rest.strip_suffix(']'));
@@ -194,13 +195,13 @@ fn host_address(reader: &mut Reader<'_>, field: &Field<'_>, text: Option<&str>) 
     Some((!address.is_unspecified()).then_some(address))
 }
 
-fn range(text: &str) -> Option<RangeInclusive<u16>> {
+fn parse_range(text: &str) -> Option<RangeInclusive<u16>> {
     let (first, last) = text.split_once('-').unwrap_or((text, text));
     let (first, last): (u16, u16) = (first.trim().parse().ok()?, last.trim().parse().ok()?);
     (first > 0 && first <= last).then_some(first..=last)
 }
 
-/// What a port of a service on the host's network comes to.
+/// Adjusts a port for a service on the host network, where ports cannot be mapped.
 fn on_host_network(reader: &mut Reader<'_>, field: &Field<'_>, port: PublishedPort) -> PublishedPort {
     let target = port.target;
     if port.published != target {

@@ -1,6 +1,6 @@
-//! The program: image, command, user, capabilities, limits of the process.
+//! Reads the keys for the container's process: image, command, user, capabilities, logging and ulimits.
 //!
-//! A command as one text is split into words as a shell would, and nothing else a shell does happens.
+//! A command given as a string is split into words like a shell would, without any expansion.
 
 use super::Draft;
 use crate::{
@@ -10,8 +10,13 @@ use crate::{
 };
 use shoal_core::model::{ContainerSpec, LogSpec, Ulimit};
 
-/// Takes the keys of this file; says whether `key` was one of them.
-pub(super) fn take<'a>(reader: &mut Reader<'_>, draft: &mut Draft<'a>, key: &str, field: &Field<'a>) -> bool {
+/// Reads `key` if this module handles it, and returns whether it does.
+pub(super) fn read_key<'a>(
+    reader: &mut Reader<'_>,
+    draft: &mut Draft<'a>,
+    key: &str,
+    field: &Field<'a>,
+) -> bool {
     let container = &mut draft.container;
     match key {
         "image" => {
@@ -20,14 +25,14 @@ pub(super) fn take<'a>(reader: &mut Reader<'_>, draft: &mut Draft<'a>, key: &str
                 reader.error(field, "expected the name of an image, found nothing");
             } else if !is_reference(&container.image) && !reader.report.has_error_within(&field.path) {
                 let message = format!(
-                    "expected an image such as nginx:1.27, in small letters, found {:?}",
+                    "expected a lowercase image name such as nginx:1.27, found {:?}",
                     container.image
                 );
                 reader.error(field, message);
             }
         }
-        "command" => container.args = words(reader, field),
-        "entrypoint" => container.command = words(reader, field),
+        "command" => container.args = read_command(reader, field),
+        "entrypoint" => container.command = read_command(reader, field),
         "working_dir" => container.workdir = reader.text(field),
         "user" => container.user = user(reader, field),
         "group_add" => container.groups = reader.texts(field),
@@ -45,7 +50,7 @@ pub(super) fn take<'a>(reader: &mut Reader<'_>, draft: &mut Draft<'a>, key: &str
         "cap_drop" => container.cap_drop = reader.texts(field),
         "sysctls" => container.sysctls = reader.plain_pairs(field),
         "ulimits" => {
-            for (name, inner) in reader.named(field) {
+            for (name, inner) in reader.named_entries(field) {
                 if let Some(limit) = ulimit(reader, &inner) {
                     container.ulimits.insert(name.to_owned(), limit);
                 }
@@ -64,7 +69,7 @@ pub(super) fn take<'a>(reader: &mut Reader<'_>, draft: &mut Draft<'a>, key: &str
     true
 }
 
-/// `USER:GROUP`, of which Docker takes either half empty: variables that are not set leave `:`, which is root.
+/// Reads `USER:GROUP`. As in Docker, either part may be empty: unset variables leave `:`, which means root.
 pub(super) fn user(reader: &mut Reader<'_>, field: &Field<'_>) -> Option<String> {
     let text = reader.text(field)?;
     Some(match text.split_once(':') {
@@ -75,7 +80,7 @@ pub(super) fn user(reader: &mut Reader<'_>, field: &Field<'_>) -> Option<String>
     })
 }
 
-/// `[HOST[:PORT]/]NAME[:TAG][@DIGEST]`, as registries take it.
+/// Returns whether `text` is a valid `[HOST[:PORT]/]NAME[:TAG][@DIGEST]`.
 fn is_reference(text: &str) -> bool {
     let (named, _) = text.split_once('@').unwrap_or((text, ""));
     let (host, path) = match named.split_once('/') {
@@ -83,14 +88,19 @@ fn is_reference(text: &str) -> bool {
         _ => ("registry", named),
     };
     let (path, tag) = path.split_once(':').unwrap_or((path, "latest"));
-    let small = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || "._-".contains(c);
-    let part = |part: &str| part.starts_with(|c: char| c.is_ascii_alphanumeric()) && part.chars().all(small);
-    let tagged = |c: char| c.is_ascii_alphanumeric() || "._-".contains(c);
-    let in_host = |c: char| c.is_ascii_alphanumeric() || ".:-[]".contains(c);
-    host.chars().all(in_host) && path.split('/').all(part) && !tag.is_empty() && tag.chars().all(tagged)
+    let is_name_char = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || "._-".contains(c);
+    let part =
+        |part: &str| part.starts_with(|c: char| c.is_ascii_alphanumeric()) && part.chars().all(is_name_char);
+    let is_tag_char = |c: char| c.is_ascii_alphanumeric() || "._-".contains(c);
+    let is_host_char = |c: char| c.is_ascii_alphanumeric() || ".:-[]".contains(c);
+    host.chars().all(is_host_char)
+        && path.split('/').all(part)
+        && !tag.is_empty()
+        && tag.chars().all(is_tag_char)
 }
 
-/// The node keeps logs and rotates them, as Docker's drivers with files do; others would send them elsewhere.
+/// Reads `logging`. The node stores and rotates logs like Docker's file-based drivers; drivers that forward
+/// logs are not supported.
 fn logging(reader: &mut Reader<'_>, container: &mut ContainerSpec, field: &Field<'_>) {
     for (key, inner) in reader.entries(field, keys::LOGGING) {
         if key != "driver" {
@@ -101,21 +111,22 @@ fn logging(reader: &mut Reader<'_>, container: &mut ContainerSpec, field: &Field
         if driver == "none" {
             reader.warn(
                 &inner,
-                "not carried out: the node keeps the logs of every container; max-size bounds them",
+                "ignored: the node stores the logs of every container; limit them with max-size",
             );
         } else if !matches!(driver.as_str(), "" | "json-file" | "local" | "journald") {
             let message = format!(
-                "not carried out: logs are kept by the node and not handed to {driver}; `shoal service logs` shows them"
+                "ignored: logs are stored on the node and not sent to {driver}; view them with `shoal \
+                 service logs`"
             );
             reader.warn(&inner, message);
         }
     }
 }
 
-/// Reads how much is kept. Other options get a note: they do not change how the service runs.
+/// Reads the rotation options. Other options only get a note, since they do not affect how the service runs.
 fn log_options(reader: &mut Reader<'_>, field: &Field<'_>) -> LogSpec {
     let mut log = LogSpec::default();
-    for (key, value) in reader.named(field) {
+    for (key, value) in reader.named_entries(field) {
         match key {
             "max-size" if is_unbounded(&value) => {
                 reader.note(&value, "no effect: the node always limits the size of a log");
@@ -136,8 +147,9 @@ fn is_unbounded(field: &Field<'_>) -> bool {
     matches!(&field.node.value, Value::Scalar(scalar) if scalar.text.trim().starts_with('-'))
 }
 
-/// A program: a list as it stands, a text split into words. An empty one is asked for explicitly.
-pub(super) fn words(reader: &mut Reader<'_>, field: &Field<'_>) -> Option<Vec<String>> {
+/// Reads a command: a list verbatim, or a string split into words. An empty result explicitly clears the
+/// command.
+pub(super) fn read_command(reader: &mut Reader<'_>, field: &Field<'_>) -> Option<Vec<String>> {
     if matches!(field.node.value, Value::Sequence(_)) {
         return Some(reader.texts(field));
     }
@@ -146,8 +158,8 @@ pub(super) fn words(reader: &mut Reader<'_>, field: &Field<'_>) -> Option<Vec<St
         Ok((words, operator)) => {
             if let Some(operator) = operator {
                 let message = format!(
-                    "no shell reads this: {operator} and what follows are arguments of the program, and Docker Compose \
-                     leaves them out; write sh -c '…' for a shell, or quotes"
+                    "this is not run by a shell: {operator} and the rest are passed as arguments, \
+                     whereas Docker Compose drops them; use sh -c '…' for a shell, or quote them"
                 );
                 reader.warn(field, message);
             }
@@ -160,15 +172,15 @@ pub(super) fn words(reader: &mut Reader<'_>, field: &Field<'_>) -> Option<Vec<St
     }
 }
 
-/// Splits at spaces, with a shell's quotes and backslashes and no expansion. Gives the first sign outside quotes, too, that a
-/// shell would act on.
+/// Splits `text` at whitespace, honouring shell quotes and backslashes. Also returns the first unquoted shell
+/// operator. Fails with an unclosed quote character.
 fn split_words(text: &str) -> Result<(Vec<String>, Option<char>), char> {
     let mut words = Vec::new();
     let mut operator = None;
     let mut word: Option<String> = None;
     let mut chars = text.chars();
-    while let Some(found) = chars.next() {
-        match found {
+    while let Some(ch) = chars.next() {
+        match ch {
             ' ' | '\t' | '\n' | '\r' => words.extend(word.take()),
             '\'' => {
                 let word = word.get_or_insert_default();
@@ -201,7 +213,7 @@ fn double_quoted(chars: &mut std::str::Chars<'_>, word: &mut String) -> Result<(
     loop {
         match chars.next() {
             Some('"') => return Ok(()),
-            // A shell would keep it before most letters; Docker's tools never do.
+            // A shell keeps the backslash before most characters, but Docker's tools always drop it.
             Some('\\') => word.push(chars.next().ok_or('"')?),
             Some(inner) => word.push(inner),
             None => return Err('"'),
@@ -230,7 +242,7 @@ fn ulimit(reader: &mut Reader<'_>, field: &Field<'_>) -> Option<Ulimit> {
         (Some(soft), Some(hard)) => {
             reader.error(
                 field,
-                format!("the soft limit {soft} is over the hard limit {hard}"),
+                format!("the soft limit {soft} exceeds the hard limit {hard}"),
             );
             None
         }
@@ -241,7 +253,7 @@ fn ulimit(reader: &mut Reader<'_>, field: &Field<'_>) -> Option<Ulimit> {
     }
 }
 
-/// A number; -1 is no limit.
+/// Reads a ulimit value. -1 means unlimited.
 fn limit(reader: &mut Reader<'_>, field: &Field<'_>) -> Option<u64> {
     let value: i64 = reader.parsed(field, "a number, or -1 for no limit")?;
     match value {
@@ -264,7 +276,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn images_as_registries_name_them() {
+    fn validates_image_references() {
         for (text, expect) in [
             ("nginx", true),
             ("nginx:1.27-Alpine", true),
@@ -285,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn operators_of_a_shell_are_noticed_outside_quotes() {
+    fn detects_unquoted_shell_operators() {
         for (text, expect) in [
             ("prepare && serve", Some('&')),
             ("serve; rest", Some(';')),
@@ -301,7 +313,7 @@ mod tests {
     }
 
     #[test]
-    fn words_as_a_shell_splits_them() {
+    fn splits_words_like_a_shell() {
         for (text, expect) in [
             ("", Ok(vec![])),
             ("a b  c", Ok(vec!["a", "b", "c"])),

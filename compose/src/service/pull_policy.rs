@@ -1,15 +1,16 @@
-//! `pull_policy`: when a registry is asked for the image of a service.
+//! Reads `pull_policy`.
 //!
-//! Each deploy asks what a tag stands for, and a node pulls what it lacks. That satisfies every policy but `never`, which
-//! is left to the caller, who can ask the node.
+//! Every deploy resolves tags against the registry, and nodes pull missing images. That satisfies every
+//! policy except `never`, which the caller enforces by querying the node.
 
 use super::Build;
 use crate::reader::{Field, Reader};
 use shoal_core::model::StackSpec;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Applies the policies, once all services and their builds are read. Returns the images that must not be pulled.
-pub(crate) fn settle(
+/// Applies the policies after all services and builds have been read. Returns the images that must not be
+/// pulled.
+pub(crate) fn resolve(
     reader: &mut Reader<'_>,
     services: &[(&str, Field<'_>)],
     stack: &StackSpec,
@@ -30,11 +31,16 @@ pub(crate) fn settle(
                     build.always = true;
                 }
             }
-            "never" => { never_pulled.insert(spec.task.container.image.clone()); }
-            _ if is_periodic(&policy) => reader.note(&field, "the registry is asked with each deploy"),
+            "never" => {
+                never_pulled.insert(spec.task.container.image.clone());
+            }
+            _ if is_periodic(&policy) => reader.note(&field, "the registry is checked on every deploy"),
             _ => reader.warn(
                 &field,
-                format!("not carried out: expected always, never, missing, build, daily, weekly or every_DURATION, found {policy:?}"),
+                format!(
+                    "ignored: expected always, never, missing, build, daily, weekly or every_DURATION, \
+                     found {policy:?}"
+                ),
             ),
         }
     }

@@ -1,28 +1,32 @@
-//! The short form of a tmpfs mount, as a service's `tmpfs` and `run --tmpfs` write it.
+//! Parses the short tmpfs syntax used by a service's `tmpfs` and by `run --tmpfs`.
 //!
 //! The options are those of tmpfs(5) and mount(8).
 
 use shoal_core::model::{Bytes, Labels, Mount, MountSource, VolumeDriver};
 
-/// Reads `PATH[:OPTION,…]`.
+/// Parses `PATH[:OPTION,…]`.
 ///
 /// # Errors
-/// A sentence that names the first unknown option.
+/// Returns a message that names the first unsupported option.
 pub fn parse_tmpfs(text: &str) -> Result<Mount, String> {
     let (target, options) = text.split_once(':').unwrap_or((text, ""));
-    let (mut size, mut mode, mut read_only, mut further) = (None, None, false, false);
+    let (mut size, mut mode, mut read_only, mut has_extra_options) = (None, None, false, false);
     for option in options.split(',').filter(|option| !option.is_empty()) {
         match option.split_once('=') {
             Some(("size", value)) if value.parse::<Bytes>().is_ok() => size = value.parse().ok(),
             Some(("mode", value)) if u32::from_str_radix(value, 8).is_ok() => {
                 mode = u32::from_str_radix(value, 8).ok();
             }
-            Some(("uid" | "gid", value)) if value.parse::<u32>().is_ok() => further = true,
-            Some(("size" | "nr_inodes" | "nr_blocks", value)) if is_tmpfs_amount(value) => further = true,
-            None if matches!(option, "noatime" | "nodiratime" | "strictatime" | "sync") => further = true,
+            Some(("uid" | "gid", value)) if value.parse::<u32>().is_ok() => has_extra_options = true,
+            Some(("size" | "nr_inodes" | "nr_blocks", value)) if is_tmpfs_amount(value) => {
+                has_extra_options = true
+            }
+            None if matches!(option, "noatime" | "nodiratime" | "strictatime" | "sync") => {
+                has_extra_options = true
+            }
             None if option == "ro" => read_only = true,
-            None if matches!(option, "exec" | "suid" | "dev") => further = true,
-            // What every tmpfs of a container has anyway.
+            None if matches!(option, "exec" | "suid" | "dev") => has_extra_options = true,
+            // These are the defaults for every tmpfs.
             None if matches!(
                 option,
                 "rw" | "noexec" | "nosuid" | "nodev" | "relatime" | "defaults"
@@ -34,7 +38,7 @@ pub fn parse_tmpfs(text: &str) -> Result<Mount, String> {
             }
         }
     }
-    let source = if further {
+    let source = if has_extra_options {
         tmpfs_volume(options)
     } else {
         MountSource::Tmpfs { size, mode }
@@ -46,7 +50,7 @@ pub fn parse_tmpfs(text: &str) -> Result<Mount, String> {
     })
 }
 
-/// A number with one of the suffixes of tmpfs(5).
+/// Returns whether `text` is a number with an optional tmpfs(5) suffix.
 fn is_tmpfs_amount(text: &str) -> bool {
     let number = text
         .strip_suffix(['k', 'K', 'm', 'M', 'g', 'G', '%'])
@@ -54,9 +58,9 @@ fn is_tmpfs_amount(text: &str) -> bool {
     number.parse::<u32>().is_ok()
 }
 
-/// A tmpfs with options of its own is an anonymous volume: it goes with the task as well.
+/// Represents a tmpfs with extra options as an anonymous volume, which is also removed with the task.
 fn tmpfs_volume(options: &str) -> MountSource {
-    // Docker's defaults; of two contrary options the later one counts.
+    // Start with Docker's defaults. Of two opposing options, the later one wins.
     let options = format!("noexec,nosuid,nodev,{options}");
     let options = [("type", "tmpfs"), ("device", "tmpfs"), ("o", options.as_str())];
     let options = options.map(|(name, value)| (name.to_owned(), value.to_owned()));

@@ -1,4 +1,5 @@
-//! Generated files at and beyond the limits. They would take minutes or years if their cost were not linear.
+//! Tests with generated files at and beyond the limits. They would take far too long if loading were not
+//! linear.
 
 use super::{files, options};
 use crate::{Loaded, load};
@@ -26,7 +27,8 @@ fn list(count: usize, item: impl Fn(usize) -> String) -> String {
     (0..count).map(item).collect::<Vec<_>>().join(", ")
 }
 
-/// Returns a file with the services `s0` to `s<count>`, of which all but the first have these keys.
+/// Returns a file with the services `s0` to `s<count>`. `s0` gets the keys in `first`, and the others those
+/// from `keys`.
 fn services(first: &str, count: usize, keys: impl Fn(usize) -> String) -> String {
     let others = (0..count).map(|n| format!("  s{}: {{image: x, {}}}\n", n + 1, keys(n)));
     format!(
@@ -54,7 +56,7 @@ fn long_lists_are_merged_and_read() {
 }
 
 #[test]
-fn services_that_name_each_other_are_read() {
+fn many_cross_referencing_services_load() {
     let keys = |n| format!("extends: s0, depends_on: [s{n}], hostname: h{n}, links: ['s{n}:l{n}']");
     let stack = stack(&[services("user: me", 2000, keys)]);
     let service = &stack.services["s1000"];
@@ -63,7 +65,7 @@ fn services_that_name_each_other_are_read() {
 }
 
 #[test]
-fn mounts_that_are_reached_on_many_paths_are_resolved_once() {
+fn shared_mounts_are_resolved_once() {
     let stack = stack(&[services("volumes: ['/a:/a']", 15, |n| {
         format!("volumes_from: [{}]", list(10, |_| format!("s{n}")))
     })]);
@@ -71,14 +73,14 @@ fn mounts_that_are_reached_on_many_paths_are_resolved_once() {
 }
 
 #[test]
-fn a_circle_of_mounts_is_named_wherever_it_is_entered() {
+fn volumes_from_cycle_is_reported_from_any_entry() {
     let keys = |n| format!("volumes_from: [s{}]", 2 - n);
     let message = first_error(services("volumes_from: [s2]", 2, keys));
-    assert_eq!(message, "a circle without an end: s2, s1, s2");
+    assert_eq!(message, "circular reference: s2, s1, s2");
 }
 
 #[test]
-fn totals_of_a_stack_are_limited() {
+fn enforces_stack_totals() {
     for (count, keys, expected) in [
         (
             2,

@@ -20,7 +20,7 @@ use shoal_api::{
     v1::{self, image_build_progress::Progress, image_build_request::Request as Sent},
 };
 use shoal_core::registry::registry_of;
-use shoal_dockerfile::{Ignore, Options, Plan, Platform, Source, parse};
+use shoal_dockerfile::{IgnorePatterns, Options, Plan, Platform, Source, parse};
 use std::{collections::BTreeSet, sync::Arc};
 use tokio::sync::mpsc;
 use tokio_stream::{StreamExt, wrappers::ReceiverStream};
@@ -224,7 +224,7 @@ async fn read_dockerfile(
         }
     };
     let ignore =
-        Ignore::parse(&file, &ignore).map_err(|error| Status::invalid_argument(error.to_string()))?;
+        IgnorePatterns::parse(&file, &ignore).map_err(|error| Status::invalid_argument(error.to_string()))?;
     Ok(ignore.patterns().map(str::to_owned).collect())
 }
 

@@ -98,7 +98,7 @@ pub enum Input {
     Read { token: Token },
     /// Another manager refused this one: the cluster was recovered without it, and goes on in this epoch.
     NewerEpoch { epoch: u64 },
-    /// Hand leadership over, then `Stopped`.
+    /// Hand leadership over, then `StoppedDevices`.
     Stop,
 }
 

@@ -102,9 +102,13 @@ fn add_use(page: &mut Page, used: &[(Labels, Stats)]) {
 
 fn add_network(page: &mut Page, network: &NetStatus) {
     let help = "Other nodes that the tunnel does not reach";
-    page.gauge("shoal_tunnel_silent_nodes", help, count(network.silent.len()));
+    page.gauge(
+        "shoal_tunnel_silent_nodes",
+        help,
+        count(network.unreachable.len()),
+    );
     let help = "Other nodes to which only packets shorter than the network's get through";
-    page.gauge("shoal_tunnel_narrow_nodes", help, count(network.narrow.len()));
+    page.gauge("shoal_tunnel_narrow_nodes", help, count(network.path_mtus.len()));
     let help = "Published ports of this node that another process holds";
     page.gauge("shoal_ports_taken", help, count(network.ports_taken.len()));
     let help = "Problems with the network of this node's containers";

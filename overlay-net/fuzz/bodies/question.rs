@@ -1,12 +1,12 @@
-//! What a container sends to its nameserver: any bytes have an answer of a bounded length, are passed on, or ignored.
-//! Names of a few kinds are known, so that all ways of answering are gone.
+//! Fuzzes the DNS server. Any input gets a response of bounded length, is forwarded, or is ignored. The table
+//! has several kinds of names, to cover all response paths.
 
 use std::net::IpAddr;
 use std::sync::LazyLock;
 
 use shoal_overlay_net::desired::NetworkId;
 use shoal_overlay_net::message::{GroupNames, Update};
-use shoal_overlay_net::serve::answer::{Outcome, Transport, answer, answers, failed};
+use shoal_overlay_net::serve::answer::{Outcome, Transport, answer, is_response_to, servfail};
 use shoal_overlay_net::serve::names::Names;
 
 static NAMES: LazyLock<(Names, [NetworkId; 2])> = LazyLock::new(names);
@@ -14,21 +14,21 @@ static NAMES: LazyLock<(Names, [NetworkId; 2])> = LazyLock::new(names);
 /// Called by the fuzz target, and with random input by `tests/fuzz.rs`.
 pub(crate) fn question(bytes: &[u8]) {
     let (names, networks) = &*NAMES;
-    for (transport, most) in [(Transport::Udp, 4096), (Transport::Tcp, usize::from(u16::MAX))] {
+    for (transport, max_len) in [(Transport::Udp, 4096), (Transport::Tcp, usize::from(u16::MAX))] {
         for network in networks {
             let outcome = answer(names, std::slice::from_ref(network), bytes, transport, 3);
             if let Outcome::Answer(answer) = outcome {
-                assert!(answer.len() <= most, "{} bytes", answer.len());
-                assert_eq!(answer[..2], bytes[..2], "another question's number");
-                assert!(answer[2] & 0x80 != 0, "not marked as an answer");
+                assert!(answer.len() <= max_len, "{} bytes", answer.len());
+                assert_eq!(answer[..2], bytes[..2], "the response has another id");
+                assert!(answer[2] & 0x80 != 0, "the response flag is not set");
             }
         }
     }
-    answers(bytes, bytes, 7);
-    failed(bytes);
+    is_response_to(bytes, bytes, 7);
+    servfail(bytes);
 }
 
-/// Two networks, of which one has no way out; names with many addresses, with few and with none.
+/// Returns records for two networks, one of them internal, with many, few and no addresses.
 fn names() -> (Names, [NetworkId; 2]) {
     let networks: [NetworkId; 2] = ["blue", "inner"].map(|name| name.parse().expect("an id"));
     let many: Vec<IpAddr> = (1..=250).map(|host| [10, 0, 0, host].into()).collect();

@@ -1,5 +1,5 @@
-//! Any bytes on the socket that `shoal-net` is told by. Run by cargo-fuzz; what is tried stands in `bodies`, so that the
-//! crate's own tests try the same.
+//! The cargo-fuzz target for the control socket of `shoal-net`. The logic is in `bodies`, where the crate's
+//! tests share it.
 
 #![no_main]
 

@@ -1,5 +1,4 @@
-//! Any bytes that a container sends to its nameserver. Run by cargo-fuzz; what is tried stands in `bodies`, so that the
-//! crate's own tests try the same.
+//! The cargo-fuzz target for DNS queries. The logic is in `bodies`, where the crate's tests share it.
 
 #![no_main]
 

@@ -1,8 +1,8 @@
-//! `shoal-net`: what of a node's network needs a living process.
+//! `shoal-net`: the parts of a node's network that need a running process.
 //!
-//! Started by the node's network with a tag, which tells it from others in lists of processes, the file of the router's
-//! namespace, and a socket as its standard input: the one that it is told by, or the one that its predecessor hands
-//! everything over by. Outlives who started it.
+//! `shoald` starts it with two arguments: the tag, which identifies it in process listings, and the path of
+//! the router's namespace. Standard input is a socket: either the control socket, or the one over which a
+//! predecessor hands over its state. The process outlives its parent.
 
 use std::io;
 use std::os::fd::{AsFd as _, OwnedFd};
@@ -12,7 +12,8 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use shoal_overlay_net::serve::{self, Router, Start};
 use tokio::task::LocalSet;
 
-/// The kernel's next-to-last choice when memory runs out: without it no container finds another.
+/// Makes this process one of the OOM killer's last choices, because containers cannot resolve each other
+/// without it.
 const OOM_SCORE: &str = "-999";
 
 fn main() -> ExitCode {
@@ -20,7 +21,8 @@ fn main() -> ExitCode {
         .with_writer(io::stderr)
         .with_ansi(false)
         .with_target(false)
-        // What cannot be written is lost: the library would say so on the same stream, and panic when that fails.
+        // Drop log lines that cannot be written. The library would report the failure on the same stream and
+        // panic when that fails too.
         .log_internal_errors(false)
         .init();
     match run() {
@@ -33,21 +35,21 @@ fn main() -> ExitCode {
 }
 
 fn run() -> io::Result<()> {
-    // A session of our own: a terminal or a service manager that stops the daemon does not mean us.
-    let _leader_already = rustix::process::setsid();
-    // Without CAP_SYS_RESOURCE it stays as it is.
-    let _stays = std::fs::write("/proc/self/oom_score_adj", OOM_SCORE);
-    more_descriptors()?;
+    // Start a new session, so that signals from a terminal or service manager to the daemon do not reach us.
+    let _already_leader = rustix::process::setsid();
+    // Fails without CAP_SYS_RESOURCE, which leaves the score unchanged.
+    let _best_effort = std::fs::write("/proc/self/oom_score_adj", OOM_SCORE);
+    raise_open_file_limit()?;
     let mut arguments = std::env::args().skip(1);
-    let mut expect = |what| {
+    let mut expect = |name| {
         arguments
             .next()
-            .ok_or_else(|| io::Error::other(format!("expected {what}")))
+            .ok_or_else(|| io::Error::other(format!("expected {name}")))
     };
     let tag = expect("a tag")?.parse().map_err(io::Error::other)?;
     let router = Router {
         tag,
-        path: expect("the router's file")?.into(),
+        path: expect("the path of the router's namespace")?.into(),
     };
     let socket = take_standard_input()?;
     let start = match arguments.next().as_deref() {
@@ -65,28 +67,28 @@ fn run() -> io::Result<()> {
     LocalSet::new().block_on(&runtime, serve::run(start, router))
 }
 
-/// Each endpoint takes two, each proxied connection and each question that is passed on as well: more than all bounds
-/// together, where that is allowed.
-const DESCRIPTORS: u64 = 65_536;
+/// File descriptor limit to request. Each endpoint, proxied connection and forwarded DNS query needs two;
+/// this exceeds the sum of their limits.
+const MAX_OPEN_FILES: u64 = 65_536;
 
-fn more_descriptors() -> io::Result<()> {
+fn raise_open_file_limit() -> io::Result<()> {
     let Rlimit { maximum, .. } = getrlimit(Resource::Nofile);
-    let most = maximum.map(|maximum| maximum.max(DESCRIPTORS));
+    let raised = maximum.map(|maximum| maximum.max(MAX_OPEN_FILES));
     let limit = |maximum| Rlimit {
         current: maximum,
         maximum,
     };
-    if setrlimit(Resource::Nofile, limit(most)).is_err() {
-        // Without CAP_SYS_RESOURCE.
+    if setrlimit(Resource::Nofile, limit(raised)).is_err() {
+        // Raising the hard limit needs CAP_SYS_RESOURCE.
         setrlimit(Resource::Nofile, limit(maximum))?;
     }
     Ok(())
 }
 
-/// The socket that was given, in whose place there is nothing.
+/// Returns the socket passed as standard input and replaces it with `/dev/null`.
 fn take_standard_input() -> io::Result<OwnedFd> {
     let socket = io::stdin().as_fd().try_clone_to_owned()?;
-    let nothing = std::fs::File::open("/dev/null")?;
-    rustix::stdio::dup2_stdin(&nothing)?;
+    let dev_null = std::fs::File::open("/dev/null")?;
+    rustix::stdio::dup2_stdin(&dev_null)?;
     Ok(socket)
 }

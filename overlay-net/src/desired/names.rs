@@ -1,6 +1,6 @@
-//! Ids and names, each checked where it is made: what has the type is well formed.
+//! Validated ids and names. A value of one of these types is always well formed.
 //!
-//! Shared text: a copy costs a counter.
+//! The text is reference-counted, so clones are cheap.
 
 use std::borrow::Borrow;
 use std::fmt;
@@ -9,41 +9,41 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-/// Not an id or name.
+/// An error from parsing an id or name.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum NameError {
-    /// Of a wrong length.
-    #[error("{what} `{given}` has {length} characters, expected 1 to {most}")]
+    /// The text is empty or too long.
+    #[error("{kind} `{given}` has {length} characters, expected 1 to {max}")]
     Length {
-        /// What it was to be.
-        what: &'static str,
-        /// It, cut short.
+        /// The kind of id or name.
+        kind: &'static str,
+        /// The input, truncated.
         given: String,
-        /// Its length.
+        /// The length in characters.
         length: usize,
-        /// The most.
-        most: usize,
+        /// The maximum length.
+        max: usize,
     },
-    /// With a character that it may not have.
-    #[error("{what} `{given}` may not have the character {character:?}; expected {allowed}")]
+    /// The text contains an invalid character.
+    #[error("{kind} `{given}` contains the invalid character {character:?}; expected {allowed}")]
     Character {
-        /// What it was to be.
-        what: &'static str,
-        /// It.
+        /// The kind of id or name.
+        kind: &'static str,
+        /// The input.
         given: String,
-        /// The first wrong one.
+        /// The first invalid character.
         character: char,
-        /// What it may have.
+        /// A description of the allowed characters.
         allowed: &'static str,
     },
-    /// A name of a host with a part between dots that is too long, empty, or begins or ends with a hyphen.
+    /// A label of a host name is empty, too long, or starts or ends with a hyphen.
     #[error(
         "the name `{given}` has the part `{label}`; each part has 1 to 63 characters and no hyphen at its ends"
     )]
     Label {
-        /// The name.
+        /// The host name.
         given: String,
-        /// The part.
+        /// The invalid label.
         label: String,
     },
 }
@@ -56,7 +56,7 @@ macro_rules! word {
         pub struct $name(Arc<str>);
 
         impl $name {
-            /// As text.
+            /// Returns the text.
             pub fn as_str(&self) -> &str {
                 &self.0
             }
@@ -107,7 +107,8 @@ macro_rules! word {
 }
 
 word!(
-    /// The mark of one Shoal on a machine: eight hexadecimal digits, kept in its data directory.
+    /// Identifies one Shoal installation on a machine: eight hexadecimal digits, stored in its data
+    /// directory.
     Tag,
     "tag",
     |what, text| {
@@ -128,7 +129,7 @@ word!(
     |what, text| id(what, text)
 );
 word!(
-    /// What tells groups apart: as long as two ids.
+    /// A backend group's id. It is long enough to hold two other ids.
     GroupId,
     "group id",
     |what, text| {
@@ -137,7 +138,7 @@ word!(
     }
 );
 word!(
-    /// A host name as it is asked for and answered: lower case, no dot at its end.
+    /// A DNS name: lower case, without a trailing dot.
     Name,
     "name",
     |what, text| host_name(what, text)
@@ -150,18 +151,18 @@ fn plain(c: char) -> bool {
     c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-'
 }
 
-fn id(what: &'static str, text: &str) -> Result<(), NameError> {
-    length(what, text, 64)?;
-    characters(what, text, ID, plain)
+fn id(kind: &'static str, text: &str) -> Result<(), NameError> {
+    length(kind, text, 64)?;
+    characters(kind, text, ID, plain)
 }
 
-fn host_name(what: &'static str, text: &str) -> Result<(), NameError> {
-    length(what, text, 253)?;
+fn host_name(kind: &'static str, text: &str) -> Result<(), NameError> {
+    length(kind, text, 253)?;
     let allowed = "lower-case letters, digits, hyphens, underscores, dots";
-    characters(what, text, allowed, |c| plain(c) || c == '_' || c == '.')?;
-    let wrong =
+    characters(kind, text, allowed, |c| plain(c) || c == '_' || c == '.')?;
+    let is_invalid =
         |label: &&str| label.is_empty() || label.len() > 63 || label.starts_with('-') || label.ends_with('-');
-    match text.split('.').find(wrong) {
+    match text.split('.').find(is_invalid) {
         None => Ok(()),
         Some(label) => Err(NameError::Label {
             given: text.to_owned(),
@@ -170,29 +171,29 @@ fn host_name(what: &'static str, text: &str) -> Result<(), NameError> {
     }
 }
 
-fn length(what: &'static str, text: &str, most: usize) -> Result<(), NameError> {
+fn length(kind: &'static str, text: &str, max: usize) -> Result<(), NameError> {
     let length = text.chars().count();
-    if (1..=most).contains(&length) {
+    if (1..=max).contains(&length) {
         return Ok(());
     }
     Err(NameError::Length {
-        what,
+        kind,
         given: text.chars().take(40).collect(),
         length,
-        most,
+        max,
     })
 }
 
 fn characters(
-    what: &'static str,
+    kind: &'static str,
     text: &str,
     allowed: &'static str,
-    fits: fn(char) -> bool,
+    is_allowed: fn(char) -> bool,
 ) -> Result<(), NameError> {
-    match text.chars().find(|c| !fits(*c)) {
+    match text.chars().find(|c| !is_allowed(*c)) {
         None => Ok(()),
         Some(character) => Err(NameError::Character {
-            what,
+            kind,
             given: text.to_owned(),
             character,
             allowed,
@@ -205,11 +206,14 @@ mod tests {
     use super::{EndpointId, Name, Tag};
 
     #[test]
-    fn words_are_checked() {
-        fn check<T: std::str::FromStr<Err = super::NameError>>(text: &str, wrong: &str) {
+    fn validates_ids_and_names() {
+        fn check<T: std::str::FromStr<Err = super::NameError>>(text: &str, expected_error: &str) {
             match text.parse::<T>() {
-                Ok(_) => assert_eq!(wrong, "", "{text}"),
-                Err(error) => assert!(!wrong.is_empty() && error.to_string().contains(wrong), "{error}"),
+                Ok(_) => assert_eq!(expected_error, "", "{text}"),
+                Err(error) => assert!(
+                    !expected_error.is_empty() && error.to_string().contains(expected_error),
+                    "{error}"
+                ),
             }
         }
         check::<Name>("web", "");

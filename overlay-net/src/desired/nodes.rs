@@ -1,96 +1,97 @@
-//! The cluster's other nodes: where each is reached, and which containers' addresses live there.
+//! The cluster's other nodes: their addresses, and the container addresses located on each.
 //!
-//! Where an address lives says nothing about who serves: a container has its address before it is healthy, and keeps it
-//! while it stops. Addresses of encrypted networks are reached within the mesh alone, and never in plain.
+//! Location is independent of load balancing: a container has its address before it is healthy and keeps it
+//! while it stops. Addresses in encrypted networks are reached only through the mesh, never in plaintext.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
-use crate::plan::tunnel::in_the_mesh;
+use crate::plan::tunnel::mesh_address;
 use crate::wireguard::PublicKey;
 
-/// The way to other nodes, and what is there.
+/// The other nodes and the tunnels to them.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct OtherNodes {
-    /// This node's end of the tunnel; none: its containers reach no other node's.
+    /// This node's VXLAN configuration. If `None`, containers cannot reach other nodes.
     pub tunnel: Option<Tunnel>,
-    /// Containers' addresses in networks that are not encrypted, by the address of the node that they live on. Packets of
-    /// the tunnel are taken from these nodes only.
+    /// Container addresses in unencrypted networks, by node address. Tunnel packets are accepted only from
+    /// these nodes.
     pub nodes: BTreeMap<IpAddr, Arc<BTreeSet<IpAddr>>>,
-    /// The nodes that the managers have marked as down. That they do not answer is no fault of the network.
+    /// The nodes that the managers have marked as down. Missing replies from them are not a network problem.
     pub down: BTreeSet<IpAddr>,
-    /// The longest packet that gets through to a node, where that is less than the tunnel's link takes. Found out by this
-    /// crate, whatever the caller says.
-    pub narrow: BTreeMap<IpAddr, u32>,
-    /// This node's end of the encrypted mesh; none: encrypted networks end at this node.
+    /// The path MTU to each node for which it is below the tunnel's MTU. Measured by this crate, which
+    /// ignores the caller's value.
+    pub path_mtus: BTreeMap<IpAddr, u32>,
+    /// This node's WireGuard configuration. If `None`, encrypted networks do not extend beyond this node.
     pub mesh: Option<Mesh>,
-    /// The public keys of nodes. One that has none takes no part in encrypted networks.
+    /// The nodes' public keys. A node without a key takes no part in encrypted networks.
     pub keys: BTreeMap<IpAddr, PublicKey>,
-    /// The keys that nodes are about to use instead.
+    /// The keys that nodes are about to rotate to.
     pub next_keys: BTreeMap<IpAddr, PublicKey>,
-    /// Containers' addresses in encrypted networks, by the address of the node that they live on.
-    pub sealed: BTreeMap<IpAddr, Arc<BTreeSet<IpAddr>>>,
+    /// Container addresses in encrypted networks, by node address.
+    pub encrypted: BTreeMap<IpAddr, Arc<BTreeSet<IpAddr>>>,
 }
 
-/// This node's end of the tunnel between nodes: VXLAN.
+/// This node's end of the VXLAN tunnel between nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Tunnel {
-    /// The node's own address, which the others know it by. One of the host's.
+    /// The node's advertised address. It must be an address of the host.
     pub address: IpAddr,
-    /// The UDP port, the same on all nodes. Not 4789: an `external` device of Docker's there and ours exclude each other.
+    /// The UDP port, the same on all nodes. It is not 4789, because Docker's `external` device on that port
+    /// would conflict with ours.
     pub port: u16,
     /// The VXLAN network identifier (24 bits), the same on all nodes.
     pub id: u32,
 }
 
-/// This node's end of the encrypted mesh between nodes: WireGuard.
+/// This node's end of the WireGuard mesh between nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Mesh {
     /// The UDP port, the same on all nodes.
     pub port: u16,
-    /// The key that this node is about to use, once the others hear of it.
+    /// The key that this node will rotate to once the other nodes know it.
     pub next_key: Option<PublicKey>,
 }
 
 impl OtherNodes {
-    /// The tunnel, if there is anybody at its other ends.
+    /// Returns the tunnel, if there are other nodes.
     pub(crate) fn tunnel(&self) -> Option<&Tunnel> {
         self.tunnel.as_ref().filter(|_| !self.nodes.is_empty())
     }
 
-    /// The node that a container's address lives on.
+    /// Returns the node that hosts a container address.
     pub(crate) fn node_of(&self, address: IpAddr) -> Option<IpAddr> {
-        let mut nodes = self.nodes.iter().chain(&self.sealed);
+        let mut nodes = self.nodes.iter().chain(&self.encrypted);
         nodes
-            .find(|(_, there)| there.contains(&address))
+            .find(|(_, addresses)| addresses.contains(&address))
             .map(|(node, _)| *node)
     }
 
-    /// The node that an address lives on which is not of an encrypted network.
+    /// Returns the node that hosts an address of an unencrypted network.
     pub(crate) fn plain_node_of(&self, address: IpAddr) -> Option<IpAddr> {
         let mut nodes = self.nodes.iter();
         nodes
-            .find(|(_, there)| there.contains(&address))
+            .find(|(_, addresses)| addresses.contains(&address))
             .map(|(node, _)| *node)
     }
 
-    /// The mesh, if there is anybody else in it.
+    /// Returns the mesh, if it has at least one peer.
     pub(crate) fn mesh(&self) -> Option<&Mesh> {
         self.mesh.as_ref().filter(|_| self.peers().next().is_some())
     }
 
-    /// The nodes that have a key and can be reached from here, each with that and where it is reached.
+    /// Returns the address, public key and WireGuard endpoint of each reachable node that has a key.
     pub(crate) fn peers(&self) -> impl Iterator<Item = (IpAddr, PublicKey, SocketAddr)> {
-        self.reached_by(&self.keys)
+        self.peers_with_keys(&self.keys)
     }
 
-    /// The same nodes by all their keys.
+    /// Like `peers`, but also returns each node under its next key.
     pub(crate) fn peers_by_any_key(&self) -> impl Iterator<Item = (IpAddr, PublicKey, SocketAddr)> {
-        self.peers().chain(self.reached_by(&self.next_keys))
+        self.peers().chain(self.peers_with_keys(&self.next_keys))
     }
 
-    fn reached_by(
+    fn peers_with_keys(
         &self,
         keys: &BTreeMap<IpAddr, PublicKey>,
     ) -> impl Iterator<Item = (IpAddr, PublicKey, SocketAddr)> {
@@ -98,45 +99,48 @@ impl OtherNodes {
         let keys = keys.iter().filter(|(node, _)| self.nodes.contains_key(node));
         keys.filter_map(move |(node, key)| {
             let (tunnel, mesh) = ends?;
-            // Datagrams do not go from one family to the other.
-            let reached = node.is_ipv4() == tunnel.address.is_ipv4();
-            reached.then(|| (*node, *key, SocketAddr::new(*node, mesh.port)))
+            // A node of the other address family is unreachable.
+            let reachable = node.is_ipv4() == tunnel.address.is_ipv4();
+            reachable.then(|| (*node, *key, SocketAddr::new(*node, mesh.port)))
         })
     }
 
-    /// What lives on a node in encrypted networks.
-    pub(crate) fn sealed_on(&self, node: IpAddr) -> impl Iterator<Item = IpAddr> {
-        self.sealed
+    /// Returns a node's container addresses in encrypted networks.
+    pub(crate) fn encrypted_addresses_on(&self, node: IpAddr) -> impl Iterator<Item = IpAddr> {
+        self.encrypted
             .get(&node)
             .into_iter()
-            .flat_map(|there| there.iter().copied())
+            .flat_map(|addresses| addresses.iter().copied())
     }
 
-    /// The same nodes as they reach each other within the mesh: under their addresses there, by a tunnel of its own. Nobody
-    /// if there is no mesh.
-    pub(crate) fn within(&self) -> Self {
+    /// Returns the same nodes as seen inside the mesh: with their mesh addresses and the inner VXLAN tunnel.
+    /// The result has no nodes if there is no mesh.
+    pub(crate) fn inside_mesh(&self) -> Self {
         let ends = self.tunnel.filter(|_| self.mesh().is_some());
         let tunnel = ends.map(|tunnel| Tunnel {
-            address: in_the_mesh(tunnel.address),
+            address: mesh_address(tunnel.address),
             ..tunnel
         });
-        let there = |node| self.sealed.get(&node).cloned().unwrap_or_default();
+        let addresses = |node| self.encrypted.get(&node).cloned().unwrap_or_default();
         Self {
             tunnel,
             nodes: self
                 .peers()
-                .map(|(node, ..)| (in_the_mesh(node), there(node)))
+                .map(|(node, ..)| (mesh_address(node), addresses(node)))
                 .collect(),
-            down: self.down.iter().copied().map(in_the_mesh).collect(),
-            narrow: self.narrow.clone(),
+            down: self.down.iter().copied().map(mesh_address).collect(),
+            path_mtus: self.path_mtus.clone(),
             ..Self::default()
         }
     }
 
-    /// Nodes with containers in encrypted networks that nobody reaches there, for want of a key.
+    /// Returns the nodes whose containers in encrypted networks are unreachable because the node has no key.
     pub(crate) fn keyless(&self) -> impl Iterator<Item = IpAddr> {
-        let sealed = self.sealed.iter().filter(|(_, there)| !there.is_empty());
-        sealed
+        let encrypted = self
+            .encrypted
+            .iter()
+            .filter(|(_, addresses)| !addresses.is_empty());
+        encrypted
             .map(|(node, _)| *node)
             .filter(|node| !self.keys.contains_key(node))
     }

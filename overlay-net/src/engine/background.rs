@@ -1,7 +1,7 @@
-//! A thread that works beside the engine's loop, and the mailbox that it takes its work from.
+//! A background thread of the engine, with a single-slot mailbox.
 //!
-//! Used by `forget` and `fast_path`: nobody waits for what they do. The mailbox holds one item, since newer work replaces or
-//! joins what waits.
+//! Used for conntrack flushes and the fast path, which the engine does not wait for. One slot is enough
+//! because new work replaces or merges with the pending item.
 
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
@@ -9,7 +9,7 @@ use std::time::Instant;
 
 use super::KernelError;
 
-/// The thread's handle. Dropping it ends the thread once the item that waits is done.
+/// A handle to the thread. Dropping it stops the thread after the pending item is processed.
 #[derive(Debug)]
 pub(super) struct Background<T> {
     mailbox: Arc<Mailbox<T>>,
@@ -28,27 +28,27 @@ struct State<T> {
     closed: bool,
 }
 
-/// What ended a wait for an item.
+/// The result of waiting for an item.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Next<T> {
     Item(T),
     /// The deadline passed.
     Due,
-    /// There is no item and will be none.
+    /// The mailbox is closed and empty.
     Closed,
 }
 
 impl<T: Send + 'static> Background<T> {
-    /// Starts a thread that takes items until the mailbox is closed.
+    /// Starts a thread that runs `body` with the mailbox.
     pub(super) fn start(
         name: &str,
         body: impl FnOnce(&Mailbox<T>) + Send + 'static,
     ) -> Result<Self, KernelError> {
         let mailbox = Arc::new(Mailbox::default());
-        let theirs = Arc::clone(&mailbox);
+        let thread_mailbox = Arc::clone(&mailbox);
         let thread = std::thread::Builder::new()
             .name(name.to_owned())
-            .spawn(move || body(&theirs))
+            .spawn(move || body(&thread_mailbox))
             .map_err(|error| KernelError(format!("start a thread: {error}")))?;
         Ok(Self {
             mailbox,
@@ -58,7 +58,8 @@ impl<T: Send + 'static> Background<T> {
 }
 
 impl<T> Background<T> {
-    /// Puts an item made of the one that waits, if any. Does not wait for the thread.
+    /// Replaces the pending item with the result of `make`, which receives the old item. Does not wait for
+    /// the thread.
     pub(super) fn put(&self, make: impl FnOnce(Option<T>) -> T) {
         self.mailbox.put(make);
     }
@@ -70,7 +71,7 @@ impl<T> Drop for Background<T> {
         if let Some(thread) = self.thread.take()
             && thread.join().is_err()
         {
-            tracing::error!("a thread of the node's network panicked");
+            tracing::error!("a network background thread panicked");
         }
     }
 }
@@ -89,14 +90,14 @@ impl<T> Default for Mailbox<T> {
 
 impl<T> Mailbox<T> {
     fn lock(&self) -> MutexGuard<'_, State<T>> {
-        // Nothing panics while it is held; if something did, what it holds is whole.
+        // Ignoring a poisoned lock is safe: no update leaves the state inconsistent.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn put(&self, make: impl FnOnce(Option<T>) -> T) {
         let mut state = self.lock();
-        let waiting = state.item.take();
-        state.item = Some(make(waiting));
+        let pending = state.item.take();
+        state.item = Some(make(pending));
         self.changed.notify_one();
     }
 
@@ -119,11 +120,11 @@ impl<T> Mailbox<T> {
                 state = self.changed.wait(state).unwrap_or_else(PoisonError::into_inner);
                 continue;
             };
-            let left = deadline.saturating_duration_since(Instant::now());
-            if left.is_zero() {
+            let remaining = deadline.saturating_duration_since(Instant::now());
+            if remaining.is_zero() {
                 return Next::Due;
             }
-            let waited = self.changed.wait_timeout(state, left);
+            let waited = self.changed.wait_timeout(state, remaining);
             state = waited.unwrap_or_else(PoisonError::into_inner).0;
         }
     }
@@ -135,11 +136,11 @@ mod tests {
     use std::time::Instant;
 
     #[test]
-    fn what_waits_is_done_at_once_and_before_the_end() {
+    fn delivers_pending_item_before_closing() {
         let mailbox = Mailbox::default();
         assert_eq!(mailbox.next(Some(Instant::now())), Next::Due);
-        mailbox.put(|waiting: Option<Vec<u8>>| [waiting.unwrap_or_default(), vec![2]].concat());
-        mailbox.put(|waiting| [waiting.unwrap_or_default(), vec![3]].concat());
+        mailbox.put(|pending: Option<Vec<u8>>| [pending.unwrap_or_default(), vec![2]].concat());
+        mailbox.put(|pending| [pending.unwrap_or_default(), vec![3]].concat());
         mailbox.close();
         assert_eq!(mailbox.next(None), Next::Item(vec![2, 3]));
         assert_eq!(mailbox.next(None), Next::Closed);

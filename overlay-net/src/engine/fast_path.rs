@@ -1,8 +1,9 @@
-//! The fast path of the router: established connections between containers skip routing and rules.
+//! The router's eBPF fast path: established connections between containers bypass routing and nftables.
 //!
-//! `bpf/fast_path.c` says which connections and why that is safe. This thread loads the programs, attaches them to the
-//! router's links and tells them what changed. Nobody waits for it, and where the kernel refuses, packets take the normal
-//! path. Conntrack sees few packets of these connections, and needs the timeouts of `nft/timeouts.rs` for them.
+//! `bpf/fast_path.c` explains which connections qualify and why this is safe. A background thread loads the
+//! programs, attaches them to the router's links and updates their maps. If the kernel rejects them, packets
+//! take the normal path. Conntrack sees few packets of these connections and needs the timeouts in
+//! `nft/timeouts.rs`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -22,40 +23,41 @@ use super::background::{Background, Mailbox, Next};
 use crate::desired::Desired;
 use crate::namespace::{Namespace, NamespaceError};
 use crate::netlink::NetlinkError;
-use crate::observed::Place;
+use crate::observed::NamespaceState;
 use crate::plan::ROUTER_LINK;
-use crate::plan::mesh::is_in_the_mesh;
+use crate::plan::mesh::is_mesh_address;
 use crate::plan::tunnel::TUNNEL_LINK;
 use crate::rtnl::{Classifiers, RouteSocket};
 
-/// Built from `fast_path.c` beside it, by `build`.
+/// Compiled from `bpf/fast_path.c` by `bpf/build`.
 const PROGRAMS: &[u8] = aya::include_bytes_aligned!("../../bpf/fast_path.o");
 
-/// Containers that end sooner never pay for it.
-const SETTLE: Duration = Duration::from_millis(250);
+/// Delay before attaching the programs, so that short-lived containers do not pay for it.
+const ATTACH_DELAY: Duration = Duration::from_millis(250);
 
-/// As many as the programs' table holds; connections in further networks take the normal path.
-const MOST_SUBNETS: usize = 4096;
+/// Capacity of the programs' subnet map. Connections in further subnets take the normal path.
+const MAX_SUBNETS: usize = 4096;
 
-/// The kernel tracks connections of which it sees a packet a second. It must not mind what it missed: else it would not
-/// translate those packets.
-const TOLERANT: &str = "nf_conntrack_tcp_be_liberal";
+/// Conntrack sees only one packet per second of a fast-path connection. It must tolerate the gaps, or it
+/// would not apply NAT to those packets.
+const TCP_BE_LIBERAL: &str = "nf_conntrack_tcp_be_liberal";
 
-/// Without it, which older kernels lack, a connection that was reset is remembered for longer than it lasts.
-const TRUSTS_RESETS: &str = "nf_conntrack_tcp_ignore_invalid_rst";
+/// Without this setting, which older kernels lack, the entry of a reset connection lingers.
+const TCP_IGNORE_INVALID_RST: &str = "nf_conntrack_tcp_ignore_invalid_rst";
 
-/// The way to the thread.
+/// A handle to the fast path thread.
 #[derive(Debug)]
 pub(super) struct FastPath(Background<Config>);
 
-/// What the programs are configured with.
+/// The configuration of the programs.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 pub(super) struct Config {
-    /// The links of containers and to other nodes, with their names: numbers are used again.
+    /// Index and name of each container link and of the tunnel. The name is included because indexes are
+    /// reused.
     links: BTreeSet<(u32, String)>,
-    /// The number of the link to other nodes, and the longest packet that all of them receive.
+    /// The tunnel's link index and the lowest path MTU to any node.
     tunnel: Option<(u32, u32)>,
-    /// Subnets of networks whose members may always reach each other, each with its network's number.
+    /// Subnets of networks whose members may always reach each other, each mapped to a network number.
     subnets: BTreeMap<(Ipv4Addr, u8), u32>,
 }
 
@@ -69,28 +71,31 @@ enum FastPathError {
     Map(#[from] MapError),
     #[error(transparent)]
     Netlink(#[from] NetlinkError),
-    #[error("have connections tracked of which not every packet is seen")]
+    #[error("enable liberal TCP connection tracking")]
     Tracking(#[source] std::io::Error),
-    #[error("copy a descriptor")]
+    #[error("duplicate a file descriptor")]
     Descriptor(#[from] std::io::Error),
     #[error(transparent)]
     Namespace(#[from] NamespaceError),
-    #[error("the program has no part called {0}")]
+    #[error("the eBPF object has no program or map named {0}")]
     Missing(&'static str),
 }
 
 impl Config {
-    pub(super) fn of(desired: &Desired, router: &Place) -> Self {
+    pub(super) fn from_state(desired: &Desired, router: &NamespaceState) -> Self {
         let links = router.links.values();
         let links =
             links.filter(|link| link.kind == "veth" && link.name != ROUTER_LINK || link.name == TUNNEL_LINK);
         let others = &desired.tables.others;
-        let tunnel = router.named(TUNNEL_LINK).map(|link| {
-            let narrow = others.narrow.iter().filter(|(node, _)| !is_in_the_mesh(**node));
-            let narrowest = narrow.map(|(_, mtu)| *mtu).min();
-            (link.index, narrowest.unwrap_or(link.mtu).min(link.mtu))
+        let tunnel = router.link_by_name(TUNNEL_LINK).map(|link| {
+            let path_mtus = others
+                .path_mtus
+                .iter()
+                .filter(|(node, _)| !is_mesh_address(**node));
+            let min_mtu = path_mtus.map(|(_, mtu)| *mtu).min();
+            (link.index, min_mtu.unwrap_or(link.mtu).min(link.mtu))
         });
-        let networks = desired.tables.networks.values().filter(|network| network.meet);
+        let networks = desired.tables.networks.values().filter(|network| network.icc);
         let subnets = (1..).zip(networks).flat_map(|(number, network)| {
             let subnets = network.subnets.iter();
             subnets.filter_map(move |subnet| match subnet.address() {
@@ -101,7 +106,7 @@ impl Config {
         Self {
             links: links.map(|link| (link.index, link.name.clone())).collect(),
             tunnel,
-            subnets: subnets.take(MOST_SUBNETS).collect(),
+            subnets: subnets.take(MAX_SUBNETS).collect(),
         }
     }
 }
@@ -112,13 +117,13 @@ impl FastPath {
         Background::start("overlay-fast", move |mailbox| run(mailbox, &router)).map(Self)
     }
 
-    /// Something in the router changed: what the programs remember is void. Does not wait.
+    /// Queues a new configuration, which invalidates the programs' cached connections. Does not block.
     pub(super) fn update(&self, config: Config) {
         self.0.put(|_older| config);
     }
 }
 
-/// The thread's loop. It ends when the kernel refuses: that does not change while this process runs.
+/// Runs the thread's loop. Stops at the first kernel error, because a retry would fail the same way.
 fn run(mailbox: &Mailbox<Config>, router: &Namespace) {
     let mut config = Config::default();
     let mut programs = None;
@@ -130,7 +135,7 @@ fn run(mailbox: &Mailbox<Config>, router: &Namespace) {
                 config = new;
                 // A connection needs two links.
                 if config.links.len() > 1 {
-                    attach_at.get_or_insert_with(|| Instant::now() + SETTLE);
+                    attach_at.get_or_insert_with(|| Instant::now() + ATTACH_DELAY);
                 }
                 programs
                     .as_mut()
@@ -142,7 +147,7 @@ fn run(mailbox: &Mailbox<Config>, router: &Namespace) {
             }
         };
         if let Err(error) = done {
-            tracing::info!(%error, "no fast path between containers: packets take the normal one");
+            tracing::info!(%error, "fast path unavailable; using the normal path");
             return;
         }
     }
@@ -160,25 +165,25 @@ fn attach(programs: &mut Option<Programs>, config: &Config, router: &Namespace) 
     loaded.attach(config)
 }
 
-/// The programs in the kernel, and their tables.
+/// The loaded programs and their maps.
 struct Programs {
     programs: Ebpf,
-    /// Generation, number of the link to other nodes, longest packet there.
+    /// The generation, the tunnel's link index and the tunnel's MTU.
     settings: Array<MapData, [u32; 3]>,
     networks: LpmTrie<MapData, u32, u32>,
     links: RouteSocket,
     generation: u32,
-    /// What the tables have, and which links have the programs.
-    known: Config,
+    /// The current contents of the maps, and the links that have the programs attached.
+    applied: Config,
 }
 
 impl Programs {
     fn load(router: &Namespace) -> Result<Self, FastPathError> {
         let links = router.enter(|| {
             let enable = |setting| fs::write(format!("/proc/sys/net/netfilter/{setting}"), "1");
-            enable(TOLERANT).map_err(FastPathError::Tracking)?;
-            if let Err(error) = enable(TRUSTS_RESETS) {
-                tracing::debug!(setting = TRUSTS_RESETS, %error, "not set");
+            enable(TCP_BE_LIBERAL).map_err(FastPathError::Tracking)?;
+            if let Err(error) = enable(TCP_IGNORE_INVALID_RST) {
+                tracing::debug!(setting = TCP_IGNORE_INVALID_RST, %error, "cannot enable sysctl");
             }
             RouteSocket::open().map_err(FastPathError::from)
         })??;
@@ -193,16 +198,16 @@ impl Programs {
             programs,
             links,
             generation: 0,
-            known: Config::default(),
+            applied: Config::default(),
         })
     }
 
-    /// Voids what is remembered, once the tables are as they should be.
+    /// Updates the maps, then increments the generation to invalidate cached connections.
     fn update(&mut self, config: &Config) -> Result<(), FastPathError> {
         let key =
             |(address, length): &(Ipv4Addr, u8)| Key::new(u32::from(*length), u32::from(*address).to_be());
         let gone = self
-            .known
+            .applied
             .subnets
             .keys()
             .filter(|subnet| !config.subnets.contains_key(*subnet));
@@ -210,19 +215,19 @@ impl Programs {
             self.networks.remove(&key(subnet))?;
         }
         for (subnet, network) in &config.subnets {
-            if self.known.subnets.get(subnet) != Some(network) {
+            if self.applied.subnets.get(subnet) != Some(network) {
                 self.networks.insert(&key(subnet), network, 0)?;
             }
         }
-        self.known.subnets.clone_from(&config.subnets);
+        self.applied.subnets.clone_from(&config.subnets);
         self.generation = self.generation.wrapping_add(1);
-        let (tunnel, longest) = config.tunnel.unwrap_or_default();
-        self.settings.set(0, [self.generation, tunnel, longest], 0)?;
+        let (tunnel, mtu) = config.tunnel.unwrap_or_default();
+        self.settings.set(0, [self.generation, tunnel, mtu], 0)?;
         Ok(())
     }
 
     fn attach(&mut self, config: &Config) -> Result<(), FastPathError> {
-        self.known.links.retain(|link| config.links.contains(link));
+        self.applied.links.retain(|link| config.links.contains(link));
         let enter = classifier(&mut self.programs, ENTER)?.fd()?.try_clone()?;
         let leave = classifier(&mut self.programs, LEAVE)?.fd()?.try_clone()?;
         let programs = Classifiers {
@@ -230,25 +235,27 @@ impl Programs {
             leave: leave.as_fd(),
         };
         for link in &config.links {
-            if self.known.links.contains(link) {
+            if self.applied.links.contains(link) {
                 continue;
             }
-            if let Some(failure) = self.links.classify(link.0, programs)? {
-                // It went meanwhile, or an earlier version made it, without a hook: its packets take the normal path.
-                tracing::debug!(link = link.1, %failure, "a link without the fast path");
+            if let Some(failure) = self.links.attach_classifiers(link.0, programs)? {
+                // The link was deleted, or an earlier version created it without a hook. Its packets take the
+                // normal path.
+                tracing::debug!(link = link.1, %failure, "cannot attach the fast path to a link");
             }
-            self.known.links.insert(link.clone());
+            self.applied.links.insert(link.clone());
         }
         Ok(())
     }
 }
 
-/// A loader that has not read the kernel's own types: they take 14 MB, and nothing in the programs depends on them. A new one
-/// reads them if it finds their file, so it is made on a thread whose root folder has no `/sys`.
+/// Returns a loader that has not read the kernel's BTF, which takes 14 MB and which the programs do not need.
+/// `EbpfLoader::new` reads it whenever the file exists, so it is called on a thread whose root directory has
+/// no `/sys`.
 fn loader() -> EbpfLoader<'static> {
     let make = || {
         if let Err(error) = unshare(CloneFlags::CLONE_FS).and_then(|()| chroot("/proc/self")) {
-            tracing::debug!(%error, "the kernel's types are read for nothing");
+            tracing::debug!(%error, "cannot avoid loading the kernel's BTF");
         }
         EbpfLoader::new()
     };
@@ -273,13 +280,13 @@ mod tests {
     use sha2::{Digest as _, Sha256};
 
     #[test]
-    fn a_loader_has_not_read_the_kernels_types_and_others_keep_their_root() {
+    fn loader_skips_btf_without_changing_process_root() {
         assert!(format!("{:?}", loader()).contains("btf: None"));
         assert!(std::path::Path::new("/sys/kernel").is_dir());
     }
 
     #[test]
-    fn the_programs_are_built_from_the_source_beside_them() {
+    fn object_file_matches_source() {
         let digest = Sha256::digest(include_bytes!("../../bpf/fast_path.c"));
         let digest: String = digest.iter().map(|byte| format!("{byte:02x}")).collect();
         let found = PROGRAMS

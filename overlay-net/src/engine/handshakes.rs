@@ -1,7 +1,7 @@
-//! Waits for the TCP handshakes of containers that are about to be stopped.
+//! Waits for pending TCP handshakes of containers that are about to be stopped.
 //!
-//! A program does not see a connection before its handshake is complete, which takes a round trip to the client. If it
-//! closes its listener meanwhile, the client is reset, however carefully the program ends.
+//! A program sees a connection only once the handshake completes, which takes a round trip. If it closes its
+//! listener before then, the client gets a reset even though the shutdown is graceful.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -13,14 +13,16 @@ use crate::desired::Endpoint;
 use crate::namespace::Namespace;
 use crate::sockets;
 
-/// The kernel has no event for a handshake that completes.
-const POLL: Duration = Duration::from_millis(5);
+/// The kernel sends no event when a handshake completes, so it is polled.
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 impl Engine {
-    /// The namespaces of the running containers that have one of these addresses.
+    /// Returns the namespaces of the running containers that have one of these addresses.
     pub(super) fn namespaces_with(&self, addresses: &BTreeSet<IpAddr>) -> Vec<Namespace> {
         let has_one = |endpoint: &Endpoint| {
-            let mut own = endpoint.routed().flat_map(|place| place.addresses.iter());
+            let mut own = endpoint
+                .routed()
+                .flat_map(|attachment| attachment.addresses.iter());
             own.any(|address| addresses.contains(&address))
         };
         let endpoints = self.desired.endpoints.iter();
@@ -31,19 +33,19 @@ impl Engine {
     }
 }
 
-/// Waits until the handshakes that are under way in these namespaces have ended; later ones are not waited for. The caller
-/// bounds the time.
+/// Waits until the handshakes currently in progress in these namespaces have ended. Ignores later ones. The
+/// caller must apply a timeout.
 pub(crate) async fn await_handshakes(namespaces: Vec<Namespace>) {
     let namespaces = Arc::new(namespaces);
     let mut awaited = half_open(&namespaces).await;
     while !awaited.is_empty() {
-        tokio::time::sleep(POLL).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         let still = half_open(&namespaces).await;
         awaited.retain(|handshake| still.contains(handshake));
     }
 }
 
-/// A namespace whose sockets the kernel does not list counts as having none.
+/// Returns the half-open sockets. Skips namespaces whose sockets cannot be listed.
 async fn half_open(namespaces: &Arc<Vec<Namespace>>) -> BTreeSet<Vec<u8>> {
     let namespaces = Arc::clone(namespaces);
     let list = move || {

@@ -1,7 +1,7 @@
-//! The kernel's side: the sockets that are kept, what there is, and changes carried out.
+//! The engine's I/O layer: holds the netlink sockets and executes changes. It makes no decisions.
 //!
-//! Looks and acts, and decides nothing. Sockets in the host's and the router's namespace are kept; those in
-//! endpoints' are not, for a namespace lives as long as a socket in it.
+//! Sockets in the host and router namespaces stay open. Sockets in endpoint namespaces do not, because an
+//! open socket keeps its namespace alive.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -18,32 +18,33 @@ use crate::desired::{EndpointId, Tag};
 use crate::namespace::{Namespace, NamespaceError, NamespaceId};
 use crate::netlink::{Failure, Listener, NetlinkError, Protocol};
 use crate::nft::{Family, NftSocket, Operation, TableName};
-use crate::observed::{Side, Where};
+use crate::observed::{Location, Side};
 use crate::plan::mesh::MESH_LINK;
 use crate::plan::{self, Change, Setting};
 use crate::rtnl::{Request, RouteSocket};
-use crate::wireguard::{Device, DeviceError, End, Kind, PeerChange};
+use crate::wireguard::{Device, DeviceError, Kind, MeshConfig, PeerChange};
 
-/// The two namespaces that are always there, and where to find the others.
+/// Access to the host, router and endpoint namespaces.
 #[derive(Debug)]
 pub(super) struct Kernel {
     pub(super) tag: Tag,
     pub(super) host: Sockets,
     pub(super) router: Sockets,
-    pub(super) endpoints: BTreeMap<EndpointId, Home>,
-    /// How notifications name what is done in endpoints' namespaces. Not by the number of this process, which one in a
-    /// container may have as well, as it is counted there.
-    pub(super) inside: u32,
-    /// Tells that a link of the router's changed.
+    pub(super) endpoints: BTreeMap<EndpointId, NamespaceRef>,
+    /// The netlink port id used in endpoint namespaces, which identifies our own changes in notifications.
+    /// Our PID is unsuitable, because a process in a container's PID namespace may have the same one.
+    pub(super) endpoint_port_id: u32,
+    /// Receives link notifications from the router.
     pub(super) carriers: Listener,
-    /// This node's end of the encrypted mesh, if it has a key.
+    /// The WireGuard device, if this node has a key.
     pub(super) device: Option<Device>,
-    /// Whether the kernel has conntrack timeout policies.
+    /// Whether the kernel supports conntrack timeout policies.
     pub(super) timeout_policies: bool,
 }
 
-/// The kernel needs microseconds; when the machine is busy, as long as it takes until its worker has its turn.
-const SETTLED: Duration = Duration::from_secs(2);
+/// Maximum wait for a link or address to become usable. It normally takes microseconds, but a busy machine
+/// delays the kernel's worker thread.
+const READY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Sockets in one namespace.
 #[derive(Debug)]
@@ -53,14 +54,14 @@ pub(super) struct Sockets {
     pub(super) tables: NftSocket,
 }
 
-/// Where an endpoint's namespace is, and which one it was when it was attached.
+/// The path of an endpoint's namespace, and the namespace's identity at the time it was attached.
 #[derive(Debug, Clone)]
-pub(super) struct Home {
+pub(super) struct NamespaceRef {
     pub(super) path: PathBuf,
     pub(super) id: NamespaceId,
 }
 
-/// A change could not be carried out.
+/// An error from executing a change.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ChangeError {
     #[error("{change}: {failure}")]
@@ -77,10 +78,10 @@ pub(super) enum ChangeError {
     Mesh(#[from] DeviceError),
     #[error("the container has ended")]
     Ended,
-    #[error("this host has no link {0:?}, which the network's option parent names")]
+    #[error("this host has no link {0:?}, which is the network's parent")]
     NoParent(String),
     #[error("this host's kernel has no module {0}, which the network needs (modprobe {0})")]
-    NoSuchLinks(&'static str),
+    MissingModule(&'static str),
     #[error("write {path}")]
     Setting {
         path: String,
@@ -89,13 +90,13 @@ pub(super) enum ChangeError {
     },
 }
 
-impl Home {
-    /// The namespace, if it is still the one that was attached.
+impl NamespaceRef {
+    /// Opens the namespace. Returns `None` if it is no longer the one that was attached.
     pub(super) fn namespace(&self) -> Result<Option<Namespace>, NamespaceError> {
         match Namespace::open(&self.path) {
             Ok(namespace) => Ok(Some(namespace).filter(|namespace| namespace.id() == self.id)),
             Err(error) if error.is_exhaustion() => Err(error),
-            // Gone, or its path stands for something else by now.
+            // The namespace is gone, or the path now refers to something else.
             Err(_) => Ok(None),
         }
     }
@@ -109,8 +110,8 @@ impl Sockets {
         };
         let open = || -> Result<Self, NetlinkError> {
             let mut tables = NftSocket::open()?;
-            if let Err(error) = tables.guard(guard) {
-                tracing::warn!(%error, "connections would not outlive the loss of all tables");
+            if let Err(error) = tables.create_guard(guard) {
+                tracing::warn!(%error, "cannot create the guard table; connections would not survive a ruleset flush");
             }
             Ok(Self {
                 namespace: namespace.clone(),
@@ -133,18 +134,18 @@ impl Sockets {
             .is_ok()
     }
 
-    /// The numbers by which notifications name what these sockets did.
+    /// Returns the port ids that identify these sockets' changes in notifications.
     pub(super) fn port_ids(&self) -> Result<[u32; 2], ChangeError> {
         let ids = || -> Result<_, NetlinkError> { Ok([self.links.port_id()?, self.tables.port_id()?]) };
         ids().map_err(|source| ChangeError::Netlink {
-            change: "ask a netlink socket for its address",
+            change: "get the port id of a netlink socket",
             source,
         })
     }
 }
 
 impl Kernel {
-    pub(super) fn open(tag: Tag, router: &Namespace, mesh: Option<End>) -> Result<Self, ChangeError> {
+    pub(super) fn open(tag: Tag, router: &Namespace, mesh: Option<MeshConfig>) -> Result<Self, ChangeError> {
         let host = Namespace::current()?;
         let guard = format!("{}-guard", plan::host_link(&tag));
         // RTNLGRP_LINK.
@@ -158,9 +159,9 @@ impl Kernel {
             host: Sockets::open(&host, &guard)?,
             router: router_sockets,
             endpoints: BTreeMap::new(),
-            inside: above_all_processes()?,
+            endpoint_port_id: random_port_id()?,
             carriers: carriers.map_err(|source| ChangeError::Netlink {
-                change: "listen to the kernel",
+                change: "subscribe to kernel notifications",
                 source,
             })?,
         })
@@ -173,19 +174,19 @@ impl Kernel {
         }
     }
 
-    /// An endpoint's namespace, if it is still the one that was attached.
+    /// Opens an endpoint's namespace. Returns `None` if it is no longer the one that was attached.
     pub(super) fn namespace_of(&self, id: &EndpointId) -> Result<Option<Namespace>, NamespaceError> {
-        let Some(home) = self.endpoints.get(id) else {
+        let Some(namespace_ref) = self.endpoints.get(id) else {
             return Ok(None);
         };
-        home.namespace()
+        namespace_ref.namespace()
     }
 
-    /// Carries out one change.
-    pub(super) fn carry_out(&mut self, change: &Change) -> Result<(), ChangeError> {
+    /// Executes one change.
+    pub(super) fn execute(&mut self, change: &Change) -> Result<(), ChangeError> {
         match change {
-            Change::Setting { side, setting, value } => self.set(*side, setting, value),
-            Change::Links { place, requests } => self.links(place, requests),
+            Change::Setting { side, setting, value } => self.write_sysctl(*side, setting, value),
+            Change::Links { location, requests } => self.change_links(location, requests),
             Change::Tables { side, operations } => {
                 let operations = operations.iter().map(|(table, operation)| (table, operation));
                 let done = self.side(*side).tables.commit(operations);
@@ -194,13 +195,13 @@ impl Kernel {
                     source,
                 })
             }
-            Change::Peers(changes) => self.peers(changes),
-            // On a thread of its own.
-            Change::Forget { .. } => Ok(()),
+            Change::Peers(changes) => self.change_peers(changes),
+            // Handled by the flush thread.
+            Change::FlushConntrack { .. } => Ok(()),
         }
     }
 
-    fn peers(&mut self, changes: &[PeerChange]) -> Result<(), ChangeError> {
+    fn change_peers(&mut self, changes: &[PeerChange]) -> Result<(), ChangeError> {
         let link = self.mesh_link()?;
         let (Some(device), Some(link)) = (&mut self.device, link) else {
             return Err(ChangeError::Ended);
@@ -210,13 +211,13 @@ impl Kernel {
         if kind == Kind::Kernel
             && let Some(stray) = self.mesh_link()?.filter(|now| *now != link)
         {
-            self.links(&Where::Side(Side::Router), &[Request::RemoveLink(stray)])?;
+            self.change_links(&Location::Side(Side::Router), &[Request::RemoveLink(stray)])?;
             return Err(ChangeError::Ended);
         }
         Ok(changed?)
     }
 
-    /// The number of the mesh's link, if it is there.
+    /// Returns the index of the mesh link, if it exists.
     pub(super) fn mesh_link(&mut self) -> Result<Option<u32>, ChangeError> {
         let link = self.router.links.link(MESH_LINK);
         let link = link.map_err(|source| ChangeError::Netlink {
@@ -226,14 +227,14 @@ impl Kernel {
         Ok(link.map(|link| link.index))
     }
 
-    /// Waits until links of the router carry packets, or are gone.
+    /// Waits until each of these router links has a carrier or is gone.
     pub(super) fn wait_for_carrier(&mut self, mut links: Vec<u32>) -> Result<(), ChangeError> {
         let Self { router, carriers, .. } = self;
         let ready = || {
             let mut waiting = Vec::new();
             for link in &links {
-                let state = router.links.link_of(*link)?;
-                waiting.extend(state.filter(|state| !state.carries).map(|state| state.index));
+                let state = router.links.link_by_index(*link)?;
+                waiting.extend(state.filter(|state| !state.has_carrier).map(|state| state.index));
             }
             links = waiting;
             Ok(links.is_empty())
@@ -244,38 +245,43 @@ impl Kernel {
         })
     }
 
-    fn set(&mut self, side: Side, setting: &Setting, value: &str) -> Result<(), ChangeError> {
+    fn write_sysctl(&mut self, side: Side, setting: &Setting, value: &str) -> Result<(), ChangeError> {
         let path = format!("/proc/sys/net/{}", setting.path());
         let written = self.side(side).namespace.enter(|| fs::write(&path, value))?;
         written.map_err(|source| ChangeError::Setting { path, source })
     }
 
-    fn links(&mut self, place: &Where, requests: &[Request<Where>]) -> Result<(), ChangeError> {
+    fn change_links(
+        &mut self,
+        location: &Location,
+        requests: &[Request<Location>],
+    ) -> Result<(), ChangeError> {
         let mut others = BTreeMap::new();
         for request in requests {
             if let Request::AddVeth { namespace, .. }
             | Request::AddTunnel { namespace, .. }
             | Request::AddMesh { namespace, .. }
-            | Request::AddPart { namespace, .. } = request
+            | Request::AddSubinterface { namespace, .. } = request
             {
                 others.insert(namespace.clone(), self.namespace(namespace)?);
             }
         }
-        lacks_parent(requests)?;
-        let descriptor = |place: &Where| -> RawFd {
+        check_parents(requests)?;
+        let descriptor = |location: &Location| -> RawFd {
             others
-                .get(place)
+                .get(location)
                 .map_or(-1, |namespace| namespace.as_fd().as_raw_fd())
         };
-        let namespace = self.namespace(place)?;
-        let sent = match place {
-            Where::Side(side) => {
+        let namespace = self.namespace(location)?;
+        let sent = match location {
+            Location::Side(side) => {
                 let socket = &mut self.side(*side).links;
                 namespace.enter(|| send(socket, requests, descriptor))?
             }
-            Where::Endpoint(_) => {
-                let inside = self.inside;
-                namespace.enter(|| send(&mut RouteSocket::open_as(inside)?, requests, descriptor))?
+            Location::Endpoint(_) => {
+                let endpoint_port_id = self.endpoint_port_id;
+                namespace
+                    .enter(|| send(&mut RouteSocket::open_as(endpoint_port_id)?, requests, descriptor))?
             }
         };
         let change = "change links";
@@ -283,16 +289,16 @@ impl Kernel {
         match failures.into_iter().next() {
             None => Ok(()),
             Some(failure) => {
-                Err(unknown_kind(requests, &failure).unwrap_or(ChangeError::Refused { change, failure }))
+                Err(missing_module(requests, &failure).unwrap_or(ChangeError::Refused { change, failure }))
             }
         }
     }
 
-    fn namespace(&self, place: &Where) -> Result<Namespace, ChangeError> {
-        match place {
-            Where::Side(Side::Host) => Ok(self.host.namespace.clone()),
-            Where::Side(Side::Router) => Ok(self.router.namespace.clone()),
-            Where::Endpoint(id) => match self.namespace_of(id)? {
+    fn namespace(&self, location: &Location) -> Result<Namespace, ChangeError> {
+        match location {
+            Location::Side(Side::Host) => Ok(self.host.namespace.clone()),
+            Location::Side(Side::Router) => Ok(self.router.namespace.clone()),
+            Location::Endpoint(id) => match self.namespace_of(id)? {
                 Some(namespace) => Ok(namespace),
                 None => Err(ChangeError::Ended),
             },
@@ -300,30 +306,31 @@ impl Kernel {
     }
 }
 
-/// A container's link has to be on one that the host has.
-fn lacks_parent(requests: &[Request<Where>]) -> Result<(), ChangeError> {
+/// Fails if the parent of a new macvlan or ipvlan link does not exist.
+fn check_parents(requests: &[Request<Location>]) -> Result<(), ChangeError> {
     let missing = requests.iter().find_map(|request| match request {
-        Request::AddPart { link, .. } if link.parent.is_none() => Some(link.parent_name.clone()),
+        Request::AddSubinterface { link, .. } if link.parent.is_none() => Some(link.parent_name.clone()),
         _ => None,
     });
     missing.map_or(Ok(()), |name| Err(ChangeError::NoParent(name)))
 }
 
-/// Not every kernel has every kind of link.
-fn unknown_kind(requests: &[Request<Where>], failure: &Failure) -> Option<ChangeError> {
+/// Maps `EOPNOTSUPP` to an error that names the missing kernel module.
+fn missing_module(requests: &[Request<Location>], failure: &Failure) -> Option<ChangeError> {
     if failure.errno != Errno::OPNOTSUPP {
         return None;
     }
     let mut kinds = requests.iter().filter_map(|request| match request {
         Request::AddVlan(_) => Some("8021q"),
-        Request::AddPart { link, .. } => Some(link.kind_name()),
+        Request::AddSubinterface { link, .. } => Some(link.kind_name()),
         _ => None,
     });
-    kinds.next().map(ChangeError::NoSuchLinks)
+    kinds.next().map(ChangeError::MissingModule)
 }
 
-/// A number that no process has, nor another network.
-fn above_all_processes() -> Result<u32, ChangeError> {
+/// Returns a random netlink port id above every PID, so that neither a process nor another Shoal instance is
+/// likely to use it.
+fn random_port_id() -> Result<u32, ChangeError> {
     let mut number = [0; 4];
     rustix::rand::getrandom(&mut number, rustix::rand::GetRandomFlags::empty()).map_err(|errno| {
         ChangeError::Setting {
@@ -334,11 +341,11 @@ fn above_all_processes() -> Result<u32, ChangeError> {
     Ok(u32::from_ne_bytes(number) | 1 << 31)
 }
 
-/// Sends requests and waits until what they ask for is in force.
+/// Sends requests and waits until new IPv6 addresses are usable.
 fn send(
     socket: &mut RouteSocket,
-    requests: &[Request<Where>],
-    descriptor: impl Fn(&Where) -> RawFd,
+    requests: &[Request<Location>],
+    descriptor: impl Fn(&Location) -> RawFd,
 ) -> Result<Vec<Failure>, NetlinkError> {
     let new: Vec<IpAddr> = requests
         .iter()
@@ -350,34 +357,35 @@ fn send(
     if new.is_empty() {
         return socket.send(requests, descriptor);
     }
-    // RTNLGRP_IPV6_ROUTE: the kernel accepts packets for an address once a worker of its own has made a route.
+    // RTNLGRP_IPV6_ROUTE. The kernel accepts packets for a new address only after a worker thread has added
+    // its local route.
     let mut routes = Listener::open(Protocol::Route, &[11])?;
     let failures = socket.send(requests, descriptor)?;
     if failures.is_empty() {
         wait(&mut routes, || {
-            let accepted = socket.accepted()?;
+            let accepted = socket.local_v6_addresses()?;
             Ok(new.iter().all(|address| accepted.contains(address)))
         })?;
     }
     Ok(failures)
 }
 
-/// Waits until a condition holds, asked again whenever the listener hears something; not for ever: what does not come
-/// true is found by the next look.
+/// Waits until `ready` returns true, checking after each notification. Gives up silently after
+/// `READY_TIMEOUT`; the next reconciliation finds anything that is still missing.
 fn wait(
     listener: &mut Listener,
     mut ready: impl FnMut() -> Result<bool, NetlinkError>,
 ) -> Result<(), NetlinkError> {
-    let deadline = Instant::now() + SETTLED;
+    let deadline = Instant::now() + READY_TIMEOUT;
     loop {
-        listener.hear(|_| {})?;
-        let left = deadline.saturating_duration_since(Instant::now());
-        if ready()? || left.is_zero() {
+        listener.drain(|_| {})?;
+        let remaining = deadline.saturating_duration_since(Instant::now());
+        if ready()? || remaining.is_zero() {
             return Ok(());
         }
-        let timeout = Timespec::try_from(left).ok();
+        let timeout = Timespec::try_from(remaining).ok();
         let mut descriptors = [PollFd::new(&*listener, PollFlags::IN)];
-        // Interrupted or not: what counts is looked up.
+        // The result is irrelevant, because the loop checks the condition again.
         let _ready = poll(&mut descriptors, timeout.as_ref());
     }
 }

@@ -1,8 +1,8 @@
-//! Keys of nodes that change while connections go on: this node's own, and how it follows those of others.
+//! WireGuard key rotation without breaking connections, for this node and its peers.
 //!
-//! A node announces its next key by the managers and uses it some seconds later. The others know it by both keys then, and
-//! send to it by the next one as soon as they hear it by that. What it sends in between is lost, which takes less time than
-//! TCP waits before it sends again.
+//! A node announces its next key through the managers and switches to it a few seconds later. Peers accept
+//! both keys meanwhile, and send to the new one after the first handshake with it. Packets sent in the gap
+//! are lost, but the gap is shorter than TCP's retransmission timeout.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -14,48 +14,48 @@ use crate::desired::{Desired, OtherNodes, Tables};
 use crate::plan::Change;
 use crate::wireguard::{Handshakes, PeerChange, PublicKey};
 
-/// From the moment at which the managers tell this node its own next key until it uses it: the others are told at the same
-/// time.
-const ANNOUNCED: Duration = Duration::from_secs(5);
-/// The same after the clock was set back, when peers may be refusing the old key.
-const ANNOUNCED_URGENTLY: Duration = Duration::from_secs(1);
-/// How often the device is looked at while another node is about to use its next key.
-const CLOSELY: Duration = Duration::from_millis(50);
-/// For how long. Whoever takes longer is followed by the managers' tables.
-const FOLLOWING: Duration = Duration::from_secs(30);
+/// Delay between seeing our next key in the tables and using it. The other nodes receive the tables at the
+/// same time.
+const ROTATION_DELAY: Duration = Duration::from_secs(5);
+/// The shorter delay used after the clock was set back, when peers may be rejecting the old key.
+const URGENT_ROTATION_DELAY: Duration = Duration::from_secs(1);
+/// How often the device is polled while a peer is about to rotate its key.
+const ROTATION_POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// How long that polling lasts. A later rotation is picked up from the managers' tables.
+const ROTATION_POLL_DURATION: Duration = Duration::from_secs(30);
 
-/// What the loop keeps of keys that change.
+/// The state of key rotations in progress.
 #[derive(Debug, Default)]
-pub(super) struct KeyChanges {
-    /// When this node uses its next key.
+pub(super) struct KeyRotation {
+    /// When this node switches to its next key.
     use_next_at: Option<Instant>,
     /// The next keys of other nodes.
     announced: BTreeSet<PublicKey>,
-    /// Those that their nodes were heard by.
-    heard: BTreeSet<PublicKey>,
-    follow_until: Option<Instant>,
+    /// The announced keys that have completed a handshake.
+    confirmed: BTreeSet<PublicKey>,
+    poll_until: Option<Instant>,
 }
 
-impl KeyChanges {
-    /// The managers' tables, but for nodes that were heard by their next keys: they have these.
-    pub(super) fn take(&mut self, tables: Arc<Tables>, now: Instant) -> Arc<Tables> {
+impl KeyRotation {
+    /// Records the announced keys and returns the tables with confirmed keys promoted to current.
+    pub(super) fn update(&mut self, tables: Arc<Tables>, now: Instant) -> Arc<Tables> {
         let announced: BTreeSet<PublicKey> = tables.others.next_keys.values().copied().collect();
         if !announced.is_subset(&self.announced) {
-            self.follow_until = Some(now + FOLLOWING);
+            self.poll_until = Some(now + ROTATION_POLL_DURATION);
         }
-        self.heard.retain(|key| announced.contains(key));
+        self.confirmed.retain(|key| announced.contains(key));
         self.announced = announced;
-        self.followed(tables)
+        self.promote_confirmed(tables)
     }
 
-    fn followed(&self, mut tables: Arc<Tables>) -> Arc<Tables> {
+    fn promote_confirmed(&self, mut tables: Arc<Tables>) -> Arc<Tables> {
         let next = tables.others.next_keys.iter();
-        let heard = next.filter(|(_, key)| self.heard.contains(*key));
-        let nodes: Vec<IpAddr> = heard.map(|(node, _)| *node).collect();
+        let confirmed = next.filter(|(_, key)| self.confirmed.contains(*key));
+        let nodes: Vec<IpAddr> = confirmed.map(|(node, _)| *node).collect();
         if !nodes.is_empty() {
             let others = &mut Arc::make_mut(&mut tables).others;
             for node in nodes {
-                // Packets that were sent by the old key before are still on their way.
+                // Keep the old key too: packets sent with it may still be in flight.
                 if let (Some(key), Some(next)) = (others.keys.get_mut(&node), others.next_keys.get_mut(&node))
                 {
                     std::mem::swap(key, next);
@@ -65,48 +65,52 @@ impl KeyChanges {
         tables
     }
 
-    /// Takes note of nodes that were heard by their next keys; whether there are new ones.
-    fn hear(&mut self, others: &OtherNodes, handshakes: &Handshakes) -> bool {
-        let before = self.heard.len();
+    /// Records announced keys that have completed a handshake. Returns whether there are new ones.
+    fn record_handshakes(&mut self, others: &OtherNodes, handshakes: &Handshakes) -> bool {
+        let before = self.confirmed.len();
         let next = others.next_keys.values();
-        let heard = next.filter(|key| self.announced.contains(*key) && handshakes.contains_key(*key));
-        self.heard.extend(heard.copied());
-        self.heard.len() > before
+        let confirmed = next.filter(|key| self.announced.contains(*key) && handshakes.contains_key(*key));
+        self.confirmed.extend(confirmed.copied());
+        self.confirmed.len() > before
     }
 
-    fn is_following(&self, now: Instant) -> bool {
-        self.heard.len() < self.announced.len() && self.follow_until.is_some_and(|until| now < until)
+    fn should_poll(&self, now: Instant) -> bool {
+        self.confirmed.len() < self.announced.len() && self.poll_until.is_some_and(|until| now < until)
     }
 }
 
 impl Engine {
-    /// Has this node use another key soon.
+    /// Starts a rotation of this node's key.
     pub(crate) fn change_key(&mut self) -> Result<PublicKey, KernelError> {
         let device = self.kernel.device.as_mut();
         let device = device.ok_or_else(|| KernelError("this node has no key".to_owned()))?;
         let next = device.keys().prepare();
-        self.mesh.look_at = Some(Instant::now());
-        next.map_err(|error| KernelError(crate::serve::chain(&error)))
+        self.mesh.poll_at = Some(Instant::now());
+        next.map_err(|error| KernelError(crate::serve::error_chain(&error)))
     }
 
-    /// Sends to nodes by the keys that they use.
-    pub(super) fn follow_keys(&mut self, handshakes: &Handshakes, now: Instant) {
-        if self.keys.hear(&self.desired.tables.others, handshakes) {
+    /// Switches peers to their next keys once they use them.
+    pub(super) fn follow_peer_rotations(&mut self, handshakes: &Handshakes, now: Instant) {
+        if self
+            .keys
+            .record_handshakes(&self.desired.tables.others, handshakes)
+        {
             let new = Desired {
-                tables: self.keys.followed(Arc::clone(&self.desired.tables)),
+                tables: self.keys.promote_confirmed(Arc::clone(&self.desired.tables)),
                 endpoints: self.desired.endpoints.clone(),
             };
-            if let Err(error) = self.become_(new) {
-                tracing::warn!(%error, "another node has a new key, and is not reached by it yet; trying again");
+            if let Err(error) = self.set_desired(new) {
+                tracing::warn!(%error, "cannot switch to a peer's new key; retrying");
             }
         }
-        if self.keys.is_following(now) {
-            self.look_at_mesh_by(now + CLOSELY);
+        if self.keys.should_poll(now) {
+            self.schedule_mesh_poll(now + ROTATION_POLL_INTERVAL);
         }
     }
 
-    /// Replaces this node's key once it is old, or when somebody asked for it, after all others have heard of the next one.
-    pub(super) fn replace_own_key(&mut self, now: Instant) {
+    /// Rotates this node's key when it is old or a rotation was requested, after the next key has been
+    /// announced to the other nodes.
+    pub(super) fn rotate_own_key(&mut self, now: Instant) {
         let others = &self.desired.tables.others;
         let (alone, announced) = (
             others.mesh().is_none(),
@@ -117,12 +121,12 @@ impl Engine {
         };
         let clock = SystemTime::now();
         if !alone {
-            device.keys().note_use(clock);
+            device.keys().record_use(clock);
         }
         if device.keys().is_old(clock)
             && let Err(error) = device.keys().prepare()
         {
-            tracing::warn!(%error, "this node keeps its old key for encrypted networks; trying again");
+            tracing::warn!(%error, "cannot prepare a new WireGuard key; retrying");
         }
         let next = device.next_key();
         if next.is_none() || !(alone || announced == next) {
@@ -131,38 +135,38 @@ impl Engine {
         }
         let wait = match (alone, device.keys().clock_was_set_back()) {
             (true, _) => Duration::ZERO,
-            (false, true) => ANNOUNCED_URGENTLY,
-            (false, false) => ANNOUNCED,
+            (false, true) => URGENT_ROTATION_DELAY,
+            (false, false) => ROTATION_DELAY,
         };
         let at = *self.keys.use_next_at.get_or_insert(now + wait);
         if at > now {
-            return self.look_at_mesh_by(at);
+            return self.schedule_mesh_poll(at);
         }
         self.keys.use_next_at = None;
         match device.use_next_key() {
-            Ok(()) => tracing::info!("this node has a new key for encrypted networks"),
+            Ok(()) => tracing::info!("rotated the WireGuard key"),
             Err(error) => {
-                return tracing::warn!(%error, "this node cannot use its next key yet; trying again");
+                return tracing::warn!(%error, "cannot switch to the next WireGuard key; retrying");
             }
         }
-        // A device that is not there gets the key when it is.
+        // A device that does not exist yet gets the key when it is created.
         if let (Some(mesh), true) = (
             self.desired.tables.others.mesh().copied(),
             self.observed.mesh.is_some(),
-        ) && let Err(error) = self.make(&Change::Peers(vec![PeerChange::Listen(mesh.port)]))
+        ) && let Err(error) = self.execute_change(&Change::Peers(vec![PeerChange::Listen(mesh.port)]))
         {
-            self.note_mesh_failure(error.to_string());
+            self.record_mesh_failure(error.to_string());
         }
     }
 
-    fn look_at_mesh_by(&mut self, at: Instant) {
-        self.mesh.look_at = Some(self.mesh.look_at.map_or(at, |planned| planned.min(at)));
+    fn schedule_mesh_poll(&mut self, at: Instant) {
+        self.mesh.poll_at = Some(self.mesh.poll_at.map_or(at, |planned| planned.min(at)));
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{CLOSELY, FOLLOWING, KeyChanges};
+    use super::{KeyRotation, ROTATION_POLL_DURATION, ROTATION_POLL_INTERVAL};
     use crate::desired::Tables;
     use crate::wireguard::{Handshakes, PublicKey};
     use std::net::IpAddr;
@@ -179,31 +183,34 @@ mod tests {
         Arc::new(tables)
     }
 
-    fn heard(keys: &[u8]) -> Handshakes {
+    fn handshakes(keys: &[u8]) -> Handshakes {
         keys.iter()
             .map(|key| (PublicKey([*key; 32]), SystemTime::UNIX_EPOCH))
             .collect()
     }
 
     #[test]
-    fn a_node_is_reached_by_the_key_that_it_was_heard_by_last() {
-        let (mut keys, now) = (KeyChanges::default(), Instant::now());
+    fn switches_to_next_key_after_handshake() {
+        let (mut keys, now) = (KeyRotation::default(), Instant::now());
         let key = |tables: &Tables| tables.others.keys[&NODE].0[0];
         for (old, next) in [(1, 2), (2, 3)] {
-            let known = keys.take(tables(old, Some(next)), now);
-            assert!(key(&known) == old && keys.is_following(now));
-            assert!(!keys.is_following(now + FOLLOWING));
+            let current = keys.update(tables(old, Some(next)), now);
+            assert!(key(&current) == old && keys.should_poll(now));
+            assert!(!keys.should_poll(now + ROTATION_POLL_DURATION));
             assert!(
-                !keys.hear(&known.others, &heard(&[old])),
-                "it has not used it yet"
+                !keys.record_handshakes(&current.others, &handshakes(&[old])),
+                "the next key is not in use yet"
             );
-            assert!(keys.hear(&known.others, &heard(&[old, next])));
-            let known = keys.followed(known);
-            assert_eq!((key(&known), keys.is_following(now + CLOSELY)), (next, false));
-            // The old one was heard, too, and is not gone back to.
-            assert!(!keys.hear(&known.others, &heard(&[old, next])));
-            assert_eq!(key(&keys.take(tables(old, Some(next)), now)), next);
-            assert_eq!(key(&keys.take(tables(next, None), now)), next);
+            assert!(keys.record_handshakes(&current.others, &handshakes(&[old, next])));
+            let current = keys.promote_confirmed(current);
+            assert_eq!(
+                (key(&current), keys.should_poll(now + ROTATION_POLL_INTERVAL)),
+                (next, false)
+            );
+            // A handshake with the old key does not switch back.
+            assert!(!keys.record_handshakes(&current.others, &handshakes(&[old, next])));
+            assert_eq!(key(&keys.update(tables(old, Some(next)), now)), next);
+            assert_eq!(key(&keys.update(tables(next, None), now)), next);
         }
     }
 }

@@ -1,106 +1,108 @@
-//! The node's end of the encrypted mesh, as the loop minds it: looked at now and then, since nobody tells when a device's
-//! peers change, and never in the way of anything else.
+//! Monitors the WireGuard device. It is polled, because peer changes cause no notifications. Mesh failures
+//! never block other changes.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use super::status::Problem;
-use super::{Engine, MeshStatus, RETRY};
+use super::{Engine, MeshStatus, RETRY_INTERVAL};
 use crate::plan::mesh::MESH_LINK;
 use crate::wireguard::Device;
 
-/// Peers agree about keys every two minutes.
-const LOOK: Duration = Duration::from_secs(10);
+/// WireGuard peers rekey every two minutes.
+const POLL_INTERVAL: Duration = Duration::from_secs(10);
 
-/// A device that was missing so often, a second apart, is late.
-const LATE: u32 = 3;
+/// Number of consecutive polls, one second apart, after which a missing device is reported.
+const MAX_MISSED_POLLS: u32 = 3;
 
-/// What the loop keeps of the mesh.
+/// The engine's state for the mesh.
 #[derive(Debug, Default)]
-pub(super) struct MeshView {
-    /// Why it is not as it should be.
+pub(super) struct MeshMonitor {
+    /// The last error from configuring the mesh.
     pub(super) failure: Option<String>,
-    /// When its device is looked at again.
-    pub(super) look_at: Option<Instant>,
-    /// How often in a row it was not there.
-    failed: u32,
+    /// Next poll of the device.
+    pub(super) poll_at: Option<Instant>,
+    /// Number of consecutive polls that found no device.
+    missed_polls: u32,
 }
 
 impl Engine {
-    /// The number of the mesh's link.
-    pub(super) fn link_of_mesh(&self) -> Option<u32> {
-        self.observed.router.named(MESH_LINK).map(|link| link.index)
+    /// Returns the index of the mesh link.
+    pub(super) fn mesh_link_index(&self) -> Option<u32> {
+        self.observed
+            .router
+            .link_by_name(MESH_LINK)
+            .map(|link| link.index)
     }
 
-    /// Encrypted networks wait, and nobody else.
-    pub(super) fn note_mesh_failure(&mut self, why: String) {
-        if self.mesh.failure.as_ref() != Some(&why) {
-            tracing::warn!(why, "the encrypted mesh is not as it should be; trying again");
+    /// Records a mesh error and schedules a retry. Only encrypted networks are affected.
+    pub(super) fn record_mesh_failure(&mut self, reason: String) {
+        if self.mesh.failure.as_ref() != Some(&reason) {
+            tracing::warn!(reason, "cannot configure the encrypted mesh; retrying");
         }
-        self.mesh.failure = Some(why);
-        self.refused_at = Some(Instant::now() + RETRY);
+        self.mesh.failure = Some(reason);
+        self.retry_at = Some(Instant::now() + RETRY_INTERVAL);
     }
 
-    /// Looks at the device if it is time, and has it mended if somebody changed it.
-    pub(super) fn look_at_peers(&mut self, now: Instant) {
-        if self.mesh.look_at.is_some_and(|at| at > now) {
+    /// Polls the device if a poll is due, and schedules a repair if it has changed.
+    pub(super) fn poll_mesh(&mut self, now: Instant) {
+        if self.mesh.poll_at.is_some_and(|at| at > now) {
             return;
         }
-        self.mesh.look_at = Some(now + LOOK);
+        self.mesh.poll_at = Some(now + POLL_INTERVAL);
         let before = self.observed.mesh.clone();
-        let handshakes = self.kernel.look_at_mesh(&mut self.observed);
+        let handshakes = self.kernel.observe_mesh(&mut self.observed);
         let wanted = self.desired.tables.others.mesh().is_some();
         if wanted && self.observed.mesh != before {
-            self.look.links.insert(crate::observed::Side::Router);
-            self.look_at = Some(now);
+            self.pending.links.insert(crate::observed::Side::Router);
+            self.observe_at = Some(now);
         }
         let missing = wanted && self.kernel.device.is_some() && self.observed.mesh.is_none();
         if missing {
-            // It is about to come, or to come back.
-            self.mesh.look_at = Some(now + RETRY);
+            // The device is being created or restarted.
+            self.mesh.poll_at = Some(now + RETRY_INTERVAL);
         }
-        self.mesh.failed = if missing { self.mesh.failed + 1 } else { 0 };
-        self.follow_keys(&handshakes, now);
-        self.replace_own_key(now);
+        self.mesh.missed_polls = if missing { self.mesh.missed_polls + 1 } else { 0 };
+        self.follow_peer_rotations(&handshakes, now);
+        self.rotate_own_key(now);
         let peers = self.desired.tables.others.peers();
-        let heard = peers.filter_map(|(node, key, _)| Some((node, *handshakes.get(&key)?)));
+        let latest = peers.filter_map(|(node, key, _)| Some((node, *handshakes.get(&key)?)));
         self.status.mesh = self.kernel.device.as_ref().map(|device| MeshStatus {
-            handshakes: heard.collect::<BTreeMap<_, _>>(),
-            ..status_of(device)
+            handshakes: latest.collect::<BTreeMap<_, _>>(),
+            ..initial_status(device)
         });
         self.update_status();
     }
 
-    /// What keeps encrypted networks from other nodes.
+    /// Returns the problems that keep encrypted networks from reaching other nodes.
     pub(super) fn mesh_problems(&self) -> Vec<Problem> {
-        let ends_here = |why: &str, remedy: &str| {
-            Problem::new(&format!("encrypted networks end at this node: {why}"), remedy)
+        let local_only = |reason: &str, remedy: &str| {
+            Problem::new(&format!("encrypted networks end at this node: {reason}"), remedy)
         };
         let port = self.desired.tables.others.mesh().map_or(0, |mesh| mesh.port);
-        let failure = self.mesh.failure.as_ref().map(|why| {
-            let remedy =
-                format!("see whether another program has UDP port {port}; it is tried again every second");
-            ends_here(why, &remedy)
+        let failure = self.mesh.failure.as_ref().map(|reason| {
+            let remedy = format!("check whether another program uses UDP port {port}; retrying every second");
+            local_only(reason, &remedy)
         });
-        let missing = self.mesh.failed > LATE && self.mesh.failure.is_none();
+        let missing = self.mesh.missed_polls > MAX_MISSED_POLLS && self.mesh.failure.is_none();
         let missing = missing.then(|| {
-            ends_here(
-                "the kernel has no WireGuard, and that of shoal-net does not answer",
-                "load the kernel's module (`modprobe wireguard`), or look into the log of shoal-net",
+            local_only(
+                "the kernel has no WireGuard, and the userspace device in shoal-net does not respond",
+                "load the kernel module (`modprobe wireguard`), or check the log of shoal-net",
             )
         });
         let keyless = self.desired.tables.others.keyless().map(|node| {
-            let what = format!(
+            let description = format!(
                 "containers in encrypted networks on the node {node} are not reached from here: that node has no key"
             );
-            Problem::new(&what, "upgrade Shoal on that node")
+            Problem::new(&description, "upgrade Shoal on that node")
         });
         failure.into_iter().chain(missing).chain(keyless).collect()
     }
 }
 
-/// What is known before any peer was heard.
-pub(super) fn status_of(device: &Device) -> MeshStatus {
+/// Returns the device's status without any handshakes.
+pub(super) fn initial_status(device: &Device) -> MeshStatus {
     MeshStatus {
         key: device.key(),
         next_key: device.next_key(),

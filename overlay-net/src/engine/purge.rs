@@ -1,6 +1,7 @@
-//! The end: the host is as it was, but for what others may rely on by now (that packets are passed on).
+//! Removes Shoal's network objects from the host. IP forwarding stays enabled, because other software may
+//! rely on it.
 //!
-//! Called without an engine, also where none was ever opened.
+//! Runs without an engine, and also works if none was ever opened.
 
 use super::KernelError;
 use super::kernel::ChangeError;
@@ -10,19 +11,19 @@ use crate::nft::{Family, NftSocket, Operation};
 use crate::plan;
 use crate::rtnl::{Request, RouteSocket};
 
-/// Removes the tables, rules and link of a tag from the calling thread's namespace. Its router, and what is in it,
-/// goes with the router's file and the containers.
+/// Removes the tables, rules and link of a tag from the calling thread's namespace. The router namespace
+/// disappears once its file and the containers are gone.
 pub(crate) fn purge(tag: &Tag) -> Result<(), KernelError> {
     let failed = |source| ChangeError::Netlink {
-        change: "remove what is left of the network",
+        change: "purge the network",
         source,
     };
-    tables(tag).map_err(failed)?;
-    link(tag).map_err(failed)?;
+    remove_tables(tag).map_err(failed)?;
+    remove_link(tag).map_err(failed)?;
     Ok(())
 }
 
-fn tables(tag: &Tag) -> Result<(), NetlinkError> {
+fn remove_tables(tag: &Tag) -> Result<(), NetlinkError> {
     let mut socket = NftSocket::open()?;
     let mut operations = Vec::new();
     for family in Family::ALL {
@@ -32,7 +33,7 @@ fn tables(tag: &Tag) -> Result<(), NetlinkError> {
         }
     }
     let ours = plan::host_link(tag);
-    for chain in socket.foreign(&ours)? {
+    for chain in socket.foreign_chains(&ours)? {
         let Some(table) = chain.table_name() else {
             continue;
         };
@@ -51,7 +52,7 @@ fn tables(tag: &Tag) -> Result<(), NetlinkError> {
     socket.commit(operations.iter().map(|(table, operation)| (table, operation)))
 }
 
-fn link(tag: &Tag) -> Result<(), NetlinkError> {
+fn remove_link(tag: &Tag) -> Result<(), NetlinkError> {
     let mut socket = RouteSocket::open()?;
     let Some(link) = socket.link(&plan::host_link(tag))? else {
         return Ok(());

@@ -1,6 +1,6 @@
-//! What the worker is told of the node's network.
+//! The network status reported to the worker.
 //!
-//! Made anew by the loop after each look or change.
+//! The engine recomputes it after each read or change.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -10,110 +10,110 @@ use super::Engine;
 use crate::address::Prefix;
 use crate::desired::{EndpointId, NetworkId, PortKey, Revision};
 use crate::nft::{Family, ForeignChain};
-use crate::nodes::{Defect, Silence};
+use crate::nodes::{Defect, Unreachable};
 use crate::observed::Side;
 use crate::plan;
-use crate::plan::mesh::is_in_the_mesh;
+use crate::plan::mesh::is_mesh_address;
 use crate::rtnl::Route;
 use crate::wireguard::{Kind, PublicKey};
 
-/// Rounds, of a second each, after which a failure is told of: others come and go by themselves.
-const LASTING: u32 = 3;
+/// Number of failed rounds, one second each, before a failure is reported. Shorter failures are transient.
+const MIN_FAILED_ROUNDS: u32 = 3;
 
-/// In these words the system says that a port is taken.
+/// The text of `EADDRINUSE`.
 const IN_USE: &str = "Address already in use";
 
-/// How the node's network is.
+/// The status of the node's network.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct NetStatus {
-    /// Of the tables in force.
+    /// The revision of the applied tables.
     pub revision: Revision,
-    /// Endpoints that are not whole, and why.
+    /// Broken endpoints, with the reason.
     pub lost: BTreeMap<EndpointId, String>,
-    /// What stands in the way, and what would help.
+    /// Current problems and their remedies.
     pub problems: Vec<Problem>,
-    /// The host's own routes.
+    /// The host's routes that Shoal did not create.
     pub routes: Vec<HostRoute>,
-    /// How often something had to be put back.
+    /// Number of repairs after external changes.
     pub healed: u64,
-    /// How `shoal-net` is.
+    /// The state of `shoal-net`.
     pub names: NamesState,
-    /// Published ports that could not be had, and who has them or why not. They lead nowhere, are tried again, and
-    /// leave this list when they are had.
+    /// Published ports that could not be bound, with the current owner or the error. They forward nothing and
+    /// are retried until they are bound.
     pub ports_taken: BTreeMap<PortKey, String>,
-    /// Endpoints that have no names, and why; they are tried again.
-    pub nameless: BTreeMap<EndpointId, String>,
-    /// Its end of the encrypted mesh; none: it has no key.
+    /// Endpoints without DNS, with the reason. They are retried.
+    pub dns_failures: BTreeMap<EndpointId, String>,
+    /// The status of the encrypted mesh, or `None` if the node has no key.
     pub mesh: Option<MeshStatus>,
-    /// Other nodes that nothing goes to through the tunnel, or the encrypted mesh, with the port of that.
-    pub silent: BTreeMap<SocketAddr, Silence>,
-    /// Other nodes to which packets get through worse than they should, with the port of that way.
-    pub defective: BTreeMap<SocketAddr, Defect>,
-    /// Other nodes to which packets get through only up to a length, with that and the one that should; those within the
-    /// encrypted mesh by their addresses there.
-    pub narrow: BTreeMap<IpAddr, [u32; 2]>,
+    /// Nodes that are unreachable through the tunnel or the mesh, by node address and UDP port.
+    pub unreachable: BTreeMap<SocketAddr, Unreachable>,
+    /// Nodes with a lossy or slow path, by node address and UDP port.
+    pub degraded: BTreeMap<SocketAddr, Defect>,
+    /// Nodes with a reduced path MTU, as `[measured, expected]`. Paths inside the mesh are keyed by the
+    /// node's mesh address.
+    pub path_mtus: BTreeMap<IpAddr, [u32; 2]>,
 }
 
-/// A node's end of the encrypted mesh.
+/// The status of a node's WireGuard device.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MeshStatus {
     /// The node's public key.
     pub key: PublicKey,
-    /// The one that it is about to use instead.
+    /// The key that the node is about to rotate to.
     pub next_key: Option<PublicKey>,
-    /// Whose WireGuard it is.
+    /// The WireGuard implementation in use.
     pub kind: Kind,
-    /// When other nodes last agreed with this one about keys, by their own addresses.
+    /// The latest handshake with each node, by node address.
     pub handshakes: BTreeMap<IpAddr, SystemTime>,
 }
 
-/// How `shoal-net` is, the process that answers names and holds published ports.
+/// The state of `shoal-net`, the process that serves DNS and holds published ports.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub enum NamesState {
-    /// It is being started, or filled.
+    /// The process is starting or receiving its initial state.
     #[default]
     Starting,
-    /// It answers from the tables in force.
+    /// The process is serving the applied tables.
     Serving {
-        /// Its process.
+        /// The process id.
         pid: u32,
     },
-    /// It could not be started, or does not do what it is asked; it is tried again.
+    /// The process could not be started or is failing requests. It is retried.
     Down {
-        /// Why.
-        why: String,
+        /// The cause.
+        reason: String,
     },
 }
 
-/// Something that stands in the way.
+/// A network problem to report to the user.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Problem {
-    /// What it is.
-    pub what: String,
-    /// The command or setting that would help.
+    /// The description.
+    pub description: String,
+    /// The command or setting that would fix the problem.
     pub remedy: String,
 }
 
-/// Bytes of a text of a problem: managers take a little more.
-const TEXT_MOST: usize = 1000;
-/// Bytes of a reason, which is told within a sentence.
-pub(crate) const REASON_MOST: usize = 700;
+/// Maximum length in bytes of a problem's texts. Managers accept slightly more.
+const MAX_TEXT_LEN: usize = 1000;
+/// Maximum length in bytes of a reason that is embedded in a description.
+pub(crate) const MAX_REASON_LEN: usize = 700;
 
-/// Of others' routes that meet one network.
-const ROUTES_NAMED: usize = 3;
+/// Maximum number of overlapping routes listed for one network.
+const MAX_LISTED_ROUTES: usize = 3;
 
 impl Problem {
-    /// Other tools' names may hold anything, and be as long as they like.
-    pub(super) fn new(what: &str, remedy: &str) -> Self {
+    /// Sanitizes both texts, because names chosen by other tools can have any content and length.
+    pub(super) fn new(description: &str, remedy: &str) -> Self {
         Self {
-            what: line(what, TEXT_MOST),
-            remedy: line(remedy, TEXT_MOST),
+            description: sanitize_line(description, MAX_TEXT_LEN),
+            remedy: sanitize_line(remedy, MAX_TEXT_LEN),
         }
     }
 }
 
-/// One line of at most so many bytes.
-pub(crate) fn line(text: &str, most: usize) -> String {
+/// Replaces control characters and truncates the text to `max` bytes.
+pub(crate) fn sanitize_line(text: &str, max: usize) -> String {
     let printed = |c: char| {
         if c.is_control() {
             char::REPLACEMENT_CHARACTER
@@ -122,14 +122,14 @@ pub(crate) fn line(text: &str, most: usize) -> String {
         }
     };
     let printed: String = text.chars().map(printed).collect();
-    if printed.len() <= most {
+    if printed.len() <= max {
         return printed;
     }
-    let cut = printed.floor_char_boundary(most.saturating_sub('…'.len_utf8()));
+    let cut = printed.floor_char_boundary(max.saturating_sub('…'.len_utf8()));
     format!("{}…", &printed[..cut])
 }
 
-/// A firewall's chain that is not for us to change.
+/// Describes a firewall chain that blocks forwarding and that Shoal must not modify.
 fn firewall_problem(chain: &ForeignChain, link: &str) -> Problem {
     let family = match chain.family {
         2 => "ip",
@@ -137,10 +137,11 @@ fn firewall_problem(chain: &ForeignChain, link: &str) -> Problem {
         _ => "inet",
     };
     let (table, name) = (&chain.table, &chain.chain);
-    let what = format!(
-        "the firewall chain {name} of the table {family} {table} drops what is passed on, also from and to containers"
+    let description = format!(
+        "the firewall chain {name} of the table {family} {table} drops forwarded packets, including \
+         container traffic"
     );
-    // A command is to be pasted: no name may end it and begin another.
+    // Users paste the command into a shell, so names must not be able to inject another command.
     let plain = |text: &str| {
         text.bytes()
             .all(|b| b.is_ascii_alphanumeric() || b"_-.".contains(&b))
@@ -153,110 +154,124 @@ fn firewall_problem(chain: &ForeignChain, link: &str) -> Problem {
              nft insert rule {family} {table} {name} oifname {link} accept"
         )
     } else {
-        format!("have that chain accept what comes in by the link {link}, and what goes out by it")
+        format!("make that chain accept traffic in and out of the link {link}")
     };
-    Problem::new(&what, &remedy)
+    Problem::new(&description, &remedy)
 }
 
-/// A route of the host's own.
+/// A route of the host that Shoal did not create.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct HostRoute {
-    /// Where to.
+    /// The destination.
     pub prefix: Prefix,
-    /// By which link.
+    /// The outgoing link.
     pub link: String,
 }
 
 impl NetStatus {
-    /// What the loop sees; whether that is news.
-    pub(crate) fn take_kernel(&mut self, kernel: &Self) -> bool {
+    /// Merges the engine's status. Returns whether anything changed.
+    pub(crate) fn update_kernel(&mut self, kernel: &Self) -> bool {
         let mut new = Self {
             names: self.names.clone(),
             ports_taken: self.ports_taken.clone(),
-            nameless: self.nameless.clone(),
-            silent: self.silent.clone(),
-            defective: self.defective.clone(),
-            narrow: self.narrow.clone(),
+            dns_failures: self.dns_failures.clone(),
+            unreachable: self.unreachable.clone(),
+            degraded: self.degraded.clone(),
+            path_mtus: self.path_mtus.clone(),
             ..kernel.clone()
         };
-        new.problems.extend(self.of_others());
-        self.become_(new)
+        new.problems.extend(self.external_problems());
+        self.replace_with(new)
     }
 
-    /// What is seen of the process; whether that is news.
-    pub(crate) fn take_process(
+    /// Merges the status of `shoal-net`. Returns whether anything changed.
+    pub(crate) fn update_process(
         &mut self,
         names: NamesState,
         ports_taken: BTreeMap<PortKey, String>,
-        nameless: &BTreeMap<EndpointId, String>,
+        dns_failures: &BTreeMap<EndpointId, String>,
     ) -> bool {
-        let before = self.of_others();
+        let before = self.external_problems();
         let mut new = Self {
             names,
             ports_taken,
-            nameless: nameless.clone(),
+            dns_failures: dns_failures.clone(),
             ..self.clone()
         };
         new.problems.retain(|problem| !before.contains(problem));
-        new.problems.extend(new.of_others());
-        self.become_(new)
+        new.problems.extend(new.external_problems());
+        self.replace_with(new)
     }
 
-    /// Which nodes nothing goes to by way of a port; whether that is news.
-    pub(crate) fn take_silent(&mut self, port: u16, silent: BTreeMap<IpAddr, Silence>) -> bool {
-        let before = self.of_others();
+    /// Sets the nodes that are unreachable on `port`. Returns whether anything changed.
+    pub(crate) fn update_unreachable(
+        &mut self,
+        port: u16,
+        unreachable: BTreeMap<IpAddr, Unreachable>,
+    ) -> bool {
+        let before = self.external_problems();
         let mut new = self.clone();
-        new.silent.retain(|node, _| node.port() != port);
-        let silent = silent.into_iter();
-        new.silent
-            .extend(silent.map(|(node, silence)| (SocketAddr::new(node, port), silence)));
+        new.unreachable.retain(|node, _| node.port() != port);
+        let unreachable = unreachable.into_iter();
+        new.unreachable
+            .extend(unreachable.map(|(node, silence)| (SocketAddr::new(node, port), silence)));
         new.problems.retain(|problem| !before.contains(problem));
-        new.problems.extend(new.of_others());
-        self.become_(new)
+        new.problems.extend(new.external_problems());
+        self.replace_with(new)
     }
 
-    /// The ways to which nodes are bad, for the tunnel of this port; whether that is news.
-    pub(crate) fn take_defective(&mut self, port: u16, defective: BTreeMap<IpAddr, Defect>) -> bool {
-        let before = self.of_others();
+    /// Sets the nodes with a degraded path on `port`. Returns whether anything changed.
+    pub(crate) fn update_degraded(&mut self, port: u16, degraded: BTreeMap<IpAddr, Defect>) -> bool {
+        let before = self.external_problems();
         let mut new = self.clone();
-        new.defective.retain(|node, _| node.port() != port);
-        let defective = defective.into_iter();
-        new.defective
-            .extend(defective.map(|(node, defect)| (SocketAddr::new(node, port), defect)));
+        new.degraded.retain(|node, _| node.port() != port);
+        let degraded = degraded.into_iter();
+        new.degraded
+            .extend(degraded.map(|(node, defect)| (SocketAddr::new(node, port), defect)));
         new.problems.retain(|problem| !before.contains(problem));
-        new.problems.extend(new.of_others());
-        self.become_(new)
+        new.problems.extend(new.external_problems());
+        self.replace_with(new)
     }
 
-    /// To which nodes long packets do not get through, in the mesh or outside; whether that is news.
-    pub(crate) fn take_narrow(&mut self, within: bool, narrow: BTreeMap<IpAddr, u32>, mtu: u32) -> bool {
-        let before = self.of_others();
-        let narrow = narrow.into_iter().map(|(node, most)| (node, [most, mtu]));
+    /// Sets the reduced path MTUs inside or outside the mesh. Returns whether anything changed.
+    pub(crate) fn update_path_mtus(
+        &mut self,
+        in_mesh: bool,
+        path_mtus: BTreeMap<IpAddr, u32>,
+        mtu: u32,
+    ) -> bool {
+        let before = self.external_problems();
+        let path_mtus = path_mtus.into_iter().map(|(node, max)| (node, [max, mtu]));
         let mut new = self.clone();
-        new.narrow.retain(|node, _| is_in_the_mesh(*node) != within);
-        new.narrow.extend(narrow);
+        new.path_mtus.retain(|node, _| is_mesh_address(*node) != in_mesh);
+        new.path_mtus.extend(path_mtus);
         new.problems.retain(|problem| !before.contains(problem));
-        new.problems.extend(new.of_others());
-        self.become_(new)
+        new.problems.extend(new.external_problems());
+        self.replace_with(new)
     }
 
-    /// Problems that the loop does not see: those of the process, and of the way to other nodes.
-    fn of_others(&self) -> Vec<Problem> {
-        let nameless = nameless_problem(&self.nameless);
-        let silent = self
-            .silent
+    /// Returns the problems detected outside the engine: those of `shoal-net` and of the paths to other
+    /// nodes.
+    fn external_problems(&self) -> Vec<Problem> {
+        let dns_failures = dns_problem(&self.dns_failures);
+        let unreachable = self
+            .unreachable
             .iter()
-            .map(|(node, silence)| silence_problem(*node, *silence));
-        let of_process = self.names.problem().into_iter().chain(nameless);
-        let narrow = narrow_problems(&self.narrow);
-        let defective = self.defective.iter();
-        // Both ways to a node are mostly the same.
-        let defective: BTreeSet<_> = defective.map(|(node, defect)| (node.ip(), *defect)).collect();
-        let defective = defective.into_iter().map(defect_problem);
-        of_process.chain(silent).chain(narrow).chain(defective).collect()
+            .map(|(node, silence)| unreachable_problem(*node, *silence));
+        let process_problems = self.names.problem().into_iter().chain(dns_failures);
+        let path_mtus = path_mtu_problems(&self.path_mtus);
+        let degraded = self.degraded.iter();
+        // The tunnel and the mesh usually share a path, so report each node once.
+        let degraded: BTreeSet<_> = degraded.map(|(node, defect)| (node.ip(), *defect)).collect();
+        let degraded = degraded.into_iter().map(degraded_problem);
+        process_problems
+            .chain(unreachable)
+            .chain(path_mtus)
+            .chain(degraded)
+            .collect()
     }
 
-    fn become_(&mut self, mut new: Self) -> bool {
+    fn replace_with(&mut self, mut new: Self) -> bool {
         new.problems.sort();
         let changed = *self != new;
         *self = new;
@@ -268,76 +283,80 @@ impl NamesState {
     fn problem(&self) -> Option<Problem> {
         match self {
             Self::Starting | Self::Serving { .. } => None,
-            Self::Down { why } => Some(Problem::new(
+            Self::Down { reason } => Some(Problem::new(
                 &format!(
-                    "containers have no names and published ports are not on the loopback device: {why}"
+                    "DNS for containers and published ports on the loopback device are unavailable: \
+                     {reason}"
                 ),
-                "look into the log of shoal-net, and whether the program is there",
+                "check the log of shoal-net, and that the program is installed",
             )),
         }
     }
 }
 
-/// One for all: it is mostly the same with each.
-fn nameless_problem(nameless: &BTreeMap<EndpointId, String>) -> Option<Problem> {
-    let (id, why) = nameless.first_key_value()?;
-    let others = match nameless.len() - 1 {
+/// Returns a single problem for all endpoints, because the cause is usually the same.
+fn dns_problem(dns_failures: &BTreeMap<EndpointId, String>) -> Option<Problem> {
+    let (id, reason) = dns_failures.first_key_value()?;
+    let others = match dns_failures.len() - 1 {
         0 => String::new(),
         count => format!(", and {count} more"),
     };
     Some(Problem::new(
-        &format!("the container {id} has no names{others}: {why}"),
-        "it is tried again every second; look into the log of shoal-net",
+        &format!("the container {id} has no DNS{others}: {reason}"),
+        "retrying every second; check the log of shoal-net",
     ))
 }
 
-/// One for both ways: what is around packets in the mesh is not of interest.
-fn narrow_problems(narrow: &BTreeMap<IpAddr, [u32; 2]>) -> impl Iterator<Item = Problem> {
-    let plain = narrow.iter().filter(|(node, _)| !is_in_the_mesh(**node));
-    plain.map(|(node, lengths)| narrow_problem(*node, *lengths))
+/// Returns one problem per node. Mesh paths are skipped: they differ only by the encapsulation overhead.
+fn path_mtu_problems(path_mtus: &BTreeMap<IpAddr, [u32; 2]>) -> impl Iterator<Item = Problem> {
+    let plain = path_mtus.iter().filter(|(node, _)| !is_mesh_address(**node));
+    plain.map(|(node, lengths)| path_mtu_problem(*node, *lengths))
 }
 
-fn silence_problem(node: SocketAddr, silence: Silence) -> Problem {
+fn unreachable_problem(node: SocketAddr, silence: Unreachable) -> Problem {
     let (node, port) = (node.ip(), node.port());
-    let what = match silence {
-        Silence::Deaf => format!(
-            "what containers here send to the node {node} does not arrive, though that node is heard here: a firewall \
-             there or on the way drops UDP port {port}"
+    let description = match silence {
+        Unreachable::OneWay => format!(
+            "packets from the node {node} arrive here, but packets to it are lost: a firewall there or \
+             on the path drops UDP port {port}"
         ),
-        Silence::Complete => format!(
-            "nothing goes through to the node {node} or comes from it: unless that node has just failed, a firewall \
-             here, there or on the way drops UDP port {port}"
+        Unreachable::BothWays => format!(
+            "no packets get through to or from the node {node}: unless it has just failed, a firewall \
+             on either host or on the path drops UDP port {port}"
         ),
     };
-    let remedy = format!("have the firewalls of both hosts accept UDP port {port} from the cluster's nodes");
-    Problem::new(&what, &remedy)
+    let remedy = format!("allow UDP port {port} from the cluster's nodes in the firewalls of both hosts");
+    Problem::new(&description, &remedy)
 }
 
-fn defect_problem((node, defect): (IpAddr, Defect)) -> Problem {
-    let (what, remedy) = match defect {
+fn degraded_problem((node, defect): (IpAddr, Defect)) -> Problem {
+    let (description, remedy) = match defect {
         Defect::Lossy => (
-            format!("packets to the node {node} get lost on the way, which slows connections down"),
-            "look at the links and switches between the two hosts, and whether one of the hosts is short of processor time",
+            format!("packet loss on the path to the node {node} slows connections down"),
+            "check the links and switches between the two hosts, and whether either host is short of \
+             CPU",
         ),
         Defect::Slow => (
-            format!("packets to the node {node} and back take more than a tenth of a second"),
-            "keep services that talk much to each other on nodes that are close, by constraints on labels of nodes",
+            format!("the round-trip time to the node {node} exceeds 100 ms"),
+            "use node label constraints to keep services that communicate heavily on nearby nodes",
         ),
     };
-    Problem::new(&what, remedy)
+    Problem::new(&description, remedy)
 }
 
-fn narrow_problem(node: IpAddr, [most, mtu]: [u32; 2]) -> Problem {
-    let less = mtu.saturating_sub(most);
-    let remedy = if most < plan::tunnel::MIN_MTU {
-        "raise the MTU of both hosts' links and of what is between them: IPv6 in plain networks needs 1280 bytes".to_owned()
+fn path_mtu_problem(node: IpAddr, [max, mtu]: [u32; 2]) -> Problem {
+    let excess = mtu.saturating_sub(max);
+    let remedy = if max < plan::tunnel::MIN_MTU {
+        "raise the MTU of both hosts' links and of the path between them: IPv6 in unencrypted networks \
+         needs 1280 bytes"
+            .to_owned()
     } else {
-        format!("lower the MTU of both hosts' links by {less}, or raise that of what is between them")
+        format!("lower the MTU of both hosts' links by {excess}, or raise the MTU of the path between them")
     };
     Problem::new(
         &format!(
-            "containers' packets get through to the node {node} up to {most} bytes, and this host's link has room for \
-             {mtu}: something on the way has a smaller MTU. They are kept short meanwhile"
+            "the path MTU for containers to the node {node} is {max} bytes, but this host's link \
+             allows {mtu}; packets are limited to the path MTU for now"
         ),
         &remedy,
     )
@@ -348,33 +367,35 @@ fn legacy_problem(family: Family, link: &str) -> Problem {
         Family::V4 => "iptables-legacy",
         Family::V6 => "ip6tables-legacy",
     };
-    let what = format!(
-        "the chain FORWARD of {program} drops what is passed on, also from and to containers (where there is no \
-         program of that name, it is the one without `-legacy`)"
+    let description = format!(
+        "the chain FORWARD of {program} drops forwarded packets, including container traffic (if that \
+         program is missing, use the one without `-legacy`)"
     );
     let remedy =
         format!("{program} -I FORWARD -i {link} -j ACCEPT; {program} -I FORWARD -o {link} -j ACCEPT");
-    Problem::new(&what, &remedy)
+    Problem::new(&description, &remedy)
 }
 
-/// Others' routes by one link to addresses of one network.
-fn crossing_problem(by: &str, network: &NetworkId, routes: &[Prefix]) -> Problem {
+/// Describes the host routes through one link that overlap one network.
+fn overlap_problem(by: &str, network: &NetworkId, routes: &[Prefix]) -> Problem {
     let first: Vec<String> = routes
         .iter()
-        .take(ROUTES_NAMED)
+        .take(MAX_LISTED_ROUTES)
         .map(ToString::to_string)
         .collect();
-    let more = match routes.len().saturating_sub(ROUTES_NAMED) {
+    let more = match routes.len().saturating_sub(MAX_LISTED_ROUTES) {
         0 => String::new(),
         count => format!(" and {count} more"),
     };
     let (first, plural) = (first.join(", "), if routes.len() == 1 { "" } else { "s" });
     Problem::new(
         &format!(
-            "the host's route{plural} to {first}{more} by {by} and the network {network} have addresses in common: \
-             those that containers and services have are theirs on this host, and the others lead where that route says"
+            "the host's route{plural} to {first}{more} by {by} and the network {network} overlap: on \
+             this host, addresses of containers and services take precedence, and the others follow \
+             that route"
         ),
-        "make the network again with another subnet (`shoal network create --subnet`), or keep that route away",
+        "recreate the network with another subnet (`shoal network create --subnet`), or remove that \
+         route",
     )
 }
 
@@ -383,33 +404,33 @@ impl Engine {
         &self.status
     }
 
-    /// A firewall that we do not change: only what is said of it may be another.
-    pub(super) fn look_at_legacy(&mut self) {
-        match self.kernel.legacy() {
+    /// Polls `iptables-legacy`. Shoal never modifies it, so only the reported problems can change.
+    pub(super) fn poll_legacy(&mut self) {
+        match self.kernel.legacy_blocked_families() {
             Ok(legacy) if legacy == self.observed.legacy => {}
             Ok(legacy) => {
                 self.observed.legacy = legacy;
                 self.status.problems = self.problems();
             }
-            Err(error) => tracing::debug!(%error, "the host cannot be looked at"),
+            Err(error) => tracing::debug!(%error, "cannot poll iptables-legacy"),
         }
     }
 
     pub(super) fn update_status(&mut self) {
         let lost = self.desired.endpoints.keys().filter_map(|id| {
             let gone = || {
-                let why = self.unfound.get(id).cloned();
-                why.unwrap_or_else(|| "its network namespace is gone".to_owned())
+                let reason = self.missing.get(id).cloned();
+                reason.unwrap_or_else(|| "its network namespace is gone".to_owned())
             };
-            let there = self.observed.endpoints.contains_key(id);
-            let why = self.refused.get(id).cloned().or_else(|| (!there).then(gone))?;
-            Some((id.clone(), why))
+            let exists = self.observed.endpoints.contains_key(id);
+            let reason = self.rejected.get(id).cloned().or_else(|| (!exists).then(gone))?;
+            Some((id.clone(), reason))
         });
         self.status.lost = lost.collect();
         self.status.problems = self.problems();
         self.status.routes = self.routes();
         if self.status.mesh.is_none() {
-            self.status.mesh = self.kernel.device.as_ref().map(super::mesh::status_of);
+            self.status.mesh = self.kernel.device.as_ref().map(super::mesh::initial_status);
         }
     }
 
@@ -424,15 +445,15 @@ impl Engine {
                 .iter()
                 .map(|family| legacy_problem(*family, &link)),
         );
-        problems.extend(self.crossing());
-        problems.extend(self.homeless_tunnel());
-        problems.extend(self.failing());
+        problems.extend(self.overlap_problems());
+        problems.extend(self.advertised_address_problem());
+        problems.extend(self.persistent_failure());
         problems.extend(self.mesh_problems());
-        let wanted = &self.desired.tables.node.pools;
-        let v6 = wanted.iter().any(|pool| !pool.address().is_ipv4());
+        let pools = &self.desired.tables.node.pools;
+        let v6 = pools.iter().any(|pool| !pool.address().is_ipv4());
         if v6 && !self.observed.has_v6(Side::Host) {
             problems.push(Problem::new(
-                "the host has no IPv6: containers have it among themselves only",
+                "the host has no IPv6: containers can use it only with each other",
                 "sysctl -w net.ipv6.conf.all.disable_ipv6=0",
             ));
         }
@@ -440,67 +461,71 @@ impl Engine {
         problems
     }
 
-    /// The host's other routes that take addresses out of the subnets in use.
-    pub(super) fn crossing_routes(&self) -> BTreeSet<Route> {
-        let routes = plan::crossed::routes(&self.kernel.tag, &self.desired, &self.observed);
+    /// Returns the host's other routes that overlap the subnets in use.
+    pub(super) fn overlapping_routes(&self) -> BTreeSet<Route> {
+        let routes = plan::overlap::routes(&self.kernel.tag, &self.desired, &self.observed);
         routes.copied().collect()
     }
 
-    /// The kernel has refused something for longer than a moment.
-    fn failing(&self) -> Option<Problem> {
-        let (why, _) = self.failure.as_ref().filter(|(_, rounds)| *rounds >= LASTING)?;
+    /// Returns a problem if reconciliation has failed for several rounds.
+    fn persistent_failure(&self) -> Option<Problem> {
+        let (reason, _) = self
+            .failure
+            .as_ref()
+            .filter(|(_, rounds)| *rounds >= MIN_FAILED_ROUNDS)?;
         let tunnel = self.desired.tables.others.tunnel();
-        let remedy = match tunnel.filter(|_| why.contains(IN_USE)) {
+        let remedy = match tunnel.filter(|_| reason.contains(IN_USE)) {
             Some(tunnel) => format!(
-                "see whether another program has UDP port {}; it is tried again every second",
+                "check whether another program uses UDP port {}; retrying every second",
                 tunnel.port
             ),
-            None => "look into shoald's log; it is tried again every second".to_owned(),
+            None => "check the log of shoald; retrying every second".to_owned(),
         };
         Some(Problem::new(
-            &format!("the network of this node's containers is not as it should be: {why}"),
+            &format!("cannot configure the container network on this node: {reason}"),
             &remedy,
         ))
     }
 
-    /// Other nodes send to an address that this host does not have.
-    fn homeless_tunnel(&self) -> Option<Problem> {
+    /// Returns a problem if the advertised address is not assigned to this host.
+    fn advertised_address_problem(&self) -> Option<Problem> {
         let tunnel = self.desired.tables.others.tunnel()?;
         let mut own = self.observed.host.addresses.iter();
         let address = tunnel.address;
         (!own.any(|own| own.address == address)).then(|| {
             Problem::new(
                 &format!(
-                    "other nodes reach this one at {address}, which is no address of this host: containers here and \
-                     there do not reach each other"
+                    "the advertised address {address} is not an address of this host: containers here \
+                     cannot reach containers on other nodes"
                 ),
-                "advertise an address that a link of this host has (`advertise` in shoald's settings)",
+                "advertise an address of one of this host's links (`advertise` in shoald's settings)",
             )
         })
     }
 
-    /// One for each link of others' that leads to addresses of networks here, and each network.
-    fn crossing(&self) -> Vec<Problem> {
-        let mut met: BTreeMap<(String, &NetworkId), Vec<Prefix>> = BTreeMap::new();
-        for route in plan::crossed::routes(&self.kernel.tag, &self.desired, &self.observed) {
+    /// Returns one problem for each pair of host link and network with overlapping routes.
+    fn overlap_problems(&self) -> Vec<Problem> {
+        let mut overlaps: BTreeMap<(String, &NetworkId), Vec<Prefix>> = BTreeMap::new();
+        for route in plan::overlap::routes(&self.kernel.tag, &self.desired, &self.observed) {
             let link = route.via.link();
             let link = link.and_then(|link| self.observed.host.links.get(&link));
             let by = link.map_or_else(|| "no link".to_owned(), |link| format!("the link {}", link.name));
-            for network in plan::crossed::networks(&self.desired, route) {
-                met.entry((by.clone(), network)).or_default().push(route.to);
+            for network in plan::overlap::networks(&self.desired, route) {
+                overlaps.entry((by.clone(), network)).or_default().push(route.to);
             }
         }
-        let met = met.iter();
-        met.map(|((by, network), routes)| crossing_problem(by, network, routes))
+        let overlaps = overlaps.iter();
+        overlaps
+            .map(|((by, network), routes)| overlap_problem(by, network, routes))
             .collect()
     }
 
     fn routes(&self) -> Vec<HostRoute> {
         let host = &self.observed.host;
         let own = host
-            .named(&plan::host_link(&self.kernel.tag))
+            .link_by_name(&plan::host_link(&self.kernel.tag))
             .map(|link| link.index);
-        let routes = host.others_routes.iter().filter(|route| route.to.length() > 0);
+        let routes = host.foreign_routes.iter().filter(|route| route.to.length() > 0);
         let mut routes: Vec<_> = routes
             .filter_map(|route| {
                 let link = route.via.link().filter(|link| Some(*link) != own)?;
@@ -518,7 +543,7 @@ impl Engine {
 
 #[cfg(test)]
 mod tests {
-    use super::{NamesState, REASON_MOST, TEXT_MOST, firewall_problem, line};
+    use super::{MAX_REASON_LEN, MAX_TEXT_LEN, NamesState, firewall_problem, sanitize_line};
     use crate::nft::ForeignChain;
     use proptest::prelude::*;
 
@@ -535,7 +560,7 @@ mod tests {
     }
 
     #[test]
-    fn a_command_is_given_for_plain_names_only() {
+    fn suggests_command_only_for_safe_names() {
         let of = |table, name| firewall_problem(&chain(table, name), "shoal-1").remedy;
         assert!(
             of("my-wall", "forward_1")
@@ -543,16 +568,16 @@ mod tests {
         );
         for (table, name) in [("a;reboot", "b"), ("a", "$(reboot)"), ("a b", "c"), ("a", "\n")] {
             let remedy = of(table, name);
-            assert!(remedy.starts_with("have that chain accept"), "{remedy}");
+            assert!(remedy.starts_with("make that chain accept"), "{remedy}");
         }
     }
 
     #[test]
-    fn a_long_reason_fits_into_its_sentence() {
-        let why = line(&"ä\n".repeat(2000), REASON_MOST);
-        let problem = NamesState::Down { why }.problem().unwrap();
+    fn long_reason_fits_in_description() {
+        let reason = sanitize_line(&"ä\n".repeat(2000), MAX_REASON_LEN);
+        let problem = NamesState::Down { reason }.problem().unwrap();
         assert!(
-            problem.what.len() < TEXT_MOST && problem.what.ends_with('…'),
+            problem.description.len() < MAX_TEXT_LEN && problem.description.ends_with('…'),
             "{problem:?}"
         );
     }
@@ -561,8 +586,8 @@ mod tests {
         #[test]
         fn any_name_becomes_a_line(table in ".{0,900}", name in any::<String>()) {
             let problem = firewall_problem(&chain(&table, &name), "shoal-1");
-            for text in [&problem.what, &problem.remedy] {
-                prop_assert!(text.len() <= TEXT_MOST && !text.chars().any(char::is_control));
+            for text in [&problem.description, &problem.remedy] {
+                prop_assert!(text.len() <= MAX_TEXT_LEN && !text.chars().any(char::is_control));
             }
         }
     }

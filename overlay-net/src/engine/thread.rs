@@ -1,6 +1,6 @@
-//! The thread that the loop runs on, and the way to it.
+//! The engine's thread and its command queue.
 //!
-//! Held by [`crate::Net`]. Ends when its handle is dropped, after what it was asked for before.
+//! Owned by [`crate::Net`]. Dropping the handle stops the thread after the queued commands are done.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -16,68 +16,68 @@ use tokio::sync::{mpsc, oneshot, watch};
 use super::{ApplyError, AttachError, Engine, Findings, KernelError, NetStatus};
 use crate::desired::{Desired, Endpoint, EndpointId, Tables, Tag};
 use crate::namespace::Namespace;
-use crate::wireguard::{End, PublicKey};
+use crate::wireguard::{MeshConfig, PublicKey};
 
-/// A loop that lags this far behind makes its callers wait.
-const QUEUE: usize = 256;
+/// Capacity of the command queue. Callers wait when it is full.
+const QUEUE_CAPACITY: usize = 256;
 
-/// What the loop is asked for. With [`Input`]'s other cases, all that it ever acts on.
+/// A request to the engine.
 #[derive(Debug)]
 pub(crate) enum Command {
-    /// New tables.
+    /// Applies new tables.
     Apply(Arc<Tables>, oneshot::Sender<Result<(), ApplyError>>),
-    /// Further endpoints; the answer has those that could not be attached.
+    /// Attaches endpoints. The response lists those that failed.
     Attach(Vec<Endpoint>, oneshot::Sender<BTreeMap<EndpointId, AttachError>>),
-    /// These endpoints are gone.
+    /// Detaches endpoints.
     Detach(Vec<EndpointId>, oneshot::Sender<Result<(), KernelError>>),
-    /// Another key for encrypted networks; the answer is what it will be.
+    /// Rotates the WireGuard key. The response is the next public key.
     ChangeKey(oneshot::Sender<Result<PublicKey, KernelError>>),
-    /// What is otherwise than it should be.
+    /// Checks the whole kernel state and repairs differences.
     Verify(oneshot::Sender<Result<Findings, KernelError>>),
-    /// The namespaces of the containers with these addresses.
+    /// Returns the namespaces of the containers with these addresses.
     Namespaces(BTreeSet<IpAddr>, oneshot::Sender<Vec<Namespace>>),
 }
 
-/// One turn of the loop.
+/// The cause of one iteration of the loop.
 enum Input {
     Command(Command),
-    Heard,
+    Notification,
     Deadline,
     Closed,
 }
 
-/// The way to the loop.
+/// A handle to the engine's thread.
 #[derive(Debug)]
 pub(crate) struct EngineThread {
-    /// None once it is to end.
+    /// `None` once the thread has been told to stop.
     commands: Option<mpsc::Sender<Command>>,
     wake: Arc<OwnedFd>,
     thread: Option<std::thread::JoinHandle<()>>,
-    /// How the network is: what the loop sees of it, and what others add.
-    pub(crate) tell: watch::Sender<NetStatus>,
+    /// Publishes the network status, which the engine and other tasks update.
+    pub(crate) status_tx: watch::Sender<NetStatus>,
 }
 
 impl EngineThread {
-    /// Starts the thread, in the caller's namespace; returns once the kernel is what is desired.
+    /// Starts the thread in the caller's namespace. Returns once the kernel is in the desired state.
     pub(crate) fn start(
         tag: Tag,
         router: Namespace,
-        mesh: Option<End>,
+        mesh: Option<MeshConfig>,
         desired: Desired,
     ) -> Result<Self, KernelError> {
         let failed = |error: io::Error| KernelError(format!("start a thread: {error}"));
         let wake = eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK);
         let wake = Arc::new(wake.map_err(|errno| failed(errno.into()))?);
-        let (commands, mut queue) = mpsc::channel(QUEUE);
-        let tell = watch::Sender::new(NetStatus::default());
+        let (commands, mut queue) = mpsc::channel(QUEUE_CAPACITY);
+        let status_tx = watch::Sender::new(NetStatus::default());
         let (opened, result) = std::sync::mpsc::sync_channel(1);
-        let woken = Arc::clone(&wake);
-        let teller = tell.clone();
+        let thread_wake = Arc::clone(&wake);
+        let thread_status_tx = status_tx.clone();
         let body = move || match Engine::open(tag, &router, mesh, desired) {
             Ok(engine) => {
-                teller.send_if_modified(|told| told.take_kernel(engine.status()));
+                thread_status_tx.send_if_modified(|status| status.update_kernel(engine.status()));
                 if opened.send(Ok(())).is_ok() {
-                    run(engine, &mut queue, &woken, &teller);
+                    run(engine, &mut queue, &thread_wake, &thread_status_tx);
                 }
             }
             Err(error) => drop(opened.send(Err(error))),
@@ -86,17 +86,17 @@ impl EngineThread {
             .name("overlay-net".to_owned())
             .spawn(body);
         let thread = thread.map_err(failed)?;
-        let panicked = |_gone| Err(KernelError("the network's thread ended".to_owned()));
+        let panicked = |_gone| Err(KernelError("the network engine thread exited".to_owned()));
         result.recv().unwrap_or_else(panicked)?;
         Ok(Self {
             commands: Some(commands),
             wake,
             thread: Some(thread),
-            tell,
+            status_tx,
         })
     }
 
-    /// Sends a command; false when the loop has ended. Waits behind a full queue.
+    /// Sends a command, waiting if the queue is full. Returns false if the thread has exited.
     pub(crate) async fn send(&self, command: Command) -> bool {
         let sent = match &self.commands {
             Some(commands) => commands.send(command).await.is_ok(),
@@ -107,7 +107,7 @@ impl EngineThread {
     }
 
     fn wake(&self) {
-        // A counter that is full wakes as well.
+        // The write fails only if the counter is full, in which case the thread wakes anyway.
         let _counted = rustix::io::write(&self.wake, &1_u64.to_ne_bytes());
     }
 }
@@ -119,7 +119,7 @@ impl Drop for EngineThread {
         if let Some(thread) = self.thread.take()
             && thread.join().is_err()
         {
-            tracing::error!("the network's thread panicked");
+            tracing::error!("the network engine thread panicked");
         }
     }
 }
@@ -128,58 +128,58 @@ fn run(
     mut engine: Engine,
     queue: &mut mpsc::Receiver<Command>,
     wake: &OwnedFd,
-    tell: &watch::Sender<NetStatus>,
+    status_tx: &watch::Sender<NetStatus>,
 ) {
     loop {
-        match next(&engine, queue, wake) {
+        match next_input(&engine, queue, wake) {
             Input::Closed => return,
-            Input::Command(command) => obey(&mut engine, command, tell),
-            Input::Heard => engine.heard(Instant::now()),
-            Input::Deadline => engine.due(Instant::now()),
+            Input::Command(command) => handle_command(&mut engine, command, status_tx),
+            Input::Notification => engine.handle_notifications(Instant::now()),
+            Input::Deadline => engine.run_due(Instant::now()),
         }
-        publish(&engine, tell);
+        publish(&engine, status_tx);
     }
 }
 
-fn publish(engine: &Engine, tell: &watch::Sender<NetStatus>) {
-    tell.send_if_modified(|told| told.take_kernel(engine.status()));
+fn publish(engine: &Engine, status_tx: &watch::Sender<NetStatus>) {
+    status_tx.send_if_modified(|status| status.update_kernel(engine.status()));
 }
 
-fn obey(engine: &mut Engine, command: Command, tell: &watch::Sender<NetStatus>) {
+fn handle_command(engine: &mut Engine, command: Command, status_tx: &watch::Sender<NetStatus>) {
     match command {
         Command::Apply(tables, reply) => {
             let applied = engine.apply(tables);
-            answer(reply, applied, engine, tell);
+            respond(reply, applied, engine, status_tx);
         }
         Command::Attach(endpoints, reply) => {
             let attached = engine.attach(endpoints);
-            answer(reply, attached, engine, tell);
+            respond(reply, attached, engine, status_tx);
         }
         Command::Detach(ids, reply) => {
             let detached = engine.detach(&ids);
-            answer(reply, detached, engine, tell);
+            respond(reply, detached, engine, status_tx);
         }
         Command::ChangeKey(reply) => {
             let next = engine.change_key();
-            answer(reply, next, engine, tell);
+            respond(reply, next, engine, status_tx);
         }
         Command::Verify(reply) => {
             let findings = engine.verify();
-            answer(reply, findings, engine, tell);
+            respond(reply, findings, engine, status_tx);
         }
         Command::Namespaces(addresses, reply) => drop(reply.send(engine.namespaces_with(&addresses))),
     }
 }
 
-/// Whoever is answered finds the status as it is after what was asked for.
-fn answer<T>(reply: oneshot::Sender<T>, done: T, engine: &Engine, tell: &watch::Sender<NetStatus>) {
-    publish(engine, tell);
-    // Who asked may have stopped waiting.
+/// Publishes the status before responding, so that the caller sees the effect of its command.
+fn respond<T>(reply: oneshot::Sender<T>, done: T, engine: &Engine, status_tx: &watch::Sender<NetStatus>) {
+    publish(engine, status_tx);
+    // The caller may have stopped waiting.
     drop(reply.send(done));
 }
 
-/// Commands first, then what is due, then what the kernel says.
-fn next(engine: &Engine, queue: &mut mpsc::Receiver<Command>, wake: &OwnedFd) -> Input {
+/// Waits for the next input. Commands have priority, then timers, then kernel notifications.
+fn next_input(engine: &Engine, queue: &mut mpsc::Receiver<Command>, wake: &OwnedFd) -> Input {
     loop {
         match queue.try_recv() {
             Ok(command) => return Input::Command(command),
@@ -193,9 +193,9 @@ fn next(engine: &Engine, queue: &mut mpsc::Receiver<Command>, wake: &OwnedFd) ->
         }
         let timeout = deadline
             .map(|at| at - now)
-            .and_then(|left| Timespec::try_from(left).ok());
-        let ears = engine.watch.descriptors();
-        let mut descriptors: Vec<_> = ears
+            .and_then(|remaining| Timespec::try_from(remaining).ok());
+        let listeners = engine.watch.descriptors();
+        let mut descriptors: Vec<_> = listeners
             .iter()
             .map(|fd| PollFd::from_borrowed_fd(*fd, PollFlags::IN))
             .collect();
@@ -203,16 +203,16 @@ fn next(engine: &Engine, queue: &mut mpsc::Receiver<Command>, wake: &OwnedFd) ->
         match poll(&mut descriptors, timeout.as_ref()) {
             Ok(_) | Err(Errno::INTR) => {}
             Err(error) => {
-                tracing::error!(%error, "the network's thread cannot wait, and ends");
+                tracing::error!(%error, "poll failed; stopping the network engine");
                 return Input::Closed;
             }
         }
         let _count = rustix::io::read(wake, &mut [0_u8; 8]);
-        if descriptors[..ears.len()]
+        if descriptors[..listeners.len()]
             .iter()
             .any(|fd| !fd.revents().is_empty())
         {
-            return Input::Heard;
+            return Input::Notification;
         }
     }
 }

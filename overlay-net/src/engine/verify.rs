@@ -1,63 +1,67 @@
-//! A look at everything on request: what the kernel has otherwise than it should, in words for people.
+//! On-demand check of the whole kernel state, with a human-readable report of the differences.
 //!
-//! The loop finds such differences by itself when the kernel tells of them; this also finds those that nobody told of.
+//! The engine repairs changes that cause a notification by itself. This check also finds those that do not.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use super::sight::Look;
+use super::observe::Selection;
 use super::{Engine, KernelError};
-use crate::observed::{Side, Where};
+use crate::observed::{Location, Side};
 use crate::plan::{Change, Scope, plan};
 use crate::rtnl::Request;
 use crate::wireguard::PeerChange;
 
-/// Examples of one kind of difference.
-const NAMED: usize = 3;
+/// Maximum number of examples listed for one kind of difference.
+const MAX_EXAMPLES: usize = 3;
 
-/// What was found.
+/// The result of a check.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Findings {
-    /// What the kernel had otherwise than it should. It is put right.
+    /// The differences that were found and repaired.
     pub differences: Vec<String>,
-    /// The addresses that containers of this node have on their links.
+    /// The addresses on the links of this node's containers.
     pub addresses: BTreeSet<IpAddr>,
 }
 
 impl Engine {
-    /// Compares everything, and puts right what is different.
+    /// Compares the whole kernel state with the desired state and repairs differences.
     pub(crate) fn verify(&mut self) -> Result<Findings, KernelError> {
-        self.kernel.look(&Look::all(), &mut self.observed)?;
+        self.kernel.observe(&Selection::all(), &mut self.observed)?;
         let scope = Scope::whole();
         let changes = plan(&self.kernel.tag, &self.desired, &self.observed, &scope);
-        let places = self.observed.endpoints.values();
-        let addresses = places.flat_map(|place| place.addresses.iter().map(|own| own.address));
+        let states = self.observed.endpoints.values();
+        let addresses = states.flat_map(|state| state.addresses.iter().map(|own| own.address));
         let findings = Findings {
             differences: differences(&changes),
             addresses: addresses.filter(|address| !address.is_loopback()).collect(),
         };
         if !changes.is_empty() {
-            tracing::warn!(changes = changes.len(), "putting right what a check found");
-            self.settle(&Look::all(), &scope)?;
+            tracing::warn!(changes = changes.len(), "repairing differences found by a check");
+            self.reconcile(&Selection::all(), &scope)?;
             self.status.healed += 1;
         }
         Ok(findings)
     }
 }
 
-/// A sentence for each kind of difference, with some of what it is about.
+/// Returns one sentence per kind of difference, with examples.
 fn differences(changes: &[Change]) -> Vec<String> {
     let mut found: BTreeMap<&'static str, BTreeSet<String>> = BTreeMap::new();
-    for (kind, about) in changes.iter().flat_map(named) {
-        found.entry(kind).or_default().extend(about);
+    for (kind, examples) in changes.iter().flat_map(describe_change) {
+        found.entry(kind).or_default().extend(examples);
     }
-    let sentences = found.into_iter().map(|(kind, about)| {
-        let more = about.len().saturating_sub(NAMED);
-        let named = about.into_iter().take(NAMED).collect::<Vec<_>>().join(", ");
-        match (named.is_empty(), more) {
+    let sentences = found.into_iter().map(|(kind, examples)| {
+        let more = examples.len().saturating_sub(MAX_EXAMPLES);
+        let listed = examples
+            .into_iter()
+            .take(MAX_EXAMPLES)
+            .collect::<Vec<_>>()
+            .join(", ");
+        match (listed.is_empty(), more) {
             (true, _) => kind.to_owned(),
-            (false, 0) => format!("{kind}: {named}"),
-            (false, more) => format!("{kind}: {named} and {more} more"),
+            (false, 0) => format!("{kind}: {listed}"),
+            (false, more) => format!("{kind}: {listed} and {more} more"),
         }
     });
     sentences.collect()
@@ -65,17 +69,17 @@ fn differences(changes: &[Change]) -> Vec<String> {
 
 type Difference = (&'static str, Option<String>);
 
-fn named(change: &Change) -> Vec<Difference> {
+fn describe_change(change: &Change) -> Vec<Difference> {
     match change {
         Change::Setting { setting, .. } => {
-            vec![("settings of the kernel have other values", Some(setting.path()))]
+            vec![("sysctls have wrong values", Some(setting.path()))]
         }
-        Change::Links { place, requests } => requests.iter().map(|request| of_link(place, request)).collect(),
+        Change::Links { location, requests } => requests
+            .iter()
+            .map(|request| describe_link_request(location, request))
+            .collect(),
         Change::Tables { side: Side::Host, .. } => {
-            vec![(
-                "rules of the host for published ports and the way out differ",
-                None,
-            )]
+            vec![("host rules for published ports and egress differ", None)]
         }
         Change::Tables {
             side: Side::Router, ..
@@ -85,75 +89,69 @@ fn named(change: &Change) -> Vec<Difference> {
                 None,
             )]
         }
-        Change::Peers(changes) => changes.iter().map(of_peer).collect(),
-        // Follows from another one.
-        Change::Forget { .. } => Vec::new(),
+        Change::Peers(changes) => changes.iter().map(describe_peer_change).collect(),
+        // A flush is a consequence of another change.
+        Change::FlushConntrack { .. } => Vec::new(),
     }
 }
 
-fn of_link(place: &Where, request: &Request<Where>) -> Difference {
-    let container = match place {
-        Where::Endpoint(id) => Some(id.to_string()),
-        Where::Side(_) => None,
+fn describe_link_request(location: &Location, request: &Request<Location>) -> Difference {
+    let container = match location {
+        Location::Endpoint(id) => Some(id.to_string()),
+        Location::Side(_) => None,
     };
     match request {
         Request::AddVeth { namespace, .. } => {
             let container = match namespace {
-                Where::Endpoint(id) => Some(id.to_string()),
-                Where::Side(_) => None,
+                Location::Endpoint(id) => Some(id.to_string()),
+                Location::Side(_) => None,
             };
             ("links are missing", container)
         }
         Request::AddTunnel { link, .. } => ("links to other nodes are missing", Some(link.name.clone())),
         Request::AddMesh { link, .. } => ("links to other nodes are missing", Some(link.name.clone())),
-        Request::AddPart { .. } => ("links on a link of the host are missing", container),
+        Request::AddSubinterface { .. } => ("macvlan or ipvlan links are missing", container),
         Request::AddVlan(link) => ("VLANs are missing", Some(link.name.clone())),
         Request::Up(_) => ("links are down", container),
-        Request::Mark { .. } | Request::Hook(_) | Request::Mtu { .. } => {
-            ("links are set up otherwise", container)
+        Request::Mark { .. } | Request::AddClsact(_) | Request::Mtu { .. } => {
+            ("links are misconfigured", container)
         }
         Request::RemoveLink(_) => ("links are left over", None),
         Request::AddAddress(own) => ("addresses are missing on links", Some(own.address.to_string())),
         Request::RemoveAddress(own) => ("addresses are left over on links", Some(own.address.to_string())),
         Request::SetRoute(route) => {
             let to = route.to.address().to_string();
-            ("routes are missing or lead elsewhere", Some(to))
+            ("routes are missing or wrong", Some(to))
         }
         Request::RemoveRoute(route) => ("routes are left over", Some(route.to.address().to_string())),
         Request::SetNeighbour(neighbour) => (
-            "neighbours are missing or others",
+            "neighbour entries are missing or wrong",
             Some(neighbour.address.to_string()),
         ),
-        Request::SetForwarding(entry) => ("the tunnel misses nodes", Some(entry.node.to_string())),
+        Request::SetForwarding(entry) => (
+            "tunnel forwarding entries are missing",
+            Some(entry.node.to_string()),
+        ),
         Request::AddMarkRule(_) | Request::SetMarkedRoute(_) => {
-            ("ways back to other nodes are missing or others", None)
+            ("return routes to other nodes are missing or wrong", None)
         }
         Request::RemoveNeighbour(_)
         | Request::RemoveForwarding(_)
         | Request::RemoveMarkRule(_)
-        | Request::RemoveMarkedRoute(_) => ("ways to other nodes are left over", None),
+        | Request::RemoveMarkedRoute(_) => ("routes or entries for other nodes are left over", None),
     }
 }
 
-fn of_peer(change: &PeerChange) -> Difference {
+fn describe_peer_change(change: &PeerChange) -> Difference {
     match change {
         PeerChange::Listen(port) => (
-            "WireGuard has another key or port than it should",
+            "WireGuard has the wrong key or port",
             Some(format!("UDP port {port}")),
         ),
-        PeerChange::Add(_, endpoint) => (
-            "WireGuard does not know where nodes are",
-            Some(endpoint.ip().to_string()),
-        ),
-        PeerChange::Allow(_, address) => (
-            "WireGuard does not lead to the node of addresses",
-            Some(address.to_string()),
-        ),
-        PeerChange::Withdraw(address) => (
-            "WireGuard leads to addresses that are gone",
-            Some(address.to_string()),
-        ),
-        PeerChange::Remove(_) => ("WireGuard knows nodes that are gone", None),
+        PeerChange::Add(_, endpoint) => ("WireGuard peers are missing", Some(endpoint.ip().to_string())),
+        PeerChange::Allow(_, address) => ("WireGuard allowed IPs are missing", Some(address.to_string())),
+        PeerChange::Withdraw(address) => ("WireGuard allowed IPs are left over", Some(address.to_string())),
+        PeerChange::Remove(_) => ("WireGuard peers are left over", None),
     }
 }
 
@@ -165,7 +163,7 @@ mod tests {
     use std::net::IpAddr;
 
     #[test]
-    fn many_differences_of_a_kind_are_one_sentence() {
+    fn groups_differences_by_kind() {
         let address = |last| IpAddr::from([10, 0, 0, last]);
         let allow = (1..=5).map(|last| PeerChange::Allow(PublicKey([1; 32]), address(last)));
         let changes = [
@@ -175,8 +173,8 @@ mod tests {
         assert_eq!(
             differences(&changes),
             [
-                "WireGuard does not lead to the node of addresses: 10.0.0.1, 10.0.0.2, 10.0.0.3 and 2 more",
-                "WireGuard has another key or port than it should: UDP port 7",
+                "WireGuard allowed IPs are missing: 10.0.0.1, 10.0.0.2, 10.0.0.3 and 2 more",
+                "WireGuard has the wrong key or port: UDP port 7",
             ]
         );
     }

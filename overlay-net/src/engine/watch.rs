@@ -1,21 +1,22 @@
-//! Hears who changes links, addresses, routes, neighbours, settings and tables, and says what to look at.
+//! Watches netlink notifications about links, addresses, routes, neighbours, sysctls and nftables, and
+//! selects the state to read again.
 //!
-//! One pair of listeners hears the router and all endpoints, whose links have given their namespaces ids there; the
-//! host has its own pair. What this process did is not looked at again.
+//! One pair of listeners covers the router and all endpoints, whose namespaces have ids in the router because
+//! of their veth links. The host has its own pair. Changes made by this process are ignored.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::fd::{AsFd as _, BorrowedFd};
 
 use super::kernel::{ChangeError, Kernel, Sockets};
-use super::sight::Look;
+use super::observe::Selection;
 use crate::address::Prefix;
 use crate::desired::{Desired, EndpointId, Tag};
-use crate::netlink::{Heard, Listener, NetlinkError, Protocol, attributes, u32_ne};
-use crate::observed::{Observed, Place, Side};
+use crate::netlink::{Listener, NetlinkError, Notification, Protocol, attributes, u32_ne};
+use crate::observed::{NamespaceState, Observed, Side};
 use crate::plan;
 use crate::rtnl::read_route;
 
-/// `RTNLGRP_*`: link, neighbour, address, route, rule, and settings of forwarding, for both families.
+/// `RTNLGRP_*` for links, neighbours, addresses, routes, rules and netconf, in both families.
 const LINK_GROUPS: [u32; 10] = [1, 3, 5, 7, 8, 9, 11, 19, 24, 25];
 /// `NFNLGRP_NFTABLES`.
 const TABLE_GROUPS: [u32; 1] = [7];
@@ -34,24 +35,25 @@ const IFLA_MTU: u16 = 4;
 const IFLA_IFALIAS: u16 = 20;
 const NUD_PERMANENT: u16 = 0x80;
 
-/// Listeners on both sides.
+/// The listeners in the host and router namespaces.
 #[derive(Debug)]
 pub(super) struct Watch {
-    host: Ears,
-    router: Ears,
-    /// The port ids of the sockets that are kept on both sides: nobody else can have them there.
+    host: Listeners,
+    router: Listeners,
+    /// The port ids of the engine's sockets in the host and router namespaces. No other socket there can have
+    /// them.
     own: BTreeSet<u32>,
-    /// The port id of sockets in endpoints' namespaces.
-    inside: u32,
+    /// The port id of the engine's sockets in endpoint namespaces.
+    endpoint_port_id: u32,
 }
 
 #[derive(Debug)]
-struct Ears {
+struct Listeners {
     links: Listener,
     tables: Listener,
 }
 
-impl Ears {
+impl Listeners {
     fn open(sockets: &Sockets) -> Result<Self, ChangeError> {
         let open = || -> Result<Self, NetlinkError> {
             Ok(Self {
@@ -63,7 +65,7 @@ impl Ears {
             .namespace
             .enter(open)?
             .map_err(|source| ChangeError::Netlink {
-                change: "listen to the kernel",
+                change: "subscribe to kernel notifications",
                 source,
             })
     }
@@ -72,18 +74,21 @@ impl Ears {
 impl Watch {
     pub(super) fn open(kernel: &Kernel) -> Result<Self, ChangeError> {
         let Kernel {
-            host, router, inside, ..
+            host,
+            router,
+            endpoint_port_id,
+            ..
         } = kernel;
         let own = [host.port_ids()?, router.port_ids()?];
         Ok(Self {
-            host: Ears::open(host)?,
-            router: Ears::open(router)?,
+            host: Listeners::open(host)?,
+            router: Listeners::open(router)?,
             own: own.into_iter().flatten().collect(),
-            inside: *inside,
+            endpoint_port_id: *endpoint_port_id,
         })
     }
 
-    /// What to wait on.
+    /// Returns the descriptors to poll.
     pub(super) fn descriptors(&self) -> [BorrowedFd<'_>; 4] {
         [
             self.host.links.as_fd(),
@@ -93,130 +98,143 @@ impl Watch {
         ]
     }
 
-    /// Hears all that was said, and adds to `look` what it concerns.
-    pub(super) fn hear(
+    /// Reads all pending notifications and adds the affected state to `selection`.
+    pub(super) fn drain(
         &mut self,
         tag: &Tag,
         desired: &Desired,
         observed: &Observed,
-        look: &mut Look,
+        selection: &mut Selection,
     ) -> Result<(), NetlinkError> {
         let Self {
             host,
             router,
             own,
-            inside,
+            endpoint_port_id,
         } = self;
-        let endpoints = ids_of_endpoints(tag, observed);
+        let endpoints = endpoints_by_nsid(tag, observed);
         let ours = plan::table(tag, crate::nft::Family::V4).name;
-        let foreign = |heard: &Heard<'_>| !own.contains(&heard.by);
-        let whole = [
-            host.links.hear(|heard| {
-                if heard.namespace.is_none()
-                    && foreign(&heard)
-                    && (matters(&heard) || changes_mtu(&heard, &observed.host))
+        let is_external = |notification: &Notification<'_>| !own.contains(&notification.port_id);
+        let complete = [
+            host.links.drain(|notification| {
+                if notification.namespace.is_none()
+                    && is_external(&notification)
+                    && (is_relevant(&notification) || changes_mtu(&notification, &observed.host))
                 {
-                    look.links.insert(Side::Host);
-                    look.urgent |= crosses(&heard, &desired.tables.node.pools);
+                    selection.links.insert(Side::Host);
+                    selection.urgent |= is_overlapping_route(&notification, &desired.tables.node.pools);
                 }
             })?,
-            host.tables.hear(|heard| {
-                if heard.namespace.is_none()
-                    && foreign(&heard)
-                    && (of_table(&heard, &ours) || of_rules(&heard))
+            host.tables.drain(|notification| {
+                if notification.namespace.is_none()
+                    && is_external(&notification)
+                    && (concerns_table(&notification, &ours) || concerns_rules(&notification))
                 {
-                    look.tables.insert(Side::Host);
+                    selection.tables.insert(Side::Host);
                 }
             })?,
-            router.links.hear(|heard| match heard.namespace {
-                None if foreign(&heard) && matters(&heard) => {
-                    look.links.insert(Side::Router);
-                    look.endpoints.extend(endpoint_of_link(tag, &heard));
+            router.links.drain(|notification| match notification.namespace {
+                None if is_external(&notification) && is_relevant(&notification) => {
+                    selection.links.insert(Side::Router);
+                    selection.endpoints.extend(endpoint_of_link(tag, &notification));
                 }
-                Some(id) if heard.by != *inside && matters(&heard) => {
-                    look.endpoints.extend(endpoints.get(&id).cloned());
+                Some(id) if notification.port_id != *endpoint_port_id && is_relevant(&notification) => {
+                    selection.endpoints.extend(endpoints.get(&id).cloned());
                 }
                 _ => {}
             })?,
-            router.tables.hear(|heard| {
-                if heard.namespace.is_none() && foreign(&heard) && of_table(&heard, &ours) {
-                    look.tables.insert(Side::Router);
+            router.tables.drain(|notification| {
+                if notification.namespace.is_none()
+                    && is_external(&notification)
+                    && concerns_table(&notification, &ours)
+                {
+                    selection.tables.insert(Side::Router);
                 }
             })?,
         ];
-        look.all |= whole.contains(&false);
+        selection.all |= complete.contains(&false);
         Ok(())
     }
 }
 
-/// The endpoints by the ids that their namespaces have in the router's.
-fn ids_of_endpoints(tag: &Tag, observed: &Observed) -> BTreeMap<u32, EndpointId> {
+/// Maps the namespace ids that endpoints have in the router to endpoint ids.
+fn endpoints_by_nsid(tag: &Tag, observed: &Observed) -> BTreeMap<u32, EndpointId> {
     let links = observed.router.links.values();
     links
         .filter_map(|link| {
             Some((
-                link.other_end?,
+                link.peer_nsid?,
                 plan::endpoint_of(tag, &link.alias)?.parse().ok()?,
             ))
         })
         .collect()
 }
 
-/// The endpoint whose link in the router is gone, mostly with the endpoint's namespace.
-fn endpoint_of_link(tag: &Tag, heard: &Heard<'_>) -> Option<EndpointId> {
-    let list = attributes(heard.body.get(16..).filter(|_| heard.kind == RTM_DELLINK)?);
+/// Returns the endpoint whose router link was deleted, which usually means that its namespace is gone.
+fn endpoint_of_link(tag: &Tag, notification: &Notification<'_>) -> Option<EndpointId> {
+    let list = attributes(
+        notification
+            .body
+            .get(16..)
+            .filter(|_| notification.kind == RTM_DELLINK)?,
+    );
     plan::endpoint_of(tag, list.text(IFLA_IFALIAS)?)?.parse().ok()
 }
 
-/// Whether something may have gone, or changed.
-fn matters(heard: &Heard<'_>) -> bool {
-    match heard.kind {
+/// Returns whether the notification may report a deleted or changed object.
+fn is_relevant(notification: &Notification<'_>) -> bool {
+    match notification.kind {
         RTM_DELLINK | RTM_DELADDR | RTM_DELROUTE | RTM_DELNEIGH | RTM_DELRULE | RTM_NEWNETCONF
         | RTM_NEWROUTE => true,
-        RTM_NEWLINK => heard
+        RTM_NEWLINK => notification
             .body
             .get(8..)
             .and_then(u32_ne)
             .is_none_or(|flags| flags & IFF_UP == 0),
         RTM_NEWNEIGH => {
-            let state = heard.body.get(8..).and_then(crate::netlink::u16_ne);
+            let state = notification.body.get(8..).and_then(crate::netlink::u16_ne);
             state.is_none_or(|state| state & NUD_PERMANENT == 0)
         }
         _ => false,
     }
 }
 
-/// Whether a known link has got another MTU.
-fn changes_mtu(heard: &Heard<'_>, place: &Place) -> bool {
-    let Some((header, list)) = heard
+/// Returns whether the MTU of a known link changed.
+fn changes_mtu(notification: &Notification<'_>, state: &NamespaceState) -> bool {
+    let Some((header, list)) = notification
         .body
         .split_at_checked(16)
-        .filter(|_| heard.kind == RTM_NEWLINK)
+        .filter(|_| notification.kind == RTM_NEWLINK)
     else {
         return false;
     };
-    let known = u32_ne(&header[4..]).and_then(|index| place.links.get(&index));
+    let known = u32_ne(&header[4..]).and_then(|index| state.links.get(&index));
     let mtu = attributes(list).get(IFLA_MTU).and_then(u32_ne);
     known.zip(mtu).is_some_and(|(link, mtu)| link.mtu != mtu)
 }
 
-/// Whether this is a new route of another program that takes addresses out of the pools, as a VPN's does.
-fn crosses(heard: &Heard<'_>, pools: &[Prefix]) -> bool {
-    let new = (heard.kind == RTM_NEWROUTE)
-        .then(|| read_route(heard.body))
+/// Returns whether another program, such as a VPN, added a route inside the address pools.
+fn is_overlapping_route(notification: &Notification<'_>, pools: &[Prefix]) -> bool {
+    let new = (notification.kind == RTM_NEWROUTE)
+        .then(|| read_route(notification.body))
         .flatten();
     let others = new.filter(|route| !route.ours);
-    // A default route meets every pool and takes nothing away from it.
+    // A default route overlaps every pool, but our routes are more specific.
     others.is_some_and(|route| pools.iter().any(|pool| pool.contains(route.route.to.address())))
 }
 
-/// Every message of nftables names its table first.
-fn of_table(heard: &Heard<'_>, table: &str) -> bool {
-    heard.body.get(4..).and_then(|body| attributes(body).text(1)) == Some(table)
+/// Returns whether the notification is about `table`. The table name is attribute 1 of every nftables
+/// message.
+fn concerns_table(notification: &Notification<'_>, table: &str) -> bool {
+    notification
+        .body
+        .get(4..)
+        .and_then(|body| attributes(body).text(1))
+        == Some(table)
 }
 
-/// Whether another tool's chains changed: elements of its sets are its own business.
-fn of_rules(heard: &Heard<'_>) -> bool {
-    // Tables, chains and rules, made or removed, are the first nine.
-    heard.kind & 0xff <= 8
+/// Returns whether a table, chain or rule changed. Changes to other tools' sets are irrelevant.
+fn concerns_rules(notification: &Notification<'_>) -> bool {
+    // Message types 0 to 8 are those for tables, chains and rules.
+    notification.kind & 0xff <= 8
 }

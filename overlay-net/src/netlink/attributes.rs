@@ -1,15 +1,15 @@
-//! Reading attributes: the type-length-value lists that every netlink message is made of.
+//! Parses netlink attributes (type-length-value lists).
 //!
-//! What is malformed ends the list, never the program.
+//! Malformed input ends the list and never panics.
 
-/// Bits of an attribute's type that say how it is written.
+/// The flag bits of an attribute's type: nested and network byte order.
 const TYPE_FLAGS: u16 = 0xc000;
 
-/// Attributes of a message or of a nest, in their order.
+/// An iterator over the attributes of a message or nested attribute.
 #[derive(Debug, Clone)]
 pub struct Attributes<'a>(&'a [u8]);
 
-/// The attributes in these bytes.
+/// Parses `bytes` as a list of attributes.
 pub fn attributes(bytes: &[u8]) -> Attributes<'_> {
     Attributes(bytes)
 }
@@ -28,34 +28,34 @@ impl<'a> Iterator for Attributes<'a> {
 }
 
 impl<'a> Attributes<'a> {
-    /// The first attribute of a type.
+    /// Returns the first attribute of a type.
     pub fn get(mut self, kind: u16) -> Option<&'a [u8]> {
         self.find(|(found, _)| *found == kind).map(|(_, value)| value)
     }
 
-    /// The first attribute of a type, as text without its closing zero.
+    /// Returns the first attribute of a type as a string, without the trailing NUL.
     pub fn text(self, kind: u16) -> Option<&'a str> {
         let bytes = self.get(kind)?;
         std::str::from_utf8(bytes.strip_suffix(&[0]).unwrap_or(bytes)).ok()
     }
 }
 
-/// A number in network order.
+/// Reads a big-endian `u16`.
 pub fn u16_be(bytes: &[u8]) -> Option<u16> {
     bytes.first_chunk().copied().map(u16::from_be_bytes)
 }
 
-/// A number in the machine's order.
+/// Reads a native-endian `u16`.
 pub fn u16_ne(bytes: &[u8]) -> Option<u16> {
     bytes.first_chunk().copied().map(u16::from_ne_bytes)
 }
 
-/// A number in network order.
+/// Reads a big-endian `u32`.
 pub fn u32_be(bytes: &[u8]) -> Option<u32> {
     bytes.first_chunk().copied().map(u32::from_be_bytes)
 }
 
-/// A number in the machine's order.
+/// Reads a native-endian `u32`.
 pub fn u32_ne(bytes: &[u8]) -> Option<u32> {
     bytes.first_chunk().copied().map(u32::from_ne_bytes)
 }
@@ -67,7 +67,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn what_is_written_is_read() {
+    fn attributes_round_trip() {
         let mut batch = Batch::new();
         batch.message(7, 0, &[1, 2, 3, 4], |message| {
             message.text(1, "eth0").nest(2, |inner| {

@@ -1,6 +1,6 @@
-//! Writing messages: any number of them, one after another, to go out in one send.
+//! Builds a batch of netlink messages for a single send.
 //!
-//! Messages are numbered by their place, so that an answer names the one it is for.
+//! A message's sequence number is its index in the batch, which links each response to its request.
 
 const HEADER: usize = 16;
 const NESTED: u16 = 0x8000;
@@ -13,29 +13,29 @@ pub struct Batch {
     too_long: bool,
 }
 
-/// The attributes of a message, or of a nest in one, while they are written.
+/// A writer for the attributes of a message or nested attribute.
 #[derive(Debug)]
 pub struct Message<'a> {
     bytes: &'a mut Vec<u8>,
     too_long: &'a mut bool,
 }
 
-/// What writes attributes.
+/// A closure that writes attributes.
 pub trait Fill: FnOnce(&mut Message<'_>) {}
 impl<F: FnOnce(&mut Message<'_>)> Fill for F {}
 
 impl Batch {
-    /// Nothing yet.
+    /// Creates an empty batch.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Adds a message: its type, flags, the family's fixed header, and attributes.
+    /// Appends a message with its type, flags, family-specific header and attributes.
     pub fn message(&mut self, kind: u16, flags: u16, header: &[u8], fill: impl Fill) {
         let start = self.bytes.len();
         self.bytes.extend_from_slice(&[0; 4]);
         self.bytes.extend_from_slice(&kind.to_ne_bytes());
-        // Every message is a request.
+        // NLM_F_REQUEST.
         self.bytes.extend_from_slice(&(flags | 1).to_ne_bytes());
         self.bytes.extend_from_slice(&self.count.to_ne_bytes());
         self.bytes.extend_from_slice(&[0; 4]);
@@ -50,27 +50,27 @@ impl Batch {
         self.count += 1;
     }
 
-    /// How many messages there are.
+    /// Returns the number of messages.
     pub fn count(&self) -> u32 {
         self.count
     }
 
-    /// Whether there is none.
+    /// Returns whether the batch has no messages.
     pub fn is_empty(&self) -> bool {
         self.count == 0
     }
 
-    /// The messages as they go out.
+    /// Returns the encoded messages.
     pub fn as_bytes(&self) -> &[u8] {
         &self.bytes
     }
 
-    /// Whether an attribute was longer than its length field can say.
+    /// Returns whether an attribute overflowed its 16-bit length field.
     pub(super) fn too_long(&self) -> bool {
         self.too_long
     }
 
-    /// The type of a message, for reports.
+    /// Returns the type of the message with this sequence number, for error reports.
     pub(super) fn kind_of(&self, number: u32) -> Option<u16> {
         let mut rest = self.bytes.as_slice();
         for _ in 0..number {
@@ -82,37 +82,37 @@ impl Batch {
 }
 
 impl Message<'_> {
-    /// Bytes as they are.
+    /// Writes a byte string.
     pub fn bytes(&mut self, kind: u16, value: &[u8]) -> &mut Self {
         self.attribute(kind, |bytes| bytes.extend_from_slice(value))
     }
 
-    /// A number of one byte.
+    /// Writes a `u8`.
     pub fn u8(&mut self, kind: u16, value: u8) -> &mut Self {
         self.bytes(kind, &[value])
     }
 
-    /// A number in network order.
+    /// Writes a big-endian `u16`.
     pub fn u16_be(&mut self, kind: u16, value: u16) -> &mut Self {
         self.bytes(kind, &value.to_be_bytes())
     }
 
-    /// A number in network order.
+    /// Writes a big-endian `u32`.
     pub fn u32_be(&mut self, kind: u16, value: u32) -> &mut Self {
         self.bytes(kind, &value.to_be_bytes())
     }
 
-    /// A number in network order.
+    /// Writes a big-endian `u64`.
     pub fn u64_be(&mut self, kind: u16, value: u64) -> &mut Self {
         self.bytes(kind, &value.to_be_bytes())
     }
 
-    /// A number in the machine's order.
+    /// Writes a native-endian `u32`.
     pub fn u32_ne(&mut self, kind: u16, value: u32) -> &mut Self {
         self.bytes(kind, &value.to_ne_bytes())
     }
 
-    /// Text, closed with a zero.
+    /// Writes a NUL-terminated string.
     pub fn text(&mut self, kind: u16, value: &str) -> &mut Self {
         self.attribute(kind, |bytes| {
             bytes.extend_from_slice(value.as_bytes());
@@ -120,14 +120,14 @@ impl Message<'_> {
         })
     }
 
-    /// Attributes within an attribute.
+    /// Writes nested attributes.
     pub fn nest(&mut self, kind: u16, fill: impl Fill) -> &mut Self {
         let start = self.open(kind | NESTED);
         fill(self);
         self.close(start)
     }
 
-    /// A fixed header and attributes within an attribute, as a veth's other end is described.
+    /// Writes a nested attribute that starts with a fixed header, as a veth peer does.
     pub fn nest_after(&mut self, kind: u16, header: &[u8], fill: impl Fill) -> &mut Self {
         let start = self.open(kind | NESTED);
         self.bytes.extend_from_slice(header);
@@ -136,9 +136,9 @@ impl Message<'_> {
         self.close(start)
     }
 
-    /// Attributes that were written before.
-    pub fn raw(&mut self, written: &[u8]) -> &mut Self {
-        self.bytes.extend_from_slice(written);
+    /// Appends attributes that are already encoded.
+    pub fn raw(&mut self, encoded: &[u8]) -> &mut Self {
+        self.bytes.extend_from_slice(encoded);
         pad(self.bytes);
         self
     }
@@ -175,7 +175,7 @@ mod tests {
     use super::Batch;
 
     #[test]
-    fn an_attribute_that_is_too_long_is_noticed() {
+    fn detects_oversized_attribute() {
         let mut batch = Batch::new();
         batch.message(1, 0, &[], |message| {
             message.bytes(1, &vec![0; 65_531]);

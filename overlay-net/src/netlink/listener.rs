@@ -1,6 +1,6 @@
-//! What the kernel tells of its own accord: who changed what, in this namespace and in those it has ids for.
+//! Receives netlink notifications from the current namespace and all namespaces that have an id in it.
 //!
-//! A message that did not fit is not lost without a word: the listener then says that it missed some.
+//! If the receive buffer overflows, the listener reports that notifications were lost.
 
 use std::io::IoSliceMut;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
@@ -8,58 +8,60 @@ use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use nix::sys::socket::{ControlMessageOwned, MsgFlags, NetlinkAddr, recvmsg};
 use rustix::io::Errno;
 
-use super::socket::{ANY, Incoming, NetlinkError, Protocol, call, messages, open};
+use super::socket::{ANY_PORT_ID, Incoming, NetlinkError, Protocol, call, messages, open};
 use super::u32_ne;
 use crate::sys::{NetlinkOption, set_netlink_option};
 
-/// One notification is a few hundred bytes, and a datagram holds one or a few of them.
-const PART: usize = 64 << 10;
+/// Size of the read buffer. A datagram holds a few notifications of a few hundred bytes each.
+const READ_BUFFER_LEN: usize = 64 << 10;
 
-/// A socket that only listens.
+/// A socket subscribed to netlink multicast groups.
 #[derive(Debug)]
 pub struct Listener {
     descriptor: OwnedFd,
-    part: Vec<u8>,
+    buffer: Vec<u8>,
 }
 
-/// One notification.
+/// A netlink notification.
 #[derive(Debug, Clone, Copy)]
-pub struct Heard<'a> {
-    /// Its type.
+pub struct Notification<'a> {
+    /// The message type.
     pub kind: u16,
-    /// The port id of the socket whose request caused it; 0 for the kernel itself.
-    pub by: u32,
-    /// The namespace's id here, if it is another one.
+    /// The port id of the socket whose request caused the change, or 0 for the kernel.
+    pub port_id: u32,
+    /// The local id of the originating namespace, if it is a different one.
     pub namespace: Option<u32>,
-    /// The family's header and attributes.
+    /// The family-specific header and the attributes.
     pub body: &'a [u8],
 }
 
 impl Listener {
-    /// Listens to groups (by number, at most 32) in the calling thread's namespace and in all that have an id there.
+    /// Subscribes to `groups` (numbers 1 to 32) in the calling thread's namespace and all namespaces that
+    /// have an id in it.
     pub fn open(protocol: Protocol, groups: &[u32]) -> Result<Self, NetlinkError> {
         let mask = groups.iter().fold(0, |mask, group| mask | 1 << (group - 1));
-        let descriptor = open(protocol, ANY, mask)?;
+        let descriptor = open(protocol, ANY_PORT_ID, mask)?;
         set_netlink_option(&descriptor, NetlinkOption::ListenAllNamespaces).map_err(call("setsockopt"))?;
         Ok(Self {
             descriptor,
-            part: vec![0; PART],
+            buffer: vec![0; READ_BUFFER_LEN],
         })
     }
 
-    /// Gives everything that has been heard to `each`; false when some was missed, so that only a look tells.
-    pub fn hear(&mut self, mut each: impl FnMut(Heard<'_>)) -> Result<bool, NetlinkError> {
-        let mut whole = true;
+    /// Passes all pending notifications to `each`. Returns false if some were lost, in which case the caller
+    /// must read the state again.
+    pub fn drain(&mut self, mut each: impl FnMut(Notification<'_>)) -> Result<bool, NetlinkError> {
+        let mut complete = true;
         loop {
             match self.receive() {
                 Ok((length, namespace)) => {
-                    for message in messages(&self.part[..length]) {
-                        each(heard(&message, namespace));
+                    for message in messages(&self.buffer[..length]) {
+                        each(to_notification(&message, namespace));
                     }
                 }
-                Err(Errno::AGAIN) => return Ok(whole),
+                Err(Errno::AGAIN) => return Ok(complete),
                 Err(Errno::INTR) => {}
-                Err(Errno::NOBUFS) => whole = false,
+                Err(Errno::NOBUFS) => complete = false,
                 Err(errno) => return Err(call("recvmsg")(errno)),
             }
         }
@@ -67,7 +69,7 @@ impl Listener {
 
     fn receive(&mut self) -> Result<(usize, Option<u32>), Errno> {
         let mut control = nix::cmsg_space!([u32; 16]);
-        let mut parts = [IoSliceMut::new(&mut self.part)];
+        let mut parts = [IoSliceMut::new(&mut self.buffer)];
         let message = recvmsg::<NetlinkAddr>(
             self.descriptor.as_raw_fd(),
             &mut parts,
@@ -98,10 +100,10 @@ impl AsFd for Listener {
     }
 }
 
-fn heard<'a>(message: &Incoming<'a>, namespace: Option<u32>) -> Heard<'a> {
-    Heard {
+fn to_notification<'a>(message: &Incoming<'a>, namespace: Option<u32>) -> Notification<'a> {
+    Notification {
         kind: message.kind,
-        by: message.port_id,
+        port_id: message.port_id,
         namespace,
         body: message.body,
     }

@@ -1,7 +1,6 @@
-//! One netlink socket: requests out, their answers in.
+//! A netlink socket for requests and their responses.
 //!
-//! Used by `nft`, `rtnl` and `conntrack`. Waits for nothing: what the kernel has not answered when a send returns, it
-//! never will.
+//! Never blocks: the kernel queues its responses before the send call returns.
 
 use std::fmt;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
@@ -13,12 +12,12 @@ use rustix::net::{AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType};
 use super::{Batch, attributes, u16_ne, u32_ne};
 use crate::sys::{NetlinkOption, set_netlink_option};
 
-/// Room for the largest transaction: a table of 1,000 services with 10 backends each takes 580 kB.
+/// Large enough for the largest transaction. A table of 1,000 services with 10 backends each takes 580 kB.
 const SEND_BUFFER: usize = 32 << 20;
-/// Room for the answers to it, should every message fail.
+/// Large enough for an error response to every message of that transaction.
 const RECEIVE_BUFFER: usize = 8 << 20;
-/// The kernel never makes a part of a dump longer than 32 KiB, but for one message that alone is.
-const PART: usize = 128 << 10;
+/// Size of the read buffer. A dump datagram exceeds 32 KiB only if a single message does.
+const READ_BUFFER_LEN: usize = 128 << 10;
 
 const ERROR: u16 = 2;
 const DONE: u16 = 3;
@@ -27,52 +26,52 @@ const INTERRUPTED: u16 = 0x10;
 const WITH_TEXT: u16 = 0x200;
 const TEXT: u16 = 1;
 
-/// Which part of the kernel a socket speaks to.
+/// The netlink protocol of a socket.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Protocol {
-    /// Links, addresses, routes, neighbours.
+    /// Links, addresses, routes and neighbours.
     Route,
-    /// Tables, and the tracking of connections.
+    /// nftables and conntrack.
     Netfilter,
-    /// Sockets of processes.
+    /// Socket diagnostics.
     SocketDiag,
 }
 
-/// A request could not be sent, or its answers not be understood.
+/// An error from a netlink request.
 #[derive(Debug, thiserror::Error)]
 pub enum NetlinkError {
-    /// A call failed.
+    /// A system call failed.
     #[error("netlink: {call}: {errno}")]
     Call {
-        /// Which.
+        /// The name of the call.
         call: &'static str,
-        /// How.
+        /// The error number.
         errno: Errno,
     },
-    /// The kernel refused.
+    /// The kernel rejected a message.
     #[error("netlink: {0}")]
     Refused(Failure),
-    /// A part of a transaction is larger than an attribute can be.
+    /// An attribute exceeds the maximum length.
     #[error("netlink: an attribute is longer than 65,535 bytes")]
     TooLong,
-    /// What a dump lists kept changing under it.
-    #[error("netlink: a dump was interrupted again and again")]
+    /// The dumped objects kept changing.
+    #[error("netlink: dump interrupted repeatedly")]
     Interrupted,
-    /// An answer was missing.
-    #[error("netlink: no answer")]
-    NoAnswer,
+    /// The kernel sent no response.
+    #[error("netlink: no response")]
+    NoResponse,
 }
 
-/// The kernel's refusal of one message.
+/// The kernel's error response to one message.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Failure {
-    /// Its place in the batch.
+    /// The message's index in the batch.
     pub message: u32,
-    /// Its type.
+    /// The message's type.
     pub kind: u16,
-    /// The kernel's reason.
+    /// The error number.
     pub errno: Errno,
-    /// The kernel's words, if it has any.
+    /// The extended ACK text, if any.
     pub text: String,
 }
 
@@ -89,44 +88,44 @@ impl fmt::Display for Failure {
     }
 }
 
-/// A socket, in the namespace that its thread was in when it was opened.
+/// A netlink socket, bound to the namespace in which it was opened.
 #[derive(Debug)]
 pub struct Socket {
     descriptor: OwnedFd,
-    part: Vec<u8>,
+    buffer: Vec<u8>,
 }
 
 impl Socket {
-    /// Opens one in the calling thread's namespace.
+    /// Opens a socket in the calling thread's namespace.
     pub fn open(protocol: Protocol) -> Result<Self, NetlinkError> {
-        Self::open_as(protocol, ANY)
+        Self::open_as(protocol, ANY_PORT_ID)
     }
 
-    /// Opens one that notifications name by this number, or by any if somebody in the namespace has it already.
+    /// Opens a socket with the given port id, or with any id if that one is in use.
     pub fn open_as(protocol: Protocol, port_id: u32) -> Result<Self, NetlinkError> {
         let descriptor = open(protocol, port_id, 0)?;
-        for option in [NetlinkOption::ExtendedAnswers, NetlinkOption::CapAnswers] {
+        for option in [NetlinkOption::ExtendedAck, NetlinkOption::CapAck] {
             set_netlink_option(&descriptor, option).map_err(call("setsockopt"))?;
         }
         if protocol == Protocol::Route {
             set_netlink_option(&descriptor, NetlinkOption::StrictCheck).map_err(call("setsockopt"))?;
         }
-        // Without the right to go past the machine's limit, large transactions fail and say so.
+        // Without the privilege to exceed the system limit, large transactions fail with an error.
         let _limited = rustix::net::sockopt::set_socket_send_buffer_size_force(&descriptor, SEND_BUFFER);
         Ok(Self {
             descriptor,
-            part: vec![0; PART],
+            buffer: vec![0; READ_BUFFER_LEN],
         })
     }
 
-    /// The number by which notifications name what this socket did.
+    /// Returns the port id that identifies this socket's changes in notifications.
     pub fn port_id(&self) -> Result<u32, NetlinkError> {
         let address = rustix::net::getsockname(&self.descriptor).map_err(call("getsockname"))?;
         let address = SocketAddrNetlink::try_from(address).map_err(call("getsockname"))?;
         Ok(address.pid())
     }
 
-    /// Sends all messages at once and gives back which of them were refused.
+    /// Sends a batch and returns the errors for the rejected messages.
     pub fn send(&mut self, batch: &Batch) -> Result<Vec<Failure>, NetlinkError> {
         if batch.too_long() {
             return Err(NetlinkError::TooLong);
@@ -135,23 +134,23 @@ impl Socket {
             return Ok(Vec::new());
         }
         self.drain()?;
-        self.out(batch)?;
+        self.transmit(batch)?;
         let mut failures = Vec::new();
         loop {
-            let part = match self.receive() {
-                Ok(length) => &self.part[..length],
-                Err(NetlinkError::NoAnswer) => return Ok(failures),
+            let datagram = match self.receive() {
+                Ok(length) => &self.buffer[..length],
+                Err(NetlinkError::NoResponse) => return Ok(failures),
                 Err(error) => return Err(error),
             };
-            for message in messages(part) {
-                if let Some(failure) = refusal(&message, batch) {
+            for message in messages(datagram) {
+                if let Some(failure) = parse_failure(&message, batch) {
                     failures.push(failure);
                 }
             }
         }
     }
 
-    /// Sends all messages and takes the first refusal for the failure of all.
+    /// Sends a batch and fails with the first error.
     pub fn send_all(&mut self, batch: &Batch) -> Result<(), NetlinkError> {
         match self.send(batch)?.into_iter().next() {
             None => Ok(()),
@@ -159,8 +158,8 @@ impl Socket {
         }
     }
 
-    /// Asks for a list; `each` gets the type and the body of every message of it. Starts again, after `restart`,
-    /// when the kernel says that the list changed meanwhile.
+    /// Runs a dump. `start` creates the state, and `each` receives every message's type and body. Restarts
+    /// with a fresh state if the kernel reports that the dump was interrupted.
     pub fn dump<S>(
         &mut self,
         kind: u16,
@@ -171,11 +170,12 @@ impl Socket {
     ) -> Result<S, NetlinkError> {
         let mut batch = Batch::new();
         batch.message(kind, DUMP, header, &fill);
-        // Each round means a change by somebody else within a millisecond.
+        // Each retry means that another program made a change during the dump, which takes about a
+        // millisecond.
         for _ in 0..50 {
             let mut state = start();
             self.drain()?;
-            self.out(&batch)?;
+            self.transmit(&batch)?;
             if self.collect(&batch, &mut state, &each)? {
                 return Ok(state);
             }
@@ -183,7 +183,7 @@ impl Socket {
         Err(NetlinkError::Interrupted)
     }
 
-    /// Asks for one object: the type and body of the answer, or none if there is no such object.
+    /// Requests one object. Returns the response's type and body, or `None` if the object does not exist.
     pub fn get(
         &mut self,
         kind: u16,
@@ -193,10 +193,10 @@ impl Socket {
         let mut batch = Batch::new();
         batch.message(kind, 0, header, fill);
         self.drain()?;
-        self.out(&batch)?;
+        self.transmit(&batch)?;
         let length = self.receive()?;
-        for message in messages(&self.part[..length]) {
-            match refusal(&message, &batch) {
+        for message in messages(&self.buffer[..length]) {
+            match parse_failure(&message, &batch) {
                 Some(failure) if matches!(failure.errno, Errno::NOENT | Errno::NODEV | Errno::NXIO) => {
                     return Ok(None);
                 }
@@ -205,7 +205,7 @@ impl Socket {
                 None => {}
             }
         }
-        Err(NetlinkError::NoAnswer)
+        Err(NetlinkError::NoResponse)
     }
 
     fn collect<S>(
@@ -214,16 +214,16 @@ impl Socket {
         state: &mut S,
         each: &impl Fn(&mut S, u16, &[u8]),
     ) -> Result<bool, NetlinkError> {
-        let mut whole = true;
+        let mut consistent = true;
         loop {
             let length = self.receive()?;
-            for message in messages(&self.part[..length]) {
-                whole &= message.flags & INTERRUPTED == 0;
+            for message in messages(&self.buffer[..length]) {
+                consistent &= message.flags & INTERRUPTED == 0;
                 match message.kind {
-                    DONE => return Ok(whole),
-                    ERROR => match refusal(&message, batch) {
+                    DONE => return Ok(consistent),
+                    ERROR => match parse_failure(&message, batch) {
                         Some(failure) => return Err(NetlinkError::Refused(failure)),
-                        None => return Ok(whole),
+                        None => return Ok(consistent),
                     },
                     kind => each(state, kind, message.body),
                 }
@@ -231,28 +231,28 @@ impl Socket {
         }
     }
 
-    fn out(&self, batch: &Batch) -> Result<(), NetlinkError> {
+    fn transmit(&self, batch: &Batch) -> Result<(), NetlinkError> {
         rustix::net::send(&self.descriptor, batch.as_bytes(), SendFlags::empty()).map_err(call("send"))?;
         Ok(())
     }
 
     fn receive(&mut self) -> Result<usize, NetlinkError> {
         loop {
-            match rustix::net::recv(&self.descriptor, self.part.as_mut_slice(), RecvFlags::DONTWAIT) {
+            match rustix::net::recv(&self.descriptor, self.buffer.as_mut_slice(), RecvFlags::DONTWAIT) {
                 Ok((length, _)) => return Ok(length),
                 Err(Errno::INTR) => {}
-                Err(Errno::AGAIN) => return Err(NetlinkError::NoAnswer),
+                Err(Errno::AGAIN) => return Err(NetlinkError::NoResponse),
                 Err(errno) => return Err(call("recv")(errno)),
             }
         }
     }
 
-    /// Answers that an earlier failure left.
+    /// Discards responses left over from an earlier failure.
     fn drain(&mut self) -> Result<(), NetlinkError> {
         loop {
             match self.receive() {
                 Ok(_old) => {}
-                Err(NetlinkError::NoAnswer) => return Ok(()),
+                Err(NetlinkError::NoResponse) => return Ok(()),
                 Err(error) => return Err(error),
             }
         }
@@ -265,7 +265,7 @@ impl AsFd for Socket {
     }
 }
 
-/// One message that came in.
+/// A received message.
 pub(super) struct Incoming<'a> {
     pub(super) kind: u16,
     pub(super) flags: u16,
@@ -274,23 +274,23 @@ pub(super) struct Incoming<'a> {
     pub(super) body: &'a [u8],
 }
 
-/// The messages of one part.
-pub(super) fn messages(mut part: &[u8]) -> impl Iterator<Item = Incoming<'_>> {
+/// Splits a datagram into messages.
+pub(super) fn messages(mut datagram: &[u8]) -> impl Iterator<Item = Incoming<'_>> {
     std::iter::from_fn(move || {
-        let length = u32_ne(part)? as usize;
+        let length = u32_ne(datagram)? as usize;
         let message = Incoming {
-            kind: u16_ne(part.get(4..)?)?,
-            flags: u16_ne(part.get(6..)?)?,
-            sequence: u32_ne(part.get(8..)?)?,
-            port_id: u32_ne(part.get(12..)?)?,
-            body: part.get(16..length)?,
+            kind: u16_ne(datagram.get(4..)?)?,
+            flags: u16_ne(datagram.get(6..)?)?,
+            sequence: u32_ne(datagram.get(8..)?)?,
+            port_id: u32_ne(datagram.get(12..)?)?,
+            body: datagram.get(16..length)?,
         };
-        part = part.get(length.next_multiple_of(4)..).unwrap_or_default();
+        datagram = datagram.get(length.next_multiple_of(4)..).unwrap_or_default();
         Some(message)
     })
 }
 
-fn refusal(message: &Incoming<'_>, batch: &Batch) -> Option<Failure> {
+fn parse_failure(message: &Incoming<'_>, batch: &Batch) -> Option<Failure> {
     if message.kind != ERROR {
         return None;
     }
@@ -310,8 +310,8 @@ fn refusal(message: &Incoming<'_>, batch: &Batch) -> Option<Failure> {
     })
 }
 
-/// The kernel chooses a number: mostly the process's own, as it is counted where it runs.
-pub(super) const ANY: u32 = 0;
+/// Lets the kernel choose the port id. It usually picks the PID as seen in the process's own PID namespace.
+pub(super) const ANY_PORT_ID: u32 = 0;
 
 pub(super) fn open(protocol: Protocol, port_id: u32, groups: u32) -> Result<OwnedFd, NetlinkError> {
     let protocol = match protocol {
@@ -325,7 +325,7 @@ pub(super) fn open(protocol: Protocol, port_id: u32, groups: u32) -> Result<Owne
     let _limited = rustix::net::sockopt::set_socket_recv_buffer_size_force(&descriptor, RECEIVE_BUFFER);
     let bind = |port_id| rustix::net::bind(&descriptor, &SocketAddrNetlink::new(port_id, groups));
     match bind(port_id) {
-        Err(Errno::ADDRINUSE) if port_id != ANY => bind(ANY),
+        Err(Errno::ADDRINUSE) if port_id != ANY_PORT_ID => bind(ANY_PORT_ID),
         bound => bound,
     }
     .map_err(call("bind"))?;

@@ -1,42 +1,42 @@
-//! What the kernel has: tables of ours in full, and of other tools what may stop our packets.
+//! Dumps nftables state: our tables in full, and the parts of other tools' tables that may block our packets.
 //!
-//! Called by the engine's looks. Rules are not understood, only known again by their comments.
+//! Rules are not decoded; they are identified by their comments.
 
 mod foreign;
 
 use std::collections::BTreeMap;
 
-pub use self::foreign::{ForeignChain, ForeignRule, Way};
-use super::operation::{Base, ChainType, SetDefinition, SetValue, TableName};
+pub use self::foreign::{ForeignChain, ForeignRule, LinkMatch};
+use super::operation::{BaseChain, ChainType, SetDefinition, SetValue, TableName};
 use super::transaction::NftSocket;
 use super::value::{Data, Family, Hook, Key, Verdict, Word};
 use super::wire::{self, nft};
 use crate::netlink::{Attributes, NetlinkError, attributes, u32_be};
 
-/// A table as the kernel has it.
+/// A table as dumped from the kernel.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct TableState {
-    /// By name.
+    /// The chains by name.
     pub chains: BTreeMap<String, ChainState>,
-    /// By name.
+    /// The sets and maps by name.
     pub sets: BTreeMap<String, SetState>,
 }
 
 /// A chain.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ChainState {
-    /// Where it hangs, if anywhere.
-    pub base: Option<Base>,
-    /// In their order.
+    /// The hook, if this is a base chain.
+    pub base: Option<BaseChain>,
+    /// The rules in order.
     pub rules: Vec<RuleState>,
 }
 
 /// A rule.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct RuleState {
-    /// Empty if it has none.
+    /// The comment, or an empty string.
     pub comment: String,
-    /// The kernel's number of it.
+    /// The kernel's handle.
     pub handle: u64,
 }
 
@@ -45,16 +45,16 @@ pub struct RuleState {
 pub struct SetState {
     /// The kernel's flags.
     pub flags: u32,
-    /// Length of a key.
+    /// The key length in bytes.
     pub key_length: u32,
-    /// Length of a value; 0 without one.
+    /// The value length in bytes, or 0 for a set or verdict map.
     pub data_length: u32,
-    /// What is in it.
+    /// The elements.
     pub elements: BTreeMap<Key, Data>,
 }
 
 impl SetState {
-    /// An empty set of this definition.
+    /// Creates an empty set from a definition.
     pub(crate) fn new(definition: &SetDefinition) -> Self {
         Self {
             flags: definition.flags(),
@@ -67,19 +67,19 @@ impl SetState {
         }
     }
 
-    /// Whether both are sets of the same kind, whatever is in them.
-    pub(crate) fn is(&self, other: &Self) -> bool {
+    /// Returns whether both sets have the same definition, ignoring elements.
+    pub(crate) fn has_same_definition(&self, other: &Self) -> bool {
         (self.flags, self.key_length, self.data_length) == (other.flags, other.key_length, other.data_length)
     }
 }
 
-struct Named<'a> {
+struct RuleLocation<'a> {
     table: &'a str,
     chain: &'a str,
 }
 
 impl NftSocket {
-    /// A table with everything in it; none if there is none.
+    /// Dumps a table with all its contents. Returns `None` if it does not exist.
     pub fn table(&mut self, table: &TableName) -> Result<Option<TableState>, NetlinkError> {
         let header = wire::header(table.family.number(), 0);
         let found = self.0.get(nft(wire::NFT_MSG_GETTABLE), &header, |m| {
@@ -99,7 +99,7 @@ impl NftSocket {
         Ok(Some(state))
     }
 
-    /// The names of all tables of a family.
+    /// Returns the names of all tables of a family.
     pub fn tables(&mut self, family: Family) -> Result<Vec<String>, NetlinkError> {
         let header = wire::header(family.number(), 0);
         self.0.dump(
@@ -162,8 +162,10 @@ impl NftSocket {
                 let Some(list) = body.get(4..).map(attributes) else {
                     return;
                 };
-                if let Some(named) = Named::of_rule(&list).filter(|named| named.table == table.name) {
-                    rules.push((named.chain.to_owned(), read_rule(&list)));
+                if let Some(location) =
+                    RuleLocation::of_rule(&list).filter(|location| location.table == table.name)
+                {
+                    rules.push((location.chain.to_owned(), read_rule(&list)));
                 }
             },
         )?;
@@ -230,7 +232,7 @@ impl NftSocket {
     }
 }
 
-impl<'a> Named<'a> {
+impl<'a> RuleLocation<'a> {
     fn of_rule(list: &Attributes<'a>) -> Option<Self> {
         Some(Self {
             table: list.clone().text(wire::NFTA_RULE_TABLE)?,
@@ -239,7 +241,7 @@ impl<'a> Named<'a> {
     }
 }
 
-fn read_base(list: &Attributes<'_>) -> Option<Base> {
+fn read_base(list: &Attributes<'_>) -> Option<BaseChain> {
     let hook = attributes(list.clone().get(wire::NFTA_CHAIN_HOOK)?);
     let kind = match list.clone().text(wire::NFTA_CHAIN_TYPE)? {
         "nat" => ChainType::Nat,
@@ -250,7 +252,7 @@ fn read_base(list: &Attributes<'_>) -> Option<Base> {
         .get(wire::NFTA_HOOK_PRIORITY)?
         .first_chunk()
         .copied()?;
-    Some(Base {
+    Some(BaseChain {
         kind,
         hook: Hook::from_number(hook.get(wire::NFTA_HOOK_HOOKNUM).and_then(u32_be)?)?,
         priority: i32::from_be_bytes(priority),

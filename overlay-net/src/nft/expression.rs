@@ -1,6 +1,6 @@
-//! The expressions that rules are made of: each loads a register, compares one, or acts.
+//! The expressions that make up rules. Each loads a register, compares one or performs an action.
 //!
-//! Registers are the kernel's sixteen of four bytes; an address of IPv6 takes four of them in a row.
+//! The kernel has sixteen four-byte registers. An IPv6 address takes four consecutive ones.
 
 use super::timeouts;
 use super::value::{Family, Verdict, Word};
@@ -14,45 +14,45 @@ use crate::netlink::{Batch, Message};
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Register(pub u8);
 
-/// Part of a rule, encoded.
+/// An encoded nftables expression.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Expression {
-    /// The kernel's name of its kind.
+    /// The kernel's name for the expression type.
     pub(crate) name: &'static str,
-    /// Its attributes.
+    /// The encoded attributes.
     pub(crate) data: Vec<u8>,
 }
 
-/// What a packet has besides its bytes.
+/// A packet metadata key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Meta {
-    /// Name of the link it came in by.
+    /// The name of the input link.
     InputName,
-    /// Name of the link it goes out by.
+    /// The name of the output link.
     OutputName,
-    /// TCP, UDP, …
+    /// The transport protocol.
     Protocol,
     /// Owner of the sending socket. A rule that loads it skips packets that the kernel itself sends.
     SocketOwner,
 }
 
-/// How a register compares.
+/// A comparison operator.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Compare {
-    /// The same.
+    /// `==`.
     Equal,
-    /// Another.
+    /// `!=`.
     NotEqual,
 }
 
-/// What routing says of a packet's address.
+/// A routing table lookup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fib {
-    /// Whether the way back to its source is the link it came in by (number of the link, or 0).
+    /// The reverse path check: the index of the input link if the route to the source uses it, otherwise 0.
     SourceByInput,
-    /// The kind of its destination's address (`RTN_LOCAL` is 2).
+    /// The type of the destination address (`RTN_LOCAL` is 2).
     DestinationKind,
-    /// The name of the link that it would leave by (sixteen bytes).
+    /// The name of the output link for the destination (sixteen bytes).
     DestinationLink,
 }
 
@@ -68,7 +68,7 @@ const TCPOPT_MAXSEG: u8 = 2;
 pub const KIND_LOCAL: u32 = 2;
 
 impl Register {
-    /// `NFT_REG32_00` and on.
+    /// Returns the kernel's register number, counted from `NFT_REG32_00`.
     fn number(self) -> u32 {
         8 + u32::from(self.0)
     }
@@ -84,17 +84,17 @@ impl Expression {
         }
     }
 
-    /// Bytes of the network header.
+    /// Loads bytes of the network header.
     pub fn network(offset: u32, length: u32, into: Register) -> Self {
         Self::payload(1, offset, length, into)
     }
 
-    /// Bytes of the transport header.
+    /// Loads bytes of the transport header.
     pub fn transport(offset: u32, length: u32, into: Register) -> Self {
         Self::payload(2, offset, length, into)
     }
 
-    /// Bytes of the link header.
+    /// Loads bytes of the link-layer header.
     pub fn link(offset: u32, length: u32, into: Register) -> Self {
         Self::payload(0, offset, length, into)
     }
@@ -108,7 +108,7 @@ impl Expression {
         })
     }
 
-    /// Writes bytes of the transport header, whose checksum is at this place in it.
+    /// Writes bytes of the transport header and updates the checksum at offset `checksum`.
     pub fn set_transport(offset: u32, length: u32, checksum: u32, from: Register) -> Self {
         Self::new("payload", |m| {
             m.u32_be(5, from.number())
@@ -120,12 +120,12 @@ impl Expression {
         })
     }
 
-    /// The connection is not remembered.
+    /// Disables connection tracking for the packet (`notrack`).
     pub fn untracked() -> Self {
         Self::new("notrack", |_| {})
     }
 
-    /// The source address.
+    /// Loads the source address.
     pub fn source(family: Family, into: Register) -> Self {
         let offset = match family {
             Family::V4 => 12,
@@ -134,7 +134,7 @@ impl Expression {
         Self::network(offset, family.length(), into)
     }
 
-    /// The destination address.
+    /// Loads the destination address.
     pub fn destination(family: Family, into: Register) -> Self {
         let offset = match family {
             Family::V4 => 16,
@@ -143,17 +143,17 @@ impl Expression {
         Self::network(offset, family.length(), into)
     }
 
-    /// The source port of TCP or UDP.
+    /// Loads the TCP or UDP source port.
     pub fn source_port(into: Register) -> Self {
         Self::transport(0, 2, into)
     }
 
-    /// The destination port of TCP or UDP.
+    /// Loads the TCP or UDP destination port.
     pub fn destination_port(into: Register) -> Self {
         Self::transport(2, 2, into)
     }
 
-    /// What is known of a packet.
+    /// Loads packet metadata.
     pub fn meta(key: Meta, into: Register) -> Self {
         let key = match key {
             Meta::InputName => NFT_META_IIFNAME,
@@ -166,36 +166,36 @@ impl Expression {
         })
     }
 
-    /// The connection's state bits (`ct state`).
+    /// Loads the connection's state bits (`ct state`).
     pub fn connection_state(into: Register) -> Self {
         Self::new("ct", |m| {
             m.u32_be(2, 0).u32_be(1, into.number());
         })
     }
 
-    /// The connection's status bits (`ct status`).
+    /// Loads the connection's status bits (`ct status`).
     pub fn connection_status(into: Register) -> Self {
         Self::new("ct", |m| {
             m.u32_be(2, 2).u32_be(1, into.number());
         })
     }
 
-    /// The connection's mark.
+    /// Loads the connection mark.
     pub fn connection_mark(into: Register) -> Self {
         Self::new("ct", |m| {
             m.u32_be(2, NFT_CT_MARK).u32_be(1, into.number());
         })
     }
 
-    /// Marks the connection.
+    /// Sets the connection mark.
     pub fn set_connection_mark(from: Register) -> Self {
         Self::new("ct", |m| {
             m.u32_be(2, NFT_CT_MARK).u32_be(4, from.number());
         })
     }
 
-    /// Sets the conntrack zone (two bytes) of the client's direction; replies stay in the default zone. Only before
-    /// connections are tracked.
+    /// Sets the conntrack zone (two bytes) of the original direction; replies stay in the default zone. Must
+    /// run before connection tracking.
     pub fn set_client_zone(from: Register) -> Self {
         Self::new("ct", |m| {
             m.u32_be(2, NFT_CT_ZONE)
@@ -211,26 +211,25 @@ impl Expression {
         })
     }
 
-    /// Marks the packet, by which rules of routing know it.
+    /// Sets the packet mark, which policy routing rules match.
     pub fn set_mark(from: Register) -> Self {
         Self::new("meta", |m| {
             m.u32_be(2, NFT_META_MARK).u32_be(3, from.number());
         })
     }
 
-    /// Lowers the segment size that a TCP packet with this option announces to what its route takes. Only for packets
-    /// that have a route.
-    pub fn clamp_segments() -> [Self; 3] {
+    /// Clamps the TCP MSS option to the route's MTU. Valid only after routing.
+    pub fn clamp_mss() -> [Self; 3] {
         let register = Register(0);
         let size = Self::new("rt", |m| {
             m.u32_be(1, register.number()).u32_be(2, NFT_RT_TCPMSS);
         });
-        // To network order, a field of two bytes.
+        // Convert the two-byte value to network byte order.
         let order = Self::new("byteorder", |m| {
             m.u32_be(1, register.number()).u32_be(2, register.number());
             m.u32_be(3, 1).u32_be(4, 2).u32_be(5, 2);
         });
-        // Two bytes behind the option's kind and length; the kernel never raises the number.
+        // Write the two bytes after the option's kind and length. The kernel only ever lowers the MSS.
         let write = Self::new("exthdr", |m| {
             m.u8(2, TCPOPT_MAXSEG).u32_be(3, 2).u32_be(4, 2);
             m.u32_be(6, NFT_EXTHDR_OP_TCPOPT).u32_be(7, register.number());
@@ -238,7 +237,7 @@ impl Expression {
         [size, order, write]
     }
 
-    /// Goes on only if the register compares.
+    /// Continues the rule only if the comparison holds.
     pub fn compare(register: Register, how: Compare, with: &[u8]) -> Self {
         let operation = match how {
             Compare::Equal => 0,
@@ -253,7 +252,7 @@ impl Expression {
         })
     }
 
-    /// Keeps the bits of a mask.
+    /// ANDs a register with a mask.
     pub fn mask(register: Register, mask: &[u8]) -> Self {
         let length = u32::try_from(mask.len()).unwrap_or_default();
         Self::new("bitwise", |m| {
@@ -269,36 +268,36 @@ impl Expression {
         })
     }
 
-    /// Goes on only if a set has the key.
+    /// Continues the rule only if the set contains the key.
     pub fn member(set: &str, key: Register) -> Self {
         Self::new("lookup", |m| {
             m.text(1, set).u32_be(2, key.number());
         })
     }
 
-    /// Goes on only if a set does not have the key.
+    /// Continues the rule only if the set does not contain the key.
     pub fn no_member(set: &str, key: Register) -> Self {
         Self::new("lookup", |m| {
             m.text(1, set).u32_be(2, key.number()).u32_be(5, 1);
         })
     }
 
-    /// Goes on with a map's value for the key, if it has one.
-    pub fn value_of(map: &str, key: Register, into: Register) -> Self {
+    /// Loads a map's value for the key. The rule stops if there is none.
+    pub fn map_lookup(map: &str, key: Register, into: Register) -> Self {
         Self::new("lookup", |m| {
             m.text(1, map).u32_be(2, key.number()).u32_be(3, into.number());
         })
     }
 
-    /// Does what a map of verdicts has for the key; goes on with the next rule if it has none.
-    pub fn verdict_of(map: &str, key: Register) -> Self {
-        // Register 0 is the verdict's own.
+    /// Applies the verdict that a map has for the key, or continues with the next rule.
+    pub fn verdict_map(map: &str, key: Register) -> Self {
+        // Register 0 is the verdict register.
         Self::new("lookup", |m| {
             m.text(1, map).u32_be(2, key.number()).u32_be(3, 0);
         })
     }
 
-    /// A random number below `below`, in the machine's byte order.
+    /// Loads a random number less than `below`, in native byte order.
     pub fn random(below: u32, into: Register) -> Self {
         Self::new("numgen", |m| {
             m.u32_be(1, into.number())
@@ -308,7 +307,7 @@ impl Expression {
         })
     }
 
-    /// A value.
+    /// Loads a constant.
     pub fn load(word: Word, into: Register) -> Self {
         Self::new("immediate", |m| {
             m.u32_be(1, into.number()).nest(2, |data| {
@@ -317,7 +316,7 @@ impl Expression {
         })
     }
 
-    /// Ends with a verdict.
+    /// Ends the rule with a verdict.
     pub fn verdict(verdict: &Verdict) -> Self {
         Self::new("immediate", |m| {
             m.u32_be(1, 0).nest(2, |data| {
@@ -326,12 +325,12 @@ impl Expression {
         })
     }
 
-    /// Another destination address, and port if a register has one.
+    /// Applies DNAT to an address and, optionally, a port.
     pub fn destination_nat(family: Family, address: Register, port: Option<Register>) -> Self {
         Self::nat(1, family, address, port)
     }
 
-    /// Another source address.
+    /// Applies SNAT to an address.
     pub fn source_nat(family: Family, address: Register) -> Self {
         Self::nat(0, family, address, None)
     }
@@ -346,7 +345,7 @@ impl Expression {
         })
     }
 
-    /// The source address of the link that the packet leaves by.
+    /// Applies SNAT to the address of the output link.
     pub fn masquerade() -> Self {
         Self::new("masq", |_| {})
     }
@@ -363,10 +362,10 @@ impl Expression {
         [load(first, Register(0)), load(last, Register(1)), masquerade]
     }
 
-    /// What routing says.
-    pub fn fib(what: Fib, into: Register) -> Self {
-        // Results: 1 the link's number, 2 its name, 3 the address's kind. Flags: 1 source, 2 destination, 8 by the input's link.
-        let (result, flags) = match what {
+    /// Loads the result of a routing table lookup.
+    pub fn fib(lookup: Fib, into: Register) -> Self {
+        // Results: 1 link index, 2 link name, 3 address type. Flags: 1 source, 2 destination, 8 input link.
+        let (result, flags) = match lookup {
             Fib::SourceByInput => (1, 1 | 8),
             Fib::DestinationKind => (3, 2),
             Fib::DestinationLink => (2, 2),
@@ -383,14 +382,14 @@ impl Expression {
         })
     }
 
-    /// Answers a TCP packet with a reset.
+    /// Rejects a TCP packet with a reset.
     pub fn reset() -> Self {
         Self::new("reject", |m| {
             m.u32_be(1, 1);
         })
     }
 
-    /// Answers with "port unreachable".
+    /// Rejects with ICMP "port unreachable".
     pub fn unreachable(family: Family) -> Self {
         // ICMP_PORT_UNREACH, ICMPV6_PORT_UNREACH.
         let code = match family {
@@ -402,7 +401,7 @@ impl Expression {
         })
     }
 
-    /// Answers with "administratively prohibited".
+    /// Rejects with ICMP "administratively prohibited".
     pub fn prohibited(family: Family) -> Self {
         // ICMP_PKT_FILTERED, ICMPV6_ADM_PROHIBITED.
         let code = match family {

@@ -1,31 +1,31 @@
-//! What a transaction is made of, as values.
+//! The operations of an nftables transaction, as values.
 //!
-//! Plans are made of them; `transaction` writes them, and `observed` knows what each does.
+//! Plans produce them, `transaction` encodes them, and `observed` applies them to the cached state.
 
 use super::expression::Expression;
 use super::value::{Data, Family, Hook, Key};
 use super::wire;
 
-/// A table.
+/// Identifies a table.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct TableName {
-    /// The packets that it sees.
+    /// The table's family.
     pub family: TableFamily,
-    /// Its name among those of its family.
+    /// The table's name, unique within its family.
     pub name: String,
 }
 
-/// The packets that a table sees.
+/// The address family of a table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum TableFamily {
-    /// Those of one family, as all of Shoal's tables do.
+    /// A single family, as in all of Shoal's tables.
     One(Family),
     /// IPv4 and IPv6.
     Inet,
 }
 
 impl TableFamily {
-    /// The kernel's `NFPROTO_*`.
+    /// Returns the kernel's `NFPROTO_*` number.
     pub(crate) fn number(self) -> u8 {
         match self {
             Self::One(family) => family.number(),
@@ -43,35 +43,35 @@ impl From<Family> for TableFamily {
 /// One step of a transaction, in one table.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Operation {
-    /// Makes the table; there may be one.
+    /// Creates the table unless it exists.
     AddTable,
-    /// Removes the table with all that is in it.
+    /// Removes the table and its contents.
     RemoveTable,
-    /// Makes a chain.
+    /// Creates a chain.
     AddChain {
-        /// Its name.
+        /// The chain's name.
         chain: String,
-        /// Where it hangs, if anywhere.
-        base: Option<Base>,
+        /// The hook, for a base chain.
+        base: Option<BaseChain>,
     },
-    /// Removes a chain that nothing refers to.
+    /// Removes an unreferenced chain.
     RemoveChain {
-        /// Its name.
+        /// The chain's name.
         chain: String,
     },
     /// Removes all rules of a chain.
     FlushChain {
-        /// Its name.
+        /// The chain's name.
         chain: String,
     },
-    /// Adds a rule at a chain's end.
+    /// Appends a rule to a chain.
     AppendRule {
         /// The chain.
         chain: String,
         /// The rule.
         rule: Rule,
     },
-    /// Adds a rule at a chain's beginning.
+    /// Inserts a rule at the start of a chain.
     InsertRule {
         /// The chain.
         chain: String,
@@ -82,99 +82,99 @@ pub enum Operation {
     RemoveRule {
         /// The chain.
         chain: String,
-        /// The kernel's number of it.
+        /// The rule's handle.
         handle: u64,
     },
     /// Creates the timeout policy that [`Expression::idle_timeouts`] refers to, unless it exists.
     AddIdleTimeouts,
-    /// Makes a set or map.
+    /// Creates a set or map.
     AddSet {
-        /// Its name.
+        /// The set's name.
         set: String,
-        /// What it is.
+        /// The key and value types.
         definition: SetDefinition,
     },
-    /// Removes a set that nothing refers to.
+    /// Removes an unreferenced set.
     RemoveSet {
-        /// Its name.
+        /// The set's name.
         set: String,
     },
-    /// Adds elements; the same ones may be there.
+    /// Adds elements. Identical elements may already exist.
     AddElements {
         /// The set.
         set: String,
-        /// Keys and what they have.
+        /// The keys and their values.
         elements: Vec<(Key, Data)>,
     },
-    /// Removes elements, which must be there.
+    /// Removes elements, which must exist.
     RemoveElements {
         /// The set.
         set: String,
-        /// Their keys, and what they have where they are the ends of intervals.
+        /// The keys, including their interval end flags.
         keys: Vec<Key>,
     },
 }
 
-/// How a base chain hangs.
+/// The type, hook and priority of a base chain.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Base {
-    /// What it may do.
+pub struct BaseChain {
+    /// The chain type.
     pub kind: ChainType,
-    /// Where.
+    /// The netfilter hook.
     pub hook: Hook,
-    /// Lower comes first.
+    /// The priority. Lower values run first.
     pub priority: i32,
 }
 
-/// What a base chain may do.
+/// The type of a base chain.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ChainType {
-    /// Accept or drop.
+    /// Accepts or drops packets.
     Filter,
-    /// Change addresses: sees the first packet of a connection only.
+    /// Translates addresses. Sees only the first packet of a connection.
     Nat,
 }
 
-/// What a set is.
+/// The definition of a set or map.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SetDefinition {
-    /// Types of the key's fields, for listings.
+    /// The types of the key's fields, used by `nft list`.
     pub key_type: u32,
-    /// Its length.
+    /// The key length in bytes.
     pub key_length: u32,
-    /// Whether keys are the ends of intervals.
+    /// Whether keys are interval bounds.
     pub intervals: bool,
-    /// What keys have.
+    /// The value type.
     pub value: SetValue,
 }
 
-/// What the keys of a set have.
+/// The value type of a set or map.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SetValue {
-    /// Nothing: a set.
+    /// A plain set without values.
     None,
-    /// Verdicts.
+    /// A verdict map.
     Verdict,
-    /// Values.
+    /// A map with data values.
     Word {
-        /// Types of the fields, for listings.
+        /// The types of the value's fields, used by `nft list`.
         kind: u32,
-        /// The length.
+        /// The value length in bytes.
         length: u32,
     },
 }
 
-/// A rule: its expressions, and the comment by which it is known again.
+/// A rule, with the comment that identifies it in dumps.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Rule {
-    /// What it does, in this order.
+    /// The expressions in order.
     pub expressions: Vec<Expression>,
-    /// Shown by `nft list`; holds the hash of the expressions.
+    /// Shown by `nft list`. Contains the hash of the expressions.
     pub comment: String,
 }
 
 impl Rule {
-    /// A rule whose comment is the tag and a hash of what it does.
+    /// Creates a rule whose comment is the tag and a hash of the expressions.
     pub fn new(tag: &str, expressions: Vec<Expression>) -> Self {
         let mut hash = Fnv::default();
         for expression in &expressions {
@@ -187,7 +187,7 @@ impl Rule {
     }
 }
 
-/// FNV-1a: tells rules of ours apart, against nobody's will.
+/// FNV-1a. It only has to distinguish our own rules, not resist attacks.
 struct Fnv(u64);
 
 impl Default for Fnv {
@@ -214,7 +214,7 @@ impl ChainType {
 }
 
 impl SetDefinition {
-    /// A set or map with this key.
+    /// Creates the definition of a set or map without intervals.
     pub fn new(key_type: u32, key_length: u32, value: SetValue) -> Self {
         Self {
             key_type,
@@ -224,7 +224,7 @@ impl SetDefinition {
         }
     }
 
-    /// The kernel's flags.
+    /// Returns the kernel's `NFT_SET_*` flags.
     pub(super) fn flags(&self) -> u32 {
         let map = match self.value {
             SetValue::None => 0,
@@ -235,13 +235,13 @@ impl SetDefinition {
     }
 }
 
-/// The type of a concatenation: six bits a field, the first one highest.
+/// Returns the type of a concatenation: six bits per field, the first field highest.
 pub(crate) const fn concatenated(fields: &[u32]) -> u32 {
     let mut kind = 0;
-    let mut place = 0;
-    while place < fields.len() {
-        kind = kind << 6 | fields[place];
-        place += 1;
+    let mut index = 0;
+    while index < fields.len() {
+        kind = kind << 6 | fields[index];
+        index += 1;
     }
     kind
 }

@@ -1,35 +1,34 @@
-//! Transactions: operations encoded into one batch, which the kernel carries out whole or not at all.
+//! Encodes operations into one batch, which the kernel applies atomically.
 //!
-//! Called by the engine with what a plan says. Checks nothing beforehand: the kernel does, and says which step it
-//! refuses.
+//! Nothing is validated here. The kernel does that and reports which message it rejects.
 
 use super::expression::{Expression, Register, write_verdict};
-use super::operation::{Base, Operation, Rule, SetDefinition, SetValue, TableName};
+use super::operation::{BaseChain, Operation, Rule, SetDefinition, SetValue, TableName};
 use super::timeouts;
 use super::value::{Data, Key};
 use super::wire::{self, nft};
 use crate::netlink::{Batch, Message, NetlinkError, Protocol, Socket};
 
-/// Elements in one message: an attribute's length has 16 bits, and an element takes 60 bytes at most with a chain's
-/// name.
-const ELEMENTS: usize = 500;
+/// Maximum number of elements per message. An attribute's length has 16 bits, and an element takes up to 60
+/// bytes, including a chain name.
+const MAX_ELEMENTS: usize = 500;
 
 /// A socket for transactions and dumps, in one namespace.
 #[derive(Debug)]
 pub struct NftSocket(pub(super) Socket);
 
 impl NftSocket {
-    /// Opens one in the calling thread's namespace.
+    /// Opens a socket in the calling thread's namespace.
     pub fn open() -> Result<Self, NetlinkError> {
         Socket::open(Protocol::Netfilter).map(Self)
     }
 
-    /// The number by which notifications name what this socket did.
+    /// Returns the port id that identifies this socket's changes in notifications.
     pub fn port_id(&self) -> Result<u32, NetlinkError> {
         self.0.port_id()
     }
 
-    /// Carries out operations in one transaction.
+    /// Executes operations in one transaction.
     pub fn commit<'a>(
         &mut self,
         operations: impl IntoIterator<Item = (&'a TableName, &'a Operation)>,
@@ -37,14 +36,14 @@ impl NftSocket {
         self.0.send_all(&encode(operations))
     }
 
-    /// Makes tables that belong to this socket, each with one chain that translates addresses and has no rules. Nobody
-    /// else can remove them, not even by removing everything; they go when the socket closes.
+    /// Creates a guard table per family, with one NAT chain that translates nothing.
     ///
-    /// For as long as a family has a chain of that kind, the kernel goes on translating the connections that it knows,
-    /// whatever becomes of the tables by whose rules they were translated first.
-    pub fn guard(&mut self, name: &str) -> Result<(), NetlinkError> {
+    /// The kernel keeps translating tracked connections as long as the family has any NAT chain, even if the
+    /// rules that set up the translation are deleted. The tables are owned by this socket, so they survive
+    /// `nft flush ruleset` and disappear when the socket closes.
+    pub fn create_guard(&mut self, name: &str) -> Result<(), NetlinkError> {
         let mut batch = Batch::new();
-        around(&mut batch, |batch| {
+        wrap_transaction(&mut batch, |batch| {
             for family in super::Family::ALL {
                 let header = wire::header(family.number(), 0);
                 batch.message(nft(wire::NFT_MSG_NEWTABLE), wire::CREATE, &header, |m| {
@@ -54,14 +53,15 @@ impl NftSocket {
                 batch.message(nft(wire::NFT_MSG_NEWCHAIN), wire::CREATE, &header, |m| {
                     m.text(wire::NFTA_CHAIN_TABLE, name)
                         .text(wire::NFTA_CHAIN_NAME, "guard");
-                    let base = Base {
+                    let base = BaseChain {
                         kind: super::ChainType::Nat,
                         hook: super::Hook::Postrouting,
                         priority: GUARD_PRIORITY,
                     };
                     write_base(m, &base);
                 });
-                // Changes nothing, but asks for connections to be tracked: nobody else may.
+                // This rule has no effect on packets, but keeps connection tracking enabled if no other rule
+                // needs it.
                 let tracked = Rule::new("guard", vec![Expression::connection_state(Register(0))]);
                 batch.message(nft(wire::NFT_MSG_NEWRULE), wire::CREATE, &header, |m| {
                     write_rule(m, name, "guard", &tracked);
@@ -72,14 +72,14 @@ impl NftSocket {
     }
 }
 
-/// After everybody: it has no rules.
+/// Runs after the usual NAT chains.
 const GUARD_PRIORITY: i32 = 300;
 
-/// The batch for one transaction.
+/// Encodes one transaction.
 pub fn encode<'a>(operations: impl IntoIterator<Item = (&'a TableName, &'a Operation)>) -> Batch {
     let mut batch = Batch::new();
     let mut sets = 0;
-    around(&mut batch, |batch| {
+    wrap_transaction(&mut batch, |batch| {
         for (table, operation) in operations {
             write(batch, table, operation, &mut sets);
         }
@@ -87,7 +87,7 @@ pub fn encode<'a>(operations: impl IntoIterator<Item = (&'a TableName, &'a Opera
     batch
 }
 
-fn around(batch: &mut Batch, inner: impl FnOnce(&mut Batch)) {
+fn wrap_transaction(batch: &mut Batch, inner: impl FnOnce(&mut Batch)) {
     let header = wire::header(0, wire::NFNL_SUBSYS_NFTABLES);
     batch.message(wire::NFNL_MSG_BATCH_BEGIN, 0, &header, |_| {});
     inner(batch);
@@ -150,14 +150,14 @@ fn write(batch: &mut Batch, table: &TableName, operation: &Operation, sets: &mut
             m.text(wire::NFTA_SET_TABLE, name).text(wire::NFTA_SET_NAME, set);
         }),
         Operation::AddElements { set, elements } => {
-            for part in elements.chunks(ELEMENTS) {
+            for part in elements.chunks(MAX_ELEMENTS) {
                 put(wire::NFT_MSG_NEWSETELEM, wire::CREATE, &|m| {
                     write_elements(m, name, set, part.iter().map(|(key, data)| (key, data)));
                 });
             }
         }
         Operation::RemoveElements { set, keys } => {
-            for part in keys.chunks(ELEMENTS) {
+            for part in keys.chunks(MAX_ELEMENTS) {
                 put(wire::NFT_MSG_DELSETELEM, 0, &|m| {
                     write_elements(m, name, set, part.iter().map(|key| (key, &Data::None)));
                 });
@@ -166,7 +166,7 @@ fn write(batch: &mut Batch, table: &TableName, operation: &Operation, sets: &mut
     }
 }
 
-fn write_base(message: &mut Message<'_>, base: &Base) {
+fn write_base(message: &mut Message<'_>, base: &BaseChain) {
     message.nest(wire::NFTA_CHAIN_HOOK, |hook| {
         hook.u32_be(wire::NFTA_HOOK_HOOKNUM, base.hook.number());
         hook.bytes(wire::NFTA_HOOK_PRIORITY, &base.priority.to_be_bytes());
@@ -215,7 +215,7 @@ fn write_set(message: &mut Message<'_>, table: &str, set: &str, definition: &Set
             message.u32_be(wire::NFTA_SET_DATA_LEN, length);
         }
     }
-    // Names it within the transaction; the kernel asks for one even where nothing does.
+    // Identifies the set within the transaction. The kernel requires an id even if nothing refers to it.
     message.u32_be(wire::NFTA_SET_ID, id);
 }
 

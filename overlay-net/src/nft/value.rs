@@ -1,6 +1,4 @@
-//! Keys, data and verdicts of sets and maps, and the words that tables, chains and rules are described in.
-//!
-//! Shared by plans, which compute with them, and by transactions and dumps, which write and read them.
+//! Basic nftables types: keys, values, verdicts, families and hooks.
 
 use std::cmp::Ordering;
 use std::fmt;
@@ -8,52 +6,52 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use super::wire;
 
-/// The longest key there is: two IPv6 addresses.
-const LONGEST: usize = 32;
+/// Maximum key length: two IPv6 addresses.
+const MAX_KEY_LEN: usize = 32;
 
-/// Bytes of a key or of a map's value. Fields of a concatenation are filled up to four bytes each.
+/// The bytes of a key or map value. Each field of a concatenation is padded to four bytes.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Word {
-    bytes: [u8; LONGEST],
+    bytes: [u8; MAX_KEY_LEN],
     length: u8,
 }
 
-/// A key of a set; in one of intervals, the first address of an interval or the first after it.
+/// A set key. In an interval set, it is an interval's first address or the first address after it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Key {
-    /// Its bytes.
+    /// The key's bytes.
     pub word: Word,
-    /// Whether an interval ends before it.
+    /// Whether this is the exclusive end of an interval.
     pub end: bool,
 }
 
-/// What a set has for a key.
+/// The value of a set element.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Data {
-    /// Only the key.
+    /// No value, as in a plain set.
     None,
-    /// A value.
+    /// A data value.
     Word(Word),
-    /// What becomes of the packet.
+    /// A verdict.
     Verdict(Verdict),
 }
 
-/// What becomes of a packet.
+/// An nftables verdict.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Verdict {
-    /// Out of this base chain; others still see it.
+    /// Leaves this base chain. Other base chains still see the packet.
     Accept,
-    /// Gone.
+    /// Discards the packet.
     Drop,
-    /// Back to the calling chain.
+    /// Returns to the calling chain.
     Return,
-    /// Into a chain, and back when it ends.
+    /// Continues in another chain and returns afterwards.
     Jump(String),
-    /// Into a chain for good.
+    /// Continues in another chain without returning.
     Goto(String),
 }
 
-/// Which addresses a table sees. One table per family: nothing has to ask which a packet has.
+/// An IP address family. Shoal has one table per family, so rules need not check it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Family {
     /// IPv4.
@@ -62,43 +60,44 @@ pub enum Family {
     V6,
 }
 
-/// Where a base chain hangs.
+/// A netfilter hook.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Hook {
-    /// Every packet that comes in.
+    /// All incoming packets.
     Prerouting,
-    /// What is for this machine (or namespace) itself.
+    /// Packets for the local namespace.
     Input,
-    /// What passes through.
+    /// Forwarded packets.
     Forward,
-    /// What its own processes send.
+    /// Locally generated packets.
     Output,
-    /// Every packet that goes out.
+    /// All outgoing packets.
     Postrouting,
 }
 
 impl Word {
-    /// These bytes; longer than any key there is, they are cut, which no caller of this crate's does.
+    /// Creates a value from bytes. Input beyond `MAX_KEY_LEN` is truncated; no caller in this crate passes
+    /// that much.
     pub fn new(bytes: &[u8]) -> Self {
         Self::default().then(bytes)
     }
 
-    /// With a further field, filled up to four bytes.
+    /// Appends a field, padded to four bytes.
     #[must_use]
     pub fn then(mut self, field: &[u8]) -> Self {
         let start = usize::from(self.length);
-        let end = (start + field.len()).min(LONGEST);
+        let end = (start + field.len()).min(MAX_KEY_LEN);
         self.bytes[start..end].copy_from_slice(&field[..end - start]);
         self.length = u8::try_from(end.next_multiple_of(4)).unwrap_or_default();
         self
     }
 
-    /// The bytes.
+    /// Returns the bytes.
     pub fn as_bytes(&self) -> &[u8] {
         &self.bytes[..usize::from(self.length)]
     }
 
-    /// The address that starts here.
+    /// Reads an address from the start of the value.
     pub fn address(&self, family: Family) -> Option<IpAddr> {
         match family {
             Family::V4 => self
@@ -112,7 +111,7 @@ impl Word {
         }
     }
 
-    /// What follows the first `length` bytes.
+    /// Returns the bytes after the first `length`.
     pub fn after(&self, length: usize) -> &[u8] {
         self.as_bytes().get(length..).unwrap_or_default()
     }
@@ -121,7 +120,7 @@ impl Word {
 impl Default for Word {
     fn default() -> Self {
         Self {
-            bytes: [0; LONGEST],
+            bytes: [0; MAX_KEY_LEN],
             length: 0,
         }
     }
@@ -138,8 +137,8 @@ impl From<IpAddr> for Word {
 
 impl fmt::Debug for Word {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (place, byte) in self.as_bytes().iter().enumerate() {
-            if place > 0 && place % 4 == 0 {
+        for (index, byte) in self.as_bytes().iter().enumerate() {
+            if index > 0 && index % 4 == 0 {
                 f.write_str(".")?;
             }
             write!(f, "{byte:02x}")?;
@@ -149,13 +148,13 @@ impl fmt::Debug for Word {
 }
 
 impl Key {
-    /// A key as it is.
+    /// Creates a key without the interval end flag.
     pub fn plain(word: Word) -> Self {
         Self { word, end: false }
     }
 }
 
-/// Where one interval ends and the next begins, the kernel wants to be told of the end first.
+/// Where one interval ends and the next begins, the kernel requires the end first.
 impl Ord for Key {
     fn cmp(&self, other: &Self) -> Ordering {
         self.word.cmp(&other.word).then_with(|| other.end.cmp(&self.end))
@@ -169,7 +168,7 @@ impl PartialOrd for Key {
 }
 
 impl Verdict {
-    /// The kernel's number, and the chain.
+    /// Returns the kernel's verdict code and the target chain.
     pub(crate) fn code(&self) -> (i32, Option<&str>) {
         match self {
             Self::Accept => (wire::NF_ACCEPT, None),
@@ -193,10 +192,10 @@ impl Verdict {
 }
 
 impl Family {
-    /// Both.
+    /// Both families.
     pub const ALL: [Self; 2] = [Self::V4, Self::V6];
 
-    /// The family of an address.
+    /// Returns the family of an address.
     pub fn of(address: IpAddr) -> Self {
         match address {
             IpAddr::V4(_) => Self::V4,
@@ -204,7 +203,7 @@ impl Family {
         }
     }
 
-    /// `NFPROTO_IPV4`, `NFPROTO_IPV6`: also `AF_INET`, `AF_INET6`.
+    /// Returns `NFPROTO_IPV4` or `NFPROTO_IPV6`, which equal `AF_INET` and `AF_INET6`.
     pub(crate) const fn number(self) -> u8 {
         match self {
             Self::V4 => 2,
@@ -212,7 +211,7 @@ impl Family {
         }
     }
 
-    /// The length of an address.
+    /// Returns the address length in bytes.
     pub const fn length(self) -> u32 {
         match self {
             Self::V4 => 4,
@@ -222,7 +221,7 @@ impl Family {
 }
 
 impl Hook {
-    /// `enum nf_inet_hooks`.
+    /// Returns the value in `enum nf_inet_hooks`.
     pub(crate) const fn number(self) -> u32 {
         match self {
             Self::Prerouting => 0,

@@ -1,6 +1,6 @@
-//! The numbers of `linux/netfilter/nf_tables.h` and `nfnetlink.h` that this crate uses, under their names there.
+//! Constants from `linux/netfilter/nf_tables.h` and `nfnetlink.h`, under their kernel names.
 //!
-//! Used within `nft` only, but for the types of keys, which plans name so that `nft list` shows them as what they are.
+//! Outside `nft`, plans use only the key types, so that `nft list` formats keys correctly.
 
 #![allow(missing_docs, reason = "the kernel's header is their documentation")]
 
@@ -45,7 +45,7 @@ pub(crate) const NFTA_RULE_USERDATA: u16 = 7;
 pub(crate) const NFTA_LIST_ELEM: u16 = 1;
 pub(crate) const NFTA_EXPR_NAME: u16 = 1;
 pub(crate) const NFTA_EXPR_DATA: u16 = 2;
-/// Of libnftnl: the comment that `nft list` shows.
+/// From libnftnl: the comment that `nft list` shows.
 pub(crate) const NFTNL_UDATA_RULE_COMMENT: u8 = 0;
 
 pub(crate) const NFTA_SET_TABLE: u16 = 1;
@@ -81,34 +81,34 @@ pub(crate) const NFT_OBJECT_CT_TIMEOUT: u32 = 7;
 pub(crate) const NFTA_CT_TIMEOUT_L4PROTO: u16 = 2;
 pub(crate) const NFTA_CT_TIMEOUT_DATA: u16 = 3;
 
-/// Verdicts as the kernel counts them (`NF_DROP`, `NF_ACCEPT`, `NFT_JUMP`, `NFT_GOTO`, `NFT_RETURN`).
+/// Verdict codes.
 pub(crate) const NF_DROP: i32 = 0;
 pub(crate) const NF_ACCEPT: i32 = 1;
 pub(crate) const NFT_JUMP: i32 = -3;
 pub(crate) const NFT_GOTO: i32 = -4;
 pub(crate) const NFT_RETURN: i32 = -5;
 
-/// The names of the links that a packet comes in by and goes out by.
+/// The names of a packet's input and output links.
 pub(crate) const NFT_META_IIFNAME: u32 = 6;
 pub(crate) const NFT_META_OIFNAME: u32 = 7;
 
-/// Types of keys as the `nft` program names them in its listings; the kernel does not look at them.
+/// Key types as the `nft` program defines them. The kernel does not interpret them.
 pub(crate) const TYPE_IPV4: u32 = 7;
 pub(crate) const TYPE_IPV6: u32 = 8;
 pub(crate) const TYPE_PROTOCOL: u32 = 12;
 pub(crate) const TYPE_SERVICE: u32 = 13;
 pub(crate) const TYPE_MARK: u32 = 19;
 
-/// `NLM_F_CREATE`, `NLM_F_EXCL`, `NLM_F_APPEND`.
+/// `NLM_F_CREATE` and `NLM_F_APPEND`.
 pub(crate) const CREATE: u16 = 0x400;
 pub(crate) const APPEND: u16 = 0x800;
 
-/// The type of a message of nftables' own.
+/// Returns the netlink message type for an nftables message.
 pub(crate) const fn nft(message: u16) -> u16 {
     NFNL_SUBSYS_NFTABLES << 8 | message
 }
 
-/// `struct nfgenmsg`: family, version 0, resource id.
+/// Encodes a `struct nfgenmsg`: family, version 0, resource id.
 pub(crate) const fn header(family: u8, resource: u16) -> [u8; 4] {
     let [high, low] = resource.to_be_bytes();
     [family, 0, high, low]

@@ -1,8 +1,9 @@
-//! What a change does, as the kernel would do it: refusals included.
+//! A model of the kernel: applies changes to the observed state and rejects those that the kernel would
+//! reject.
 //!
-//! Called by the engine after the kernel did it, and by tests in place of a kernel.
+//! The engine uses it to update its cache after executing a change. Tests use it in place of a kernel.
 
-use super::{NEW_LINKS, Observed, Place, Side, Where};
+use super::{Location, NEW_LINKS, NamespaceState, Observed, Side};
 use crate::address::Mac;
 use crate::nft::{
     ChainState, Data, Family, Key, Operation, RuleState, SetState, TableFamily, TableName, TableState,
@@ -13,55 +14,55 @@ use crate::plan::mesh::MESH_LINK;
 use crate::rtnl::{LinkState, MarkedRoute, MeshLink, Request, VethEnd};
 use crate::wireguard::DeviceState;
 
-/// A change that the kernel would refuse.
+/// A change that the kernel would reject.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("the kernel would refuse: {0}")]
-pub struct Impossible(pub String);
+#[error("the kernel would reject the change: {0}")]
+pub struct InvalidChange(pub String);
 
-type Outcome = Result<(), Impossible>;
+type ApplyResult = Result<(), InvalidChange>;
 
-fn refuse<T>(why: impl Into<String>) -> Result<T, Impossible> {
-    Err(Impossible(why.into()))
+fn reject<T>(reason: impl Into<String>) -> Result<T, InvalidChange> {
+    Err(InvalidChange(reason.into()))
 }
 
 impl Observed {
-    /// Carries the state forward over one change.
-    pub fn apply(&mut self, change: &Change) -> Outcome {
+    /// Applies one change to the state.
+    pub fn apply(&mut self, change: &Change) -> ApplyResult {
         match change {
             Change::Setting { side, setting, value } => {
                 self.settings
                     .insert((*side, setting.clone()), (*value).to_owned());
                 Ok(())
             }
-            Change::Links { place, requests } => requests
+            Change::Links { location, requests } => requests
                 .iter()
-                .try_for_each(|request| self.request(place, request)),
+                .try_for_each(|request| self.apply_request(location, request)),
             Change::Tables { side, operations } => operations
                 .iter()
-                .try_for_each(|(table, operation)| self.operation(*side, table, operation)),
+                .try_for_each(|(table, operation)| self.apply_operation(*side, table, operation)),
             Change::Peers(changes) => match &mut self.mesh {
                 Some(mesh) => {
                     changes.iter().for_each(|change| mesh.apply(change));
                     Ok(())
                 }
-                None => refuse("no WireGuard device"),
+                None => reject("no WireGuard device"),
             },
-            Change::Forget { .. } => Ok(()),
+            Change::FlushConntrack { .. } => Ok(()),
         }
     }
 
-    fn place_mut(&mut self, place: &Where) -> Result<&mut Place, Impossible> {
-        match place {
-            Where::Side(Side::Host) => Ok(&mut self.host),
-            Where::Side(Side::Router) => Ok(&mut self.router),
-            Where::Endpoint(id) => {
+    fn namespace_mut(&mut self, location: &Location) -> Result<&mut NamespaceState, InvalidChange> {
+        match location {
+            Location::Side(Side::Host) => Ok(&mut self.host),
+            Location::Side(Side::Router) => Ok(&mut self.router),
+            Location::Endpoint(id) => {
                 let found = self.endpoints.get_mut(id);
-                found.ok_or_else(|| Impossible(format!("the namespace of {id} is not there")))
+                found.ok_or_else(|| InvalidChange(format!("the namespace of {id} is not there")))
             }
         }
     }
 
-    fn request(&mut self, place: &Where, request: &Request<Where>) -> Outcome {
+    fn apply_request(&mut self, location: &Location, request: &Request<Location>) -> ApplyResult {
         match request {
             Request::AddVeth {
                 here,
@@ -69,41 +70,43 @@ impl Observed {
                 namespace,
                 mtu,
             } => {
-                self.place_mut(place)?.add_link(here, "veth", *mtu)?;
-                self.place_mut(namespace)?.add_link(there, "veth", *mtu)
+                self.namespace_mut(location)?.add_link(here, "veth", *mtu)?;
+                self.namespace_mut(namespace)?.add_link(there, "veth", *mtu)
             }
             Request::AddTunnel { link, namespace } => {
-                self.is_free(place, link.index)?;
+                self.check_index_free(location, link.index)?;
                 let end = VethEnd {
                     index: link.index,
                     name: link.name.clone(),
                     mac: link.mac,
                 };
-                self.place_mut(namespace)?.add_link(&end, "vxlan", link.mtu)
+                self.namespace_mut(namespace)?.add_link(&end, "vxlan", link.mtu)
             }
             Request::AddMesh { link, namespace } => {
-                self.is_free(place, link.index)?;
-                self.place_mut(namespace)?.add_mesh(link)?;
+                self.check_index_free(location, link.index)?;
+                self.namespace_mut(namespace)?.add_mesh(link)?;
                 self.mesh = Some(DeviceState::default());
                 Ok(())
             }
-            Request::AddPart { .. } | Request::AddVlan(_) => self.part(place, request),
+            Request::AddSubinterface { .. } | Request::AddVlan(_) => {
+                self.apply_subinterface(location, request)
+            }
             Request::RemoveLink(link) => {
                 if self
                     .router
-                    .named(MESH_LINK)
+                    .link_by_name(MESH_LINK)
                     .is_some_and(|mesh| mesh.index == *link)
                 {
                     self.mesh = None;
                 }
-                let removed = self.place_mut(place)?.remove_link(*link);
+                let removed = self.namespace_mut(location)?.remove_link(*link);
                 let alias = removed.map(|link| link.alias).unwrap_or_default();
                 let others = [&mut self.host, &mut self.router]
                     .into_iter()
                     .chain(self.endpoints.values_mut());
                 for other in others {
                     if let Some(end) = other
-                        .marked(&alias)
+                        .link_by_alias(&alias)
                         .filter(|_| !alias.is_empty())
                         .map(|end| end.index)
                     {
@@ -113,58 +116,61 @@ impl Observed {
                 Ok(())
             }
             Request::Mark { link, alias, .. } => {
-                alias.clone_into(&mut self.place_mut(place)?.link_mut(*link)?.alias);
+                alias.clone_into(&mut self.namespace_mut(location)?.link_mut(*link)?.alias);
                 Ok(())
             }
             Request::Up(link) => {
-                self.place_mut(place)?.link_mut(*link)?.up = true;
+                self.namespace_mut(location)?.link_mut(*link)?.up = true;
                 Ok(())
             }
             Request::Mtu { link, mtu } => {
-                self.place_mut(place)?.link_mut(*link)?.mtu = *mtu;
+                self.namespace_mut(location)?.link_mut(*link)?.mtu = *mtu;
                 Ok(())
             }
-            smaller => self.place_mut(place)?.smaller(smaller),
+            other => self.namespace_mut(location)?.apply_entry(other),
         }
     }
 
-    /// A link that is a part of another one.
-    fn part(&mut self, place: &Where, request: &Request<Where>) -> Outcome {
+    /// Applies the creation of a macvlan, ipvlan or VLAN link.
+    fn apply_subinterface(&mut self, location: &Location, request: &Request<Location>) -> ApplyResult {
         let end = |index, name: &str, mac| VethEnd {
             index,
             name: name.to_owned(),
             mac,
         };
         match request {
-            Request::AddPart { link, namespace } => {
+            Request::AddSubinterface { link, namespace } => {
                 let has = |parent| self.host.links.contains_key(&parent);
                 if !link.parent.is_some_and(has) {
-                    return refuse(format!("no link {}", link.parent_name));
+                    return reject(format!("no link {}", link.parent_name));
                 }
-                self.is_free(place, link.index)?;
+                self.check_index_free(location, link.index)?;
                 let end = end(link.index, &link.name, link.mac);
-                self.place_mut(namespace)?.add_link(&end, link.kind_name(), 1500)
+                self.namespace_mut(namespace)?
+                    .add_link(&end, link.kind_name(), 1500)
             }
             Request::AddVlan(link) => {
                 let end = end(link.index, &link.name, Mac([0; 6]));
-                self.place_mut(place)?.add_link(&end, "vlan", 1500)
+                self.namespace_mut(location)?.add_link(&end, "vlan", 1500)
             }
             _ => Ok(()),
         }
     }
 
-    /// Kernels before 6.13 look for the number where the request is made, and not where the link will be.
-    fn is_free(&mut self, place: &Where, index: u32) -> Outcome {
-        if self.place_mut(place)?.links.contains_key(&index) {
-            return refuse(format!("there is a link {index} where this one is made"));
+    /// Kernels before 6.13 check the index in the namespace of the request, not in that of the new link.
+    fn check_index_free(&mut self, location: &Location, index: u32) -> ApplyResult {
+        if self.namespace_mut(location)?.links.contains_key(&index) {
+            return reject(format!(
+                "link index {index} is in use in the requesting namespace"
+            ));
         }
         Ok(())
     }
 
-    fn operation(&mut self, side: Side, table: &TableName, operation: &Operation) -> Outcome {
+    fn apply_operation(&mut self, side: Side, table: &TableName, operation: &Operation) -> ApplyResult {
         let key = match table.family {
             TableFamily::One(family) if table.name != "filter" => (side, family),
-            TableFamily::One(_) | TableFamily::Inet => return self.foreign_rule(table, operation),
+            TableFamily::One(_) | TableFamily::Inet => return self.apply_foreign_rule(table, operation),
         };
         match operation {
             Operation::AddTable => {
@@ -174,17 +180,17 @@ impl Observed {
             Operation::RemoveTable if self.tables.remove(&key).is_some() => Ok(()),
             other => match self.tables.get_mut(&key) {
                 Some(table) => table.apply(other),
-                None => refuse(format!("no table {table:?}")),
+                None => reject(format!("no table {table:?}")),
             },
         }
     }
 
-    fn foreign_rule(&mut self, table: &TableName, operation: &Operation) -> Outcome {
+    fn apply_foreign_rule(&mut self, table: &TableName, operation: &Operation) -> ApplyResult {
         let family = table.family.number();
         let mut chains = self.foreign.iter_mut();
         let mut find = |name: &str| {
             let found = chains.find(|c| c.family == family && c.table == table.name && c.chain == name);
-            found.ok_or_else(|| Impossible(format!("no chain {name}")))
+            found.ok_or_else(|| InvalidChange(format!("no chain {name}")))
         };
         match operation {
             Operation::InsertRule { chain, rule } => {
@@ -197,21 +203,21 @@ impl Observed {
                 find(chain)?.rules.retain(|rule| rule.rule.handle != *handle);
                 Ok(())
             }
-            other => refuse(format!("{other:?} in another tool's table")),
+            other => reject(format!("{other:?} in another tool's table")),
         }
     }
 }
 
-impl Place {
-    fn link_mut(&mut self, link: u32) -> Result<&mut LinkState, Impossible> {
+impl NamespaceState {
+    fn link_mut(&mut self, link: u32) -> Result<&mut LinkState, InvalidChange> {
         self.links
             .get_mut(&link)
-            .ok_or_else(|| Impossible(format!("no link {link}")))
+            .ok_or_else(|| InvalidChange(format!("no link {link}")))
     }
 
-    fn add_link(&mut self, end: &VethEnd, kind: &str, mtu: u32) -> Outcome {
-        if self.named(&end.name).is_some() || self.links.contains_key(&end.index) {
-            return refuse(format!("link {} exists", end.name));
+    fn add_link(&mut self, end: &VethEnd, kind: &str, mtu: u32) -> ApplyResult {
+        if self.link_by_name(&end.name).is_some() || self.links.contains_key(&end.index) {
+            return reject(format!("link {} exists", end.name));
         }
         let state = LinkState {
             index: end.index,
@@ -221,8 +227,8 @@ impl Place {
             mac: Some(end.mac),
             mtu,
             up: false,
-            carries: false,
-            other_end: None,
+            has_carrier: false,
+            peer_nsid: None,
         };
         self.links.insert(end.index, state);
         if self.without_v6.contains(NEW_LINKS) {
@@ -231,7 +237,7 @@ impl Place {
         Ok(())
     }
 
-    fn add_mesh(&mut self, link: &MeshLink) -> Outcome {
+    fn add_mesh(&mut self, link: &MeshLink) -> ApplyResult {
         let end = VethEnd {
             index: link.index,
             name: link.name.clone(),
@@ -251,12 +257,12 @@ impl Place {
         Some(removed)
     }
 
-    fn smaller(&mut self, request: &Request<Where>) -> Outcome {
+    fn apply_entry(&mut self, request: &Request<Location>) -> ApplyResult {
         match request {
             Request::AddAddress(address) => {
                 let name = self.link_mut(address.link)?.name.clone();
                 if address.address.is_ipv6() && self.without_v6.contains(&name) {
-                    return refuse(format!("IPv6 is switched off on {name}"));
+                    return reject(format!("IPv6 is disabled on {name}"));
                 }
                 self.addresses.insert(*address);
             }
@@ -267,7 +273,7 @@ impl Place {
                 if let Some(link) = route.via.link()
                     && !self.link_mut(link)?.up
                 {
-                    return refuse(format!("the link of {route:?} is down"));
+                    return reject(format!("the link of {route:?} is down"));
                 }
                 let others: Vec<_> = self.routes_to(route.to).copied().collect();
                 for other in &others {
@@ -292,14 +298,14 @@ impl Place {
             | Request::AddMarkRule(_)
             | Request::RemoveMarkRule(_)
             | Request::SetMarkedRoute(_)
-            | Request::RemoveMarkedRoute(_)) => self.tunnel(tunnel)?,
+            | Request::RemoveMarkedRoute(_)) => self.apply_tunnel_entry(tunnel)?,
             Request::AddVeth { .. }
             | Request::AddTunnel { .. }
             | Request::AddMesh { .. }
-            | Request::AddPart { .. }
+            | Request::AddSubinterface { .. }
             | Request::AddVlan(_)
             | Request::Mark { .. }
-            | Request::Hook(_)
+            | Request::AddClsact(_)
             | Request::Up(_)
             | Request::Mtu { .. }
             | Request::RemoveLink(_) => {}
@@ -308,9 +314,9 @@ impl Place {
     }
 }
 
-impl Place {
-    /// What decides to which node a packet is sent.
-    fn tunnel(&mut self, request: &Request<Where>) -> Outcome {
+impl NamespaceState {
+    /// Applies a change to FDB entries, mark rules or marked routes.
+    fn apply_tunnel_entry(&mut self, request: &Request<Location>) -> ApplyResult {
         match request {
             Request::SetForwarding(entry) => {
                 self.link_mut(entry.link)?;
@@ -329,7 +335,7 @@ impl Place {
             }
             Request::SetMarkedRoute(route) => {
                 if !self.link_mut(route.link)?.up {
-                    return refuse(format!("the link of {route:?} is down"));
+                    return reject(format!("the link of {route:?} is down"));
                 }
                 let table = |route: &MarkedRoute| (route.mark, Family::of(route.gateway));
                 self.marked_routes.retain(|other| table(other) != table(route));
@@ -345,12 +351,14 @@ impl Place {
 }
 
 impl TableState {
-    fn apply(&mut self, operation: &Operation) -> Outcome {
+    fn apply(&mut self, operation: &Operation) -> ApplyResult {
         match operation {
-            Operation::AddTable | Operation::RemoveTable => refuse("not within a table"),
+            Operation::AddTable | Operation::RemoveTable => reject("not within a table"),
             Operation::AddIdleTimeouts => Ok(()),
             Operation::AddChain { chain, base } => match self.chains.get(chain) {
-                Some(there) if there.base != *base => refuse(format!("chain {chain} hangs elsewhere")),
+                Some(there) if there.base != *base => {
+                    reject(format!("chain {chain} exists with another hook"))
+                }
                 Some(_) => Ok(()),
                 None => {
                     let made = ChainState {
@@ -361,12 +369,12 @@ impl TableState {
                     Ok(())
                 }
             },
-            Operation::RemoveChain { chain } if self.referred(chain) => {
-                refuse(format!("chain {chain} is in use"))
+            Operation::RemoveChain { chain } if self.is_referenced(chain) => {
+                reject(format!("chain {chain} is in use"))
             }
             Operation::RemoveChain { chain } => match self.chains.remove(chain) {
                 Some(_) => Ok(()),
-                None => refuse(format!("no chain {chain}")),
+                None => reject(format!("no chain {chain}")),
             },
             Operation::FlushChain { chain } => {
                 self.chain(chain)?.rules.clear();
@@ -378,12 +386,12 @@ impl TableState {
                     handle: 0,
                 };
                 let rules = &mut self.chain(chain)?.rules;
-                let place = if matches!(operation, Operation::InsertRule { .. }) {
+                let position = if matches!(operation, Operation::InsertRule { .. }) {
                     0
                 } else {
                     rules.len()
                 };
-                rules.insert(place, state);
+                rules.insert(position, state);
                 Ok(())
             }
             Operation::RemoveRule { chain, handle } => {
@@ -393,26 +401,28 @@ impl TableState {
             Operation::AddSet { set, definition } => self.add_set(set, SetState::new(definition)),
             Operation::RemoveSet { set } => match self.sets.remove(set) {
                 Some(_) => Ok(()),
-                None => refuse(format!("no set {set}")),
+                None => reject(format!("no set {set}")),
             },
             Operation::AddElements { set, elements } => elements
                 .iter()
                 .try_for_each(|(key, data)| self.add_element(set, *key, data)),
             Operation::RemoveElements { set, keys } => {
                 let Some(state) = self.sets.get_mut(set) else {
-                    return refuse(format!("no set {set}"));
+                    return reject(format!("no set {set}"));
                 };
                 match keys.iter().find(|key| state.elements.remove(key).is_none()) {
                     None => Ok(()),
-                    Some(key) => refuse(format!("set {set} has no {key:?}")),
+                    Some(key) => reject(format!("set {set} has no {key:?}")),
                 }
             }
         }
     }
 
-    fn add_set(&mut self, set: &str, state: SetState) -> Outcome {
+    fn add_set(&mut self, set: &str, state: SetState) -> ApplyResult {
         match self.sets.get(set) {
-            Some(there) if !there.is(&state) => refuse(format!("set {set} is of another kind")),
+            Some(there) if !there.has_same_definition(&state) => {
+                reject(format!("set {set} exists with another definition"))
+            }
             Some(_) => Ok(()),
             None => {
                 self.sets.insert(set.to_owned(), state);
@@ -421,29 +431,29 @@ impl TableState {
         }
     }
 
-    fn chain(&mut self, chain: &str) -> Result<&mut ChainState, Impossible> {
+    fn chain(&mut self, chain: &str) -> Result<&mut ChainState, InvalidChange> {
         self.chains
             .get_mut(chain)
-            .ok_or_else(|| Impossible(format!("no chain {chain}")))
+            .ok_or_else(|| InvalidChange(format!("no chain {chain}")))
     }
 
-    /// Rules refer to chains through maps only.
-    fn referred(&self, chain: &str) -> bool {
+    /// Returns whether a chain is referenced. Our rules refer to chains only through verdict maps.
+    fn is_referenced(&self, chain: &str) -> bool {
         let mut data = self.sets.values().flat_map(|set| set.elements.values());
         data.any(|data| matches!(data, Data::Verdict(Verdict::Goto(to) | Verdict::Jump(to)) if to == chain))
     }
 
-    fn add_element(&mut self, set: &str, key: Key, data: &Data) -> Outcome {
+    fn add_element(&mut self, set: &str, key: Key, data: &Data) -> ApplyResult {
         if let Data::Verdict(Verdict::Goto(to) | Verdict::Jump(to)) = data
             && !self.chains.contains_key(to)
         {
-            return refuse(format!("{set} {key:?}: no chain {to}"));
+            return reject(format!("{set} {key:?}: no chain {to}"));
         }
         let Some(state) = self.sets.get_mut(set) else {
-            return refuse(format!("no set {set}"));
+            return reject(format!("no set {set}"));
         };
         match state.elements.insert(key, data.clone()) {
-            Some(other) if other != *data => refuse(format!("{set} has {key:?} with other data")),
+            Some(other) if other != *data => reject(format!("{set} has {key:?} with other data")),
             _ => Ok(()),
         }
     }

@@ -1,11 +1,11 @@
-//! The host's rules that keep containers and local users out of the UDP ports of the tunnel and the mesh.
+//! The host's rules that keep containers and local users away from the UDP ports of the tunnel and the mesh.
 //!
-//! The plain tunnel trusts a datagram's source address, and containers and local users send with their node's. The sender
-//! blocks the advertised addresses of all nodes. It does not know their other addresses, so the receiver covers those: the
-//! tunnel accepts only its advertised address, and the mesh refuses the source ports that containers are given. Hosts outside
-//! the cluster remain reachable on both ports.
+//! The plain tunnel trusts a datagram's source address, and containers and local users send with their node's
+//! address. The sender blocks the advertised addresses of all nodes. It does not know their other addresses,
+//! so the receiver covers those: the tunnel accepts only its advertised address, and the mesh rejects the
+//! source ports that containers are given. Hosts outside the cluster remain reachable on both ports.
 
-use super::firewall::{all, comes_in_by, not_to, then, to};
+use super::firewall::{all, input_is, not_to, then, to};
 use super::router::address_type;
 use super::ruleset::Ruleset;
 use crate::address::Prefix;
@@ -17,11 +17,11 @@ pub(super) const NODES: &str = "nodes";
 /// The chain for packets of the host's own sockets.
 pub(super) const OUTPUT: &str = "output";
 
-/// The first of the source ports of containers' datagrams to the mesh's port, and the mask that selects them: 512 to 1023.
-/// No node sends from these, not even through NAT.
+/// The base and mask of the source ports (512 to 1023) that containers' datagrams to the mesh port are given.
+/// No node sends from these, even through NAT.
 const CONTAINER_PORTS: (u16, u16) = (0x0200, 0xfe00);
 
-/// The rules for each chain of the host's table, to be put first. Empty on a node that is alone.
+/// The rules to put first in each chain of the host's table. Empty on a single node.
 #[derive(Debug, Default)]
 pub(super) struct DataPortRules {
     pub(super) input: Vec<Vec<Expression>>,
@@ -47,7 +47,7 @@ impl DataPortRules {
             let ports = std::iter::once(tunnel.port).chain(others.mesh.map(|mesh| mesh.port));
             for port in ports {
                 this.forward
-                    .push(dropped([comes_in_by(link), udp_to(port), to_other_node(family)]));
+                    .push(dropped([input_is(link), udp_to(port), to_other_node(family)]));
             }
         }
         // WireGuard listens on both families.
@@ -59,11 +59,11 @@ impl DataPortRules {
 
     fn guard_tunnel(&mut self, tunnel: &Tunnel, family: Family) {
         let own = Prefix::host(tunnel.address);
-        let stranger = vec![
+        let unknown_source = vec![
             Expression::source(family, Register(0)),
             Expression::no_member(NODES, Register(0)),
         ];
-        for unexpected in [stranger, not_to(own)] {
+        for unexpected in [unknown_source, not_to(own)] {
             self.input.push(dropped([udp_to(tunnel.port), unexpected]));
         }
         // The kernel's own VXLAN datagrams have no socket of the host.
@@ -81,7 +81,7 @@ impl DataPortRules {
             Expression::mask(Register(0), &mask.to_be_bytes()),
             Expression::compare(Register(0), Compare::Equal, &first.to_be_bytes()),
         ];
-        for sender in [comes_in_by(link), from_container] {
+        for sender in [input_is(link), from_container] {
             self.input.push(dropped([udp_to(port), sender]));
         }
         let ports = Expression::masquerade_to_ports(first, first | !mask).to_vec();

@@ -1,17 +1,18 @@
-//! Endpoints: a veth pair per attachment, a single address on it, everything else known beforehand.
+//! Plans endpoint links: one veth pair per attachment, with host addresses and static routes and neighbour
+//! entries.
 //!
-//! A link goes with its namespace. Only one that stays behind although nobody wants it is removed, and late.
+//! A link normally disappears with its namespace. Leftover links are removed by a delayed sweep.
 
 use std::net::IpAddr;
 
-use super::links::{LOOPBACK, ROUTER_MAC, Requests, Wanted, host_address, mtu};
-use super::parts::{self, Vlans};
+use super::links::{LOOPBACK, LinkConfig, ROUTER_MAC, RequestBuilder, host_address, mtu};
+use super::subinterfaces::{self, Vlans};
 use super::tunnel::{MIN_MTU, path_mtu};
 use super::{Change, ROUTER_LINK, Scope, host_link};
 use crate::address::{Addresses, Mac, Prefix};
 use crate::desired::{Attachment, Desired, Endpoint, EndpointId, GATEWAY_V4, GATEWAY_V6, Tag};
 use crate::nft::Family;
-use crate::observed::{NEW_LINKS, Observed, Place, Side, Where};
+use crate::observed::{Location, NEW_LINKS, NamespaceState, Observed, Side};
 use crate::rtnl::{LinkState, Neighbour, Request, Route, VethEnd, Via};
 
 pub(super) fn plan(
@@ -22,14 +23,14 @@ pub(super) fn plan(
     tunnel: u32,
     changes: &mut Vec<Change>,
 ) {
-    // Numbers that the links before this one are about to take: the tunnel's, and the one to the host.
-    let mut taken = tunnel + u32::from(observed.router.named(ROUTER_LINK).is_none());
+    // Link indexes reserved by earlier changes of this plan: the tunnels and the link to the host.
+    let mut taken = tunnel + u32::from(observed.router.link_by_name(ROUTER_LINK).is_none());
     let mut vlans = Vlans::default();
     let endpoints = desired.endpoints.iter().filter(|(id, _)| scope.has_endpoint(id));
     for (id, endpoint) in endpoints {
         if let Some(inside) = observed.endpoints.get(id) {
-            one(
-                &Parts {
+            plan_endpoint(
+                &EndpointContext {
                     tag,
                     desired,
                     observed,
@@ -43,83 +44,93 @@ pub(super) fn plan(
     }
 }
 
-struct Parts<'a> {
+struct EndpointContext<'a> {
     tag: &'a Tag,
     desired: &'a Desired,
     observed: &'a Observed,
-    inside: &'a Place,
+    inside: &'a NamespaceState,
 }
 
-fn one(
-    parts: &Parts<'_>,
+fn plan_endpoint(
+    context: &EndpointContext<'_>,
     endpoint: &Endpoint,
     (taken, vlans): (&mut u32, &mut Vlans),
     changes: &mut Vec<Change>,
 ) {
-    let Parts { observed, inside, .. } = *parts;
+    let EndpointContext { observed, inside, .. } = *context;
     let v6 = observed.has_v6(Side::Router);
-    let mut within = Requests::new(inside, LOOPBACK).lenient();
-    within.list.extend(parts::left(parts.tag, endpoint, inside));
-    within.bring_up(LOOPBACK, "", false, false);
-    let mut all_inside = Wanted::default();
+    let mut inner_requests = RequestBuilder::new(inside, LOOPBACK).lenient();
+    inner_requests
+        .list
+        .extend(subinterfaces::remove_stale(context.tag, endpoint, inside));
+    inner_requests.bring_up(LOOPBACK, "", false, false);
+    let mut all_inside = LinkConfig::default();
     let mut new_inside = 0;
-    let mtu = mtu(parts.desired, observed);
+    let mtu = mtu(context.desired, observed);
     for (number, attachment) in endpoint.attachments.iter().enumerate() {
-        let alias = alias(parts.tag, &endpoint.id, number);
+        let alias = alias(context.tag, &endpoint.id, number);
         let mac = container_mac(attachment);
         if let Some(wire) = &attachment.wire {
-            let place = (&endpoint.id, inside);
+            let namespace = (&endpoint.id, inside);
             let link = (alias.as_str(), number, mac);
-            let part = parts::find((parts.tag, observed), place, link, wire, vlans, changes);
-            within.with_link(part.index);
-            within.bring_up(part.index, &alias, part.v6, part.fresh);
-            let leads = |address| leads_out(endpoint, Family::of(address)) == Some(number);
-            parts::of_inside(attachment, wire, part.index, leads, part.v6, &mut all_inside);
+            let subinterface =
+                subinterfaces::find_or_create((context.tag, observed), namespace, link, wire, vlans, changes);
+            inner_requests.with_link(subinterface.index);
+            inner_requests.bring_up(subinterface.index, &alias, subinterface.v6, subinterface.is_new);
+            let is_default = |address| default_attachment(endpoint, Family::of(address)) == Some(number);
+            subinterfaces::add_container_config(
+                attachment,
+                wire,
+                subinterface.index,
+                is_default,
+                subinterface.v6,
+                &mut all_inside,
+            );
             continue;
         }
-        let mut pair = Pair::find(&alias, (number, mac), observed, (&endpoint.id, inside), changes);
-        if pair.fresh {
+        let mut pair = VethPair::find(&alias, (number, mac), observed, (&endpoint.id, inside), changes);
+        if pair.is_new {
             pair.router += *taken;
             pair.inside += new_inside;
             *taken += 1;
             new_inside += 1;
-            changes.push(pair.make(&alias, number, &endpoint.id, attachment, mtu));
+            changes.push(pair.create(&alias, number, &endpoint.id, attachment, mtu));
         }
-        let mut outside = Requests::new(&observed.router, pair.router);
-        if pair.fresh {
-            outside.hook(pair.router);
-        } else if outside.set_mtu(pair.router, mtu) {
-            // Only when the host's changes: a privileged container may set its own.
-            within.set_mtu(pair.inside, mtu);
+        let mut router_requests = RequestBuilder::new(&observed.router, pair.router);
+        if pair.is_new {
+            router_requests.hook(pair.router);
+        } else if router_requests.set_mtu(pair.router, mtu) {
+            // Change it only when the host's MTU changes, because a privileged container may set its own.
+            inner_requests.set_mtu(pair.inside, mtu);
         }
-        outside.bring_up(pair.router, &alias, v6, pair.fresh);
-        outside.become_(&of_router(attachment, pair.router, v6 && pair.v6));
-        if !outside.list.is_empty() {
+        router_requests.bring_up(pair.router, &alias, v6, pair.is_new);
+        router_requests.reconcile(&router_config(attachment, pair.router, v6 && pair.v6));
+        if !router_requests.list.is_empty() {
             changes.push(Change::Links {
-                place: Where::Side(Side::Router),
-                requests: outside.list,
+                location: Location::Side(Side::Router),
+                requests: router_requests.list,
             });
         }
-        within.with_link(pair.inside);
-        within.bring_up(pair.inside, &alias, v6, pair.fresh);
-        of_inside(
-            parts,
+        inner_requests.with_link(pair.inside);
+        inner_requests.bring_up(pair.inside, &alias, v6, pair.is_new);
+        add_container_config(
+            context,
             (endpoint, number),
             pair.inside,
             v6 && pair.v6,
             &mut all_inside,
         );
     }
-    within.become_(&all_inside);
-    if !within.list.is_empty() {
+    inner_requests.reconcile(&all_inside);
+    if !inner_requests.list.is_empty() {
         changes.push(Change::Links {
-            place: Where::Endpoint(endpoint.id.clone()),
-            requests: within.list,
+            location: Location::Endpoint(endpoint.id.clone()),
+            requests: inner_requests.list,
         });
     }
 }
 
-/// Links that stayed behind, and routes to addresses that nobody has any more.
+/// Removes leftover links, and the routes and neighbour entries of detached endpoints.
 pub(super) fn clear(
     tag: &Tag,
     desired: &Desired,
@@ -130,11 +141,11 @@ pub(super) fn clear(
     let start = format!("{} ", host_link(tag));
     let mut requests = Vec::new();
     for link in observed.router.links.values() {
-        let Some(place) = link.alias.strip_prefix(&start) else {
+        let Some(alias_suffix) = link.alias.strip_prefix(&start) else {
             continue;
         };
-        // Otherwise it is the tunnel's.
-        let Some((id, number)) = place.split_once('/') else {
+        // Aliases without a slash belong to tunnels.
+        let Some((id, number)) = alias_suffix.split_once('/') else {
             continue;
         };
         let wanted = desired.endpoints.get(id).is_some_and(|endpoint| {
@@ -145,7 +156,7 @@ pub(super) fn clear(
         if wanted || !(scope.whole || scope.endpoints.contains(id)) {
             continue;
         }
-        // Of an endpoint that goes on without it, it does not go by itself.
+        // If the endpoint still exists, the link will not disappear by itself.
         if scope.sweep || desired.endpoints.contains_key(id) {
             requests.push(Request::RemoveLink(link.index));
             continue;
@@ -164,24 +175,24 @@ pub(super) fn clear(
     }
     if !requests.is_empty() {
         changes.push(Change::Links {
-            place: Where::Side(Side::Router),
+            location: Location::Side(Side::Router),
             requests,
         });
     }
 }
 
-/// What a link of an endpoint is called besides, at both ends.
+/// Returns the alias of an endpoint's link, which is set on both ends.
 pub(crate) fn alias(tag: &Tag, id: &EndpointId, number: usize) -> String {
     format!("{} {id}/{number}", host_link(tag))
 }
 
-/// The endpoint that a link belongs to, by its alias.
+/// Returns the endpoint id in a link's alias.
 pub(crate) fn endpoint_of<'a>(tag: &Tag, alias: &'a str) -> Option<&'a str> {
-    let place = alias.strip_prefix(&host_link(tag))?.strip_prefix(' ')?;
-    place.split_once('/').map(|(id, _)| id)
+    let alias_suffix = alias.strip_prefix(&host_link(tag))?.strip_prefix(' ')?;
+    alias_suffix.split_once('/').map(|(id, _)| id)
 }
 
-/// The name of its end in the router: links have 15 characters at most, so a hash.
+/// Returns the name of the link's router end. It is a hash, because names are limited to 15 characters.
 fn router_name(alias: &str) -> String {
     let hash = alias.bytes().fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
         (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)
@@ -189,8 +200,8 @@ fn router_name(alias: &str) -> String {
     format!("v{:014x}", hash >> 8)
 }
 
-/// The chosen one, or one that is made of the address, as Docker does, so that the same address never has another one in
-/// somebody's memory.
+/// Returns the configured MAC address, or derives one from the IP address as Docker does. A reused IP address
+/// then never conflicts with a stale neighbour cache.
 fn container_mac(attachment: &Attachment) -> Mac {
     if let Some(chosen) = attachment.mac {
         return chosen;
@@ -208,56 +219,67 @@ fn container_mac(attachment: &Attachment) -> Mac {
     }
 }
 
-struct Pair {
+struct VethPair {
     router: u32,
     inside: u32,
-    fresh: bool,
-    /// Whether the container has IPv6 on it: what is switched off there, no address may be given to.
+    is_new: bool,
+    /// Whether IPv6 is enabled on the container's end. If not, the kernel rejects IPv6 addresses.
     v6: bool,
 }
 
-impl Pair {
+impl VethPair {
     fn find(
         alias: &str,
         (number, mac): (usize, Mac),
         observed: &Observed,
-        (id, inside): (&EndpointId, &Place),
+        (id, inside): (&EndpointId, &NamespaceState),
         changes: &mut Vec<Change>,
     ) -> Self {
         let router = &observed.router;
-        let outer = router.marked(alias).or_else(|| router.named(&router_name(alias)));
-        let inner = inside.marked(alias).or_else(|| inside.named(&inner_name(number)));
-        // One that was made for another network has an address that nobody knows it by.
-        let is_it = |inner: &&LinkState| inner.mac.is_none_or(|theirs| theirs == mac);
-        if let (Some(outer), Some(inner)) = (outer, inner.filter(is_it)) {
+        let outer = router
+            .link_by_alias(alias)
+            .or_else(|| router.link_by_name(&router_name(alias)));
+        let inner = inside
+            .link_by_alias(alias)
+            .or_else(|| inside.link_by_name(&inner_name(number)));
+        // A link created for another network has the wrong MAC address.
+        let matches_mac = |inner: &&LinkState| inner.mac.is_none_or(|actual| actual == mac);
+        if let (Some(outer), Some(inner)) = (outer, inner.filter(matches_mac)) {
             return Self {
                 router: outer.index,
                 inside: inner.index,
-                fresh: false,
+                is_new: false,
                 v6: !inside.without_v6.contains(&inner.name),
             };
         }
         let other = match (outer, inner) {
-            (Some(outer), _) => Some((Where::Side(Side::Router), outer)),
-            // On a link of the host, for a network that it has left.
+            (Some(outer), _) => Some((Location::Side(Side::Router), outer)),
+            // A macvlan or ipvlan link of a network that the endpoint has left.
             (None, Some(inner)) if inner.kind != "veth" && inner.alias == alias => {
-                Some((Where::Endpoint(id.clone()), inner))
+                Some((Location::Endpoint(id.clone()), inner))
             }
             (None, _) => None,
         };
-        changes.extend(other.map(|(place, link)| Change::Links {
-            place,
+        changes.extend(other.map(|(location, link)| Change::Links {
+            location,
             requests: vec![Request::RemoveLink(link.index)],
         }));
         Self {
-            router: observed.free_number(0),
+            router: observed.free_router_index(0),
             inside: inside.free_index(0),
-            fresh: true,
+            is_new: true,
             v6: !inside.without_v6.contains(NEW_LINKS),
         }
     }
 
-    fn make(&self, alias: &str, number: usize, id: &EndpointId, attachment: &Attachment, mtu: u32) -> Change {
+    fn create(
+        &self,
+        alias: &str,
+        number: usize,
+        id: &EndpointId,
+        attachment: &Attachment,
+        mtu: u32,
+    ) -> Change {
         let here = VethEnd {
             index: self.router,
             name: router_name(alias),
@@ -269,11 +291,11 @@ impl Pair {
             mac: container_mac(attachment),
         };
         Change::Links {
-            place: Where::Side(Side::Router),
+            location: Location::Side(Side::Router),
             requests: vec![Request::AddVeth {
                 here,
                 there,
-                namespace: Where::Endpoint(id.clone()),
+                namespace: Location::Endpoint(id.clone()),
                 mtu,
             }],
         }
@@ -284,8 +306,8 @@ pub(super) fn inner_name(number: usize) -> String {
     format!("eth{number}")
 }
 
-fn of_router(attachment: &Attachment, link: u32, v6: bool) -> Wanted {
-    let mut wanted = Wanted::default();
+fn router_config(attachment: &Attachment, link: u32, v6: bool) -> LinkConfig {
+    let mut wanted = LinkConfig::default();
     let mac = container_mac(attachment);
     for address in attachment
         .addresses
@@ -302,33 +324,36 @@ fn of_router(attachment: &Attachment, link: u32, v6: bool) -> Wanted {
     wanted
 }
 
-/// The link that leads out: the first with an address of the family.
-fn leads_out(endpoint: &Endpoint, family: Family) -> Option<usize> {
+/// Returns the attachment that gets a family's default route: the first with an address and a gateway in that
+/// family.
+fn default_attachment(endpoint: &Endpoint, family: Family) -> Option<usize> {
     let mut links = endpoint.attachments.iter();
     links.position(|link| {
         let has = |addresses: &Addresses| addresses.iter().any(|address| Family::of(address) == family);
-        let leads = link.wire.as_ref().is_none_or(|wire| has(&wire.gateways));
-        leads && has(&link.addresses)
+        let is_default = link.wire.as_ref().is_none_or(|wire| has(&wire.gateways));
+        is_default && has(&link.addresses)
     })
 }
 
-/// Routes to the network's subnets carry the MTU between nodes, so the container fragments long datagrams itself and loses
-/// none to path MTU discovery. The link keeps the host's MTU for traffic from and to the outside.
-fn of_inside(
-    &Parts {
+/// Adds the addresses, neighbours and routes for the container's end of a link.
+///
+/// Routes to the network's subnets carry the MTU between nodes, so the container fragments large datagrams
+/// itself and loses none to path MTU discovery. The link keeps the host's MTU for external traffic.
+fn add_container_config(
+    &EndpointContext {
         desired, observed, ..
-    }: &Parts<'_>,
+    }: &EndpointContext<'_>,
     (endpoint, number): (&Endpoint, usize),
     link: u32,
     v6: bool,
-    wanted: &mut Wanted,
+    wanted: &mut LinkConfig,
 ) {
     let Some(attachment) = endpoint.attachments.get(number) else {
         return;
     };
     let network = desired.tables.networks.get(&attachment.network);
     let path_mtu = network
-        .filter(|network| network.meet && !network.local)
+        .filter(|network| network.icc && !network.local)
         .and_then(|network| path_mtu(&desired.tables.others, observed, network.encrypted))
         .filter(|path| *path < mtu(desired, observed));
     for address in attachment
@@ -349,7 +374,7 @@ fn of_inside(
             mac,
         });
         let via = Via::Gateway(link, gateway);
-        if leads_out(endpoint, family) == Some(number) {
+        if default_attachment(endpoint, family) == Some(number) {
             let to = Prefix::containing(gateway, 0);
             wanted.routes.insert(Route {
                 to,
@@ -361,8 +386,8 @@ fn of_inside(
             }
         }
         let via = path_mtu.map_or(via, |mtu| match family {
-            Family::V4 => Via::Narrow(link, gateway, mtu),
-            Family::V6 => Via::Narrow(link, gateway, mtu.max(MIN_MTU)),
+            Family::V4 => Via::GatewayWithMtu(link, gateway, mtu),
+            Family::V6 => Via::GatewayWithMtu(link, gateway, mtu.max(MIN_MTU)),
         });
         let subnets = network.into_iter().flat_map(|network| &network.subnets);
         for to in subnets.filter(|subnet| Family::of(subnet.address()) == family) {

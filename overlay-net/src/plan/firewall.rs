@@ -1,6 +1,7 @@
-//! Pieces of rules that several tables use.
+//! Rule fragments shared by several tables.
 //!
-//! Each loads what it compares into the first register and goes on only if that fits; joined, they are a rule.
+//! Each fragment loads a value into the first register and compares it. A rule is a concatenation of
+//! fragments.
 
 use crate::address::Prefix;
 use crate::nft::{Compare, Expression, Family, Meta, Register, Verdict, Word};
@@ -10,70 +11,70 @@ const ESTABLISHED_OR_RELATED: u32 = 2 | 4;
 /// `NF_CT_STATE_BIT(IP_CT_NEW)`.
 const NEW: u32 = 8;
 /// `IPS_DST_NAT`.
-const DESTINATION_CHANGED: u32 = 1 << 5;
+const DNAT_STATUS: u32 = 1 << 5;
 
-/// Goes on only with packets that came in by this link.
-pub(super) fn comes_in_by(link: &str) -> Vec<Expression> {
-    by(Meta::InputName, Compare::Equal, link)
+/// Matches packets that arrived on this link.
+pub(super) fn input_is(link: &str) -> Vec<Expression> {
+    match_link_name(Meta::InputName, Compare::Equal, link)
 }
 
-/// Goes on only with packets that came in by another link.
-pub(super) fn comes_in_by_other(link: &str) -> Vec<Expression> {
-    by(Meta::InputName, Compare::NotEqual, link)
+/// Matches packets that arrived on any other link.
+pub(super) fn input_is_not(link: &str) -> Vec<Expression> {
+    match_link_name(Meta::InputName, Compare::NotEqual, link)
 }
 
-/// Goes on only with packets that go out by this link.
-pub(super) fn goes_out_by(link: &str) -> Vec<Expression> {
-    by(Meta::OutputName, Compare::Equal, link)
+/// Matches packets that leave on this link.
+pub(super) fn output_is(link: &str) -> Vec<Expression> {
+    match_link_name(Meta::OutputName, Compare::Equal, link)
 }
 
-/// Goes on only with packets that came in by a link whose name begins so.
-pub(super) fn comes_in_by_any(links: &str) -> Vec<Expression> {
-    begins(Meta::InputName, Compare::Equal, links)
+/// Matches packets whose input link's name starts with this prefix.
+pub(super) fn input_has_prefix(prefix: &str) -> Vec<Expression> {
+    match_link_prefix(Meta::InputName, Compare::Equal, prefix)
 }
 
-/// Goes on only with packets that came in by another link than those.
-pub(super) fn comes_in_by_none(links: &str) -> Vec<Expression> {
-    begins(Meta::InputName, Compare::NotEqual, links)
+/// Matches packets whose input link's name does not start with this prefix.
+pub(super) fn input_lacks_prefix(prefix: &str) -> Vec<Expression> {
+    match_link_prefix(Meta::InputName, Compare::NotEqual, prefix)
 }
 
-/// Goes on only with packets that go out by a link whose name begins so.
-pub(super) fn goes_out_by_any(links: &str) -> Vec<Expression> {
-    begins(Meta::OutputName, Compare::Equal, links)
+/// Matches packets whose output link's name starts with this prefix.
+pub(super) fn output_has_prefix(prefix: &str) -> Vec<Expression> {
+    match_link_prefix(Meta::OutputName, Compare::Equal, prefix)
 }
 
-fn begins(which: Meta, how: Compare, links: &str) -> Vec<Expression> {
+fn match_link_prefix(key: Meta, operator: Compare, prefix: &str) -> Vec<Expression> {
     vec![
-        Expression::meta(which, Register(0)),
-        Expression::compare(Register(0), how, links.as_bytes()),
+        Expression::meta(key, Register(0)),
+        Expression::compare(Register(0), operator, prefix.as_bytes()),
     ]
 }
 
-fn by(which: Meta, how: Compare, link: &str) -> Vec<Expression> {
+fn match_link_name(key: Meta, operator: Compare, link: &str) -> Vec<Expression> {
     let mut name = link.as_bytes().to_vec();
     name.push(0);
     vec![
-        Expression::meta(which, Register(0)),
-        Expression::compare(Register(0), how, &name),
+        Expression::meta(key, Register(0)),
+        Expression::compare(Register(0), operator, &name),
     ]
 }
 
-/// Goes on only with packets of connections that are known, and with what was said about them.
-pub(super) fn known() -> Vec<Expression> {
-    bits(Expression::connection_state(Register(0)), ESTABLISHED_OR_RELATED)
+/// Matches `ct state established,related`.
+pub(super) fn established() -> Vec<Expression> {
+    match_bits(Expression::connection_state(Register(0)), ESTABLISHED_OR_RELATED)
 }
 
-/// Goes on only with the first packet of a connection.
-pub(super) fn first() -> Vec<Expression> {
-    bits(Expression::connection_state(Register(0)), NEW)
+/// Matches `ct state new`.
+pub(super) fn new_connection() -> Vec<Expression> {
+    match_bits(Expression::connection_state(Register(0)), NEW)
 }
 
-/// Goes on only with packets of connections whose destination was changed.
+/// Matches `ct status dnat`.
 pub(super) fn redirected() -> Vec<Expression> {
-    bits(Expression::connection_status(Register(0)), DESTINATION_CHANGED)
+    match_bits(Expression::connection_status(Register(0)), DNAT_STATUS)
 }
 
-fn bits(load: Expression, bits: u32) -> Vec<Expression> {
+fn match_bits(load: Expression, bits: u32) -> Vec<Expression> {
     vec![
         load,
         Expression::mask(Register(0), &bits.to_ne_bytes()),
@@ -81,33 +82,33 @@ fn bits(load: Expression, bits: u32) -> Vec<Expression> {
     ]
 }
 
-/// Goes on only with packets from addresses outside a range.
+/// Matches packets whose source is outside `prefix`.
 pub(super) fn not_from(prefix: Prefix) -> Vec<Expression> {
     let family = Family::of(prefix.address());
-    within(Expression::source(family, Register(0)), prefix, Compare::NotEqual)
+    match_prefix(Expression::source(family, Register(0)), prefix, Compare::NotEqual)
 }
 
-/// Goes on only with packets to a range.
+/// Matches packets whose destination is in `prefix`.
 pub(super) fn to(prefix: Prefix) -> Vec<Expression> {
     let family = Family::of(prefix.address());
-    within(
+    match_prefix(
         Expression::destination(family, Register(0)),
         prefix,
         Compare::Equal,
     )
 }
 
-/// Goes on only with packets to addresses outside a range.
+/// Matches packets whose destination is outside `prefix`.
 pub(super) fn not_to(prefix: Prefix) -> Vec<Expression> {
     let family = Family::of(prefix.address());
-    within(
+    match_prefix(
         Expression::destination(family, Register(0)),
         prefix,
         Compare::NotEqual,
     )
 }
 
-fn within(load: Expression, prefix: Prefix, how: Compare) -> Vec<Expression> {
+fn match_prefix(load: Expression, prefix: Prefix, operator: Compare) -> Vec<Expression> {
     let mut steps = vec![load];
     let address = Word::from(prefix.address());
     let bits = address.as_bytes().len() * 8;
@@ -118,24 +119,24 @@ fn within(load: Expression, prefix: Prefix, how: Compare) -> Vec<Expression> {
         }
         steps.push(Expression::mask(Register(0), &mask));
     }
-    steps.push(Expression::compare(Register(0), how, address.as_bytes()));
+    steps.push(Expression::compare(Register(0), operator, address.as_bytes()));
     steps
 }
 
-/// What comes before, then a verdict.
+/// Appends a verdict to a rule.
 pub(super) fn then(mut steps: Vec<Expression>, verdict: &Verdict) -> Vec<Expression> {
     steps.push(Expression::verdict(verdict));
     steps
 }
 
-/// Several steps as one rule.
+/// Concatenates fragments into one rule.
 pub(super) fn all(parts: impl IntoIterator<Item = Vec<Expression>>) -> Vec<Expression> {
     parts.into_iter().flatten().collect()
 }
 
-/// Two rules that refuse a packet: TCP by a reset, which the kernel always sends, where it sends only so many of the
-/// other answers a second.
-pub(super) fn refuse(otherwise: Expression) -> Vec<Vec<Expression>> {
+/// Returns two rules that reject a packet: TCP with a reset, anything else with `otherwise`. Unlike ICMP
+/// errors, resets are not rate-limited.
+pub(super) fn reject(otherwise: Expression) -> Vec<Vec<Expression>> {
     let tcp = [crate::desired::Protocol::Tcp.number()];
     let reset = vec![
         Expression::meta(Meta::Protocol, Register(0)),

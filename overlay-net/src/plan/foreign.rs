@@ -1,17 +1,19 @@
-//! Rules of ours in other tools' chains. What another chain drops, an accept of our own does not bring back.
+//! Inserts accept rules into other tools' chains, because an accept in our own table cannot override their
+//! drop.
 //!
-//! Only well-known chains are changed: Docker's `DOCKER-USER`, the `FORWARD` of `iptables`, which ufw and others fill, and
-//! firewalld's, unless firewalld has locked its table. Other chains are reported to the user instead.
+//! Only well-known chains are changed: Docker's `DOCKER-USER`, the `FORWARD` chain of `iptables` (used by ufw
+//! and others), and firewalld's, unless firewalld has locked its table. Other chains are reported to the user
+//! instead.
 
-use super::firewall::{comes_in_by, goes_out_by};
+use super::firewall::{input_is, output_is};
 use super::{Change, host_link};
 use crate::desired::Tag;
 use crate::nft::{
-    Expression, Family, ForeignChain, ForeignRule, Hook, Operation, Rule, TableName, Verdict, Way,
+    Expression, Family, ForeignChain, ForeignRule, Hook, LinkMatch, Operation, Rule, TableName, Verdict,
 };
 use crate::observed::{Observed, Side};
 
-/// The table in which `iptables` keeps its filters.
+/// The filter table of `iptables`.
 pub(crate) const FOREIGN_TABLE: &str = "filter";
 const DOCKER: &str = "DOCKER-USER";
 const FORWARD: &str = "FORWARD";
@@ -26,9 +28,9 @@ pub(super) fn plan(tag: &Tag, observed: &Observed, changes: &mut Vec<Change>) {
             family: (*family).into(),
             name: FOREIGN_TABLE.to_owned(),
         };
-        let home = home(*family, observed);
+        let target = target_chain(*family, observed);
         for chain in in_table(*family, observed) {
-            let wanted = if home == Some(chain) {
+            let wanted = if target == Some(chain) {
                 rules(tag)
             } else {
                 Vec::new()
@@ -49,43 +51,49 @@ pub(super) fn plan(tag: &Tag, observed: &Observed, changes: &mut Vec<Change>) {
     }
 }
 
-/// Chains that stop our packets and are not for us to change.
+/// Returns the chains that block our packets and that Shoal does not modify.
 pub(crate) fn blockers<'a>(tag: &Tag, observed: &'a Observed) -> impl Iterator<Item = &'a ForeignChain> {
     let link = host_link(tag);
     observed.foreign.iter().filter(move |chain| {
-        let known = Family::ALL.into_iter().any(|family| {
+        let managed = Family::ALL.into_iter().any(|family| {
             chain.family == family.number()
                 && chain.table == FOREIGN_TABLE
-                && home(family, observed).is_some()
+                && target_chain(family, observed).is_some()
         });
-        let known = known
+        let managed = managed
             || is_open_firewalld(chain)
             || chain.table == FIREWALLD && firewalld_trusts(observed, &link);
-        chain.hook == Some(Hook::Forward) && stops(chain) && !known && !passes(chain, &link)
+        chain.hook == Some(Hook::Forward)
+            && drops_by_default(chain)
+            && !managed
+            && !accepts_link(chain, &link)
     })
 }
 
-/// Whether this is firewalld's forward chain, and others may change it. Since 2.2 firewalld locks its table where it can.
+/// Returns whether this is firewalld's forward chain and is unlocked. Since 2.2, firewalld locks its table
+/// where it can.
 fn is_open_firewalld(chain: &ForeignChain) -> bool {
     chain.table == FIREWALLD && chain.chain == FIREWALLD_FORWARD && !chain.owned
 }
 
-/// Whether the link is in a zone that accepts everything. firewalld forwards replies and redirected connections anyway.
+/// Returns whether the link is in a zone that accepts everything. firewalld forwards replies and DNAT
+/// connections anyway.
 fn firewalld_trusts(observed: &Observed, link: &str) -> bool {
-    let way = Some(Way::In(link.to_owned()));
+    let accepted = Some(LinkMatch::In(link.to_owned()));
     let chains = observed.foreign.iter();
     let forward =
         chains.filter(|chain| chain.table == FIREWALLD && chain.chain.starts_with(FIREWALLD_FORWARD));
     forward
         .flat_map(|chain| &chain.rules)
-        .any(|rule| rule.accepts == way)
+        .any(|rule| rule.accepts == accepted)
 }
 
-/// Whether somebody let our packets pass, in both directions, before any are stopped.
-fn passes(chain: &ForeignChain, link: &str) -> bool {
+/// Returns whether the chain accepts our link in both directions before any unconditional drop.
+fn accepts_link(chain: &ForeignChain, link: &str) -> bool {
     let before = chain.rules.iter().take_while(|rule| !rule.stops_all);
-    let ways: Vec<_> = before.filter_map(|rule| rule.accepts.as_ref()).collect();
-    ways.contains(&&Way::In(link.to_owned())) && ways.contains(&&Way::Out(link.to_owned()))
+    let accepted: Vec<_> = before.filter_map(|rule| rule.accepts.as_ref()).collect();
+    accepted.contains(&&LinkMatch::In(link.to_owned()))
+        && accepted.contains(&&LinkMatch::Out(link.to_owned()))
 }
 
 fn in_table(family: Family, observed: &Observed) -> impl Iterator<Item = &ForeignChain> {
@@ -93,12 +101,12 @@ fn in_table(family: Family, observed: &Observed) -> impl Iterator<Item = &Foreig
     observed.foreign.iter().filter(ours)
 }
 
-/// The chain that our rules belong into, if there is one and they are needed.
-fn home(family: Family, observed: &Observed) -> Option<&ForeignChain> {
+/// Returns the chain to insert our rules into, if there is one and they are needed.
+fn target_chain(family: Family, observed: &Observed) -> Option<&ForeignChain> {
     let forward = in_table(family, observed).find(|c| c.chain == FORWARD && c.hook == Some(Hook::Forward))?;
     let docker = in_table(family, observed).find(|chain| chain.chain == DOCKER);
-    // Jumps of FORWARD may drop as well: whoever has rules there gets ours before them.
-    let needed = stops(forward)
+    // Chains that FORWARD jumps to may also drop, so insert our rules whenever it has foreign rules.
+    let needed = drops_by_default(forward)
         || forward
             .rules
             .iter()
@@ -106,7 +114,7 @@ fn home(family: Family, observed: &Observed) -> Option<&ForeignChain> {
     docker.or(Some(forward)).filter(|_| needed || docker.is_some())
 }
 
-fn stops(chain: &ForeignChain) -> bool {
+fn drops_by_default(chain: &ForeignChain) -> bool {
     chain.drops || chain.rules.last().is_some_and(|rule| rule.stops_all)
 }
 
@@ -116,10 +124,11 @@ fn rules(tag: &Tag) -> Vec<Rule> {
         steps.extend([Expression::counter(), Expression::verdict(&Verdict::Accept)]);
         Rule::new(&link, steps)
     };
-    vec![accept(comes_in_by(&link)), accept(goes_out_by(&link))]
+    vec![accept(input_is(&link)), accept(output_is(&link))]
 }
 
-/// Ours are to stand before any rule of another tool's, or to be gone. Another Shoal's may stand before them.
+/// Returns the operations that put `wanted` before all rules of other tools and remove our other rules. Rules
+/// of another Shoal installation may come first.
 fn compare(tag: &Tag, chain: &ForeignChain, wanted: &[Rule]) -> Vec<Operation> {
     let mark = format!("{} ", host_link(tag));
     let ours = |rule: &&ForeignRule| rule.rule.comment.starts_with(&mark);
@@ -128,11 +137,11 @@ fn compare(tag: &Tag, chain: &ForeignChain, wanted: &[Rule]) -> Vec<Operation> {
         .iter()
         .take_while(|rule| rule.rule.comment.starts_with("shoal-"));
     let first: Vec<_> = first.filter(ours).map(|rule| &rule.rule.comment).collect();
-    let there: Vec<_> = chain.rules.iter().filter(ours).collect();
-    if there.len() == wanted.len() && first.into_iter().eq(wanted.iter().map(|rule| &rule.comment)) {
+    let existing: Vec<_> = chain.rules.iter().filter(ours).collect();
+    if existing.len() == wanted.len() && first.into_iter().eq(wanted.iter().map(|rule| &rule.comment)) {
         return Vec::new();
     }
-    let old = there.into_iter().map(|rule| Operation::RemoveRule {
+    let old = existing.into_iter().map(|rule| Operation::RemoveRule {
         chain: chain.chain.clone(),
         handle: rule.rule.handle,
     });

@@ -1,12 +1,12 @@
 //! The router's rules for packets from the host: its own processes, and clients of published ports.
 //!
-//! The host reaches every port in this node's networks that are not internal. Elsewhere it reaches only the targets of
-//! published ports, to which the proxy of the loopback device connects directly.
+//! The host can reach every port in this node's non-internal networks. Elsewhere it can reach only the
+//! targets of published ports, to which the loopback proxy connects directly.
 
 use std::net::SocketAddr;
 
 use super::ROUTER_LINK;
-use super::firewall::{all, comes_in_by, goes_out_by, refuse, then};
+use super::firewall::{all, input_is, output_is, reject, then};
 use super::router::{address_type, subnet_set};
 use super::ruleset::Ruleset;
 use crate::address::Prefix;
@@ -61,16 +61,16 @@ pub(super) fn new_connections(family: Family) -> Vec<Vec<Expression>> {
         Expression::member(PORTS, Register(0)),
     ];
     let accepted = [to_subnet, to_port].map(|rule| then(rule, &Verdict::Accept));
-    let rules = accepted.into_iter().chain(refuse(Expression::prohibited(family)));
-    rules.map(|rule| all([comes_in_by(ROUTER_LINK), rule])).collect()
+    let rules = accepted.into_iter().chain(reject(Expression::prohibited(family)));
+    rules.map(|rule| all([input_is(ROUTER_LINK), rule])).collect()
 }
 
 /// Returns the rule that rejects packets which the default route would send back to the host. That happens when a backend
 /// in a network of other nodes has lost its route; the host would forward the packets unencrypted.
 pub(super) fn no_return(family: Family) -> Vec<Expression> {
     all([
-        comes_in_by(ROUTER_LINK),
-        goes_out_by(ROUTER_LINK),
+        input_is(ROUTER_LINK),
+        output_is(ROUTER_LINK),
         vec![Expression::unreachable(family)],
     ])
 }
@@ -94,5 +94,6 @@ fn resolvers(desired: &Desired) -> impl Iterator<Item = (Protocol, SocketAddr)> 
                 .any(|subnet| subnet.contains(**server))
         })
     });
-    servers.flat_map(|server| Protocol::SERVED.map(|protocol| (protocol, SocketAddr::new(*server, DNS_PORT))))
+    servers
+        .flat_map(|server| Protocol::PROXIED.map(|protocol| (protocol, SocketAddr::new(*server, DNS_PORT))))
 }

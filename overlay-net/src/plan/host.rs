@@ -1,12 +1,13 @@
-//! The host's tables: published ports to the router, containers' traffic out under the host's address, and the
-//! link's own rules: what comes from elsewhere and was not asked for does not reach containers, and containers reach
-//! of the host's own ports those that were opened for them.
+//! The host's nftables: DNAT of published ports to the router, masquerading of container egress, and filters.
+//!
+//! The filters keep unsolicited external traffic from reaching containers, and let containers reach only the
+//! host ports that were opened for them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
 use super::data_ports::{DataPortRules, OUTPUT};
-use super::firewall::{all, comes_in_by, goes_out_by, known, not_to, redirected, refuse, then};
+use super::firewall::{all, established, input_is, not_to, output_is, redirected, reject, then};
 use super::router::{BEFORE_OTHERS_NAT, OTHERS_NAT_OUT, address_type, backend, subnet_set};
 use super::ruleset::Ruleset;
 use super::{Phases, host_link, table};
@@ -14,7 +15,7 @@ use crate::address::Prefix;
 use crate::desired::{Desired, PortKey, Published, Tag};
 use crate::nft::wire::{TYPE_PROTOCOL, TYPE_SERVICE};
 use crate::nft::{
-    Base, ChainType, Compare, Data, Expression, Family, Fib, Hook, KIND_LOCAL, Key, Meta, Register,
+    BaseChain, ChainType, Compare, Data, Expression, Family, Fib, Hook, KIND_LOCAL, Key, Meta, Register,
     SetDefinition, SetValue, Verdict, Word, concatenated,
 };
 use crate::observed::{Observed, Side};
@@ -25,21 +26,21 @@ const OPEN: &str = "open";
 /// The set of the subnets of this node's networks.
 pub(super) const SUBNETS: &str = "subnets";
 
-/// A little before other tools' filters: what is refused here need not be looked at there.
+/// Slightly before other tools' filters, so that they need not see packets rejected here.
 const BEFORE_OTHERS_FILTER: i32 = -5;
 
 pub(super) fn plan(tag: &Tag, family: Family, desired: &Desired, observed: &Observed) -> Phases {
-    let there = observed.tables.get(&(Side::Host, family));
+    let current = observed.tables.get(&(Side::Host, family));
     let rules = ruleset(tag, family, desired);
-    let mut phases = rules.compare(there);
-    // Where a port leads to, a VIP or a backend, and led to before.
+    let mut phases = rules.compare(current);
+    // Collect the DNAT targets (VIPs or backends) that are being removed.
     for set in [PUBLISHED, PUBLISHED_AT] {
-        let found = there
+        let found = current
             .and_then(|table| table.sets.get(set))
             .map(|set| &set.elements);
         let wanted: BTreeSet<IpAddr> = targets(family, rules.elements(set)).collect();
         phases
-            .gone
+            .removed
             .extend(targets(family, found).filter(|address| !wanted.contains(address)));
     }
     phases
@@ -57,16 +58,16 @@ fn ruleset(tag: &Tag, family: Family, desired: &Desired) -> Ruleset {
     let mut rules = Ruleset::new(table(tag, family).name, Vec::new());
     let link = host_link(tag);
     sets(&mut rules, family, desired);
-    let base = |kind, hook, priority| Some(Base { kind, hook, priority });
-    let ways_in = vec![named_address(family), any_address(family)];
+    let base = |kind, hook, priority| Some(BaseChain { kind, hook, priority });
+    let dnat_rules = vec![dnat_bound_address(family), dnat_any_address(family)];
     rules.chain(
         "published",
         base(ChainType::Nat, Hook::Prerouting, BEFORE_OTHERS_NAT),
-        ways_in.clone(),
+        dnat_rules.clone(),
     );
-    let own = ways_in
+    let own = dnat_rules
         .into_iter()
-        .map(|way| all([not_to(loopback(family)), way]))
+        .map(|rule| all([not_to(loopback(family)), rule]))
         .collect();
     rules.chain(
         "published-own",
@@ -74,7 +75,7 @@ fn ruleset(tag: &Tag, family: Family, desired: &Desired) -> Ruleset {
         own,
     );
     let mut guards = DataPortRules::new(&mut rules, &link, family, desired);
-    // Out into the world, and back in to a published port of the same host: under the host's own address either way.
+    // Masquerade egress, and also connections from containers to this host's published ports.
     guards
         .masquerade
         .push(all([from_container(family), vec![Expression::masquerade()]]));
@@ -82,26 +83,26 @@ fn ruleset(tag: &Tag, family: Family, desired: &Desired) -> Ruleset {
     rules.chain("leave", leave, guards.masquerade);
     let filter = |hook| base(ChainType::Filter, hook, BEFORE_OTHERS_FILTER);
     guards.forward.extend([
-        then(all([goes_out_by(&link), known()]), &Verdict::Accept),
-        then(all([goes_out_by(&link), redirected()]), &Verdict::Accept),
-        then(goes_out_by(&link), &Verdict::Drop),
+        then(all([output_is(&link), established()]), &Verdict::Accept),
+        then(all([output_is(&link), redirected()]), &Verdict::Accept),
+        then(output_is(&link), &Verdict::Drop),
     ]);
     rules.chain("forward", filter(Hook::Forward), guards.forward);
     if !guards.output.is_empty() {
         rules.chain(OUTPUT, filter(Hook::Output), guards.output);
     }
     let open = all([
-        comes_in_by(&link),
+        input_is(&link),
         protocol_and_port(),
         vec![Expression::member(OPEN, Register(0))],
     ]);
     let mut input = guards.input;
     input.extend([
-        then(all([comes_in_by(&link), known()]), &Verdict::Accept),
+        then(all([input_is(&link), established()]), &Verdict::Accept),
         then(open, &Verdict::Accept),
     ]);
-    let refused = refuse(Expression::prohibited(family));
-    input.extend(refused.into_iter().map(|rule| all([comes_in_by(&link), rule])));
+    let refused = reject(Expression::prohibited(family));
+    input.extend(refused.into_iter().map(|rule| all([input_is(&link), rule])));
     rules.chain("input", filter(Hook::Input), input);
     rules
 }
@@ -121,8 +122,8 @@ fn sets(rules: &mut Ruleset, family: Family, desired: &Desired) {
         length: family.length() + 4,
     };
     let port = concatenated(&[TYPE_PROTOCOL, TYPE_SERVICE]);
-    let mut anywhere = BTreeMap::new();
-    let mut somewhere = BTreeMap::new();
+    let mut any_address_ports = BTreeMap::new();
+    let mut bound_ports = BTreeMap::new();
     for (key, published) in &desired.tables.ports {
         let Some(target) = target(family, key, published) else {
             continue;
@@ -131,21 +132,21 @@ fn sets(rules: &mut Ruleset, family: Family, desired: &Desired) {
         let word = Word::new(&[key.protocol.number()]).then(&key.port.to_be_bytes());
         match key.address {
             None => {
-                anywhere.insert(Key::plain(word), data);
+                any_address_ports.insert(Key::plain(word), data);
             }
-            // A loopback address is served by a process alone.
+            // Loopback addresses are served only by the proxy in `shoal-net`.
             Some(at) if Family::of(at) == family && !at.is_loopback() => {
-                somewhere.insert(Key::plain(Word::from(at).then(word.as_bytes())), data);
+                bound_ports.insert(Key::plain(Word::from(at).then(word.as_bytes())), data);
             }
             Some(_) => {}
         }
     }
-    rules.set(PUBLISHED, SetDefinition::new(port, 8, value), anywhere);
+    rules.set(PUBLISHED, SetDefinition::new(port, 8, value), any_address_ports);
     let at = concatenated(&[address, TYPE_PROTOCOL, TYPE_SERVICE]);
     rules.set(
         PUBLISHED_AT,
         SetDefinition::new(at, family.length() + 8, value),
-        somewhere,
+        bound_ports,
     );
     let open = desired
         .tables
@@ -159,7 +160,7 @@ fn sets(rules: &mut Ruleset, family: Family, desired: &Desired) {
     rules.set(OPEN, SetDefinition::new(port, 8, SetValue::None), open.collect());
 }
 
-/// Where a published port leads to: its VIP, under the same port, or its one backend.
+/// Returns the DNAT target of a published port: its VIP with the same port, or its only backend.
 pub(crate) fn target(family: Family, key: &PortKey, published: &Published) -> Option<SocketAddr> {
     let vip = published.vip.iter().find(|vip| Family::of(*vip) == family);
     if let Some(vip) = vip {
@@ -182,12 +183,12 @@ fn protocol_and_port() -> Vec<Expression> {
 fn redirect(family: Family, map: &str, key: Register) -> Vec<Expression> {
     let port = Register(u8::try_from(family.length() / 4).unwrap_or_default());
     vec![
-        Expression::value_of(map, key, Register(0)),
+        Expression::map_lookup(map, key, Register(0)),
         Expression::destination_nat(family, Register(0), Some(port)),
     ]
 }
 
-fn named_address(family: Family) -> Vec<Expression> {
+fn dnat_bound_address(family: Family) -> Vec<Expression> {
     let next = u8::try_from(family.length() / 4).unwrap_or_default();
     let key = vec![
         Expression::destination(family, Register(0)),
@@ -197,7 +198,7 @@ fn named_address(family: Family) -> Vec<Expression> {
     all([key, redirect(family, PUBLISHED_AT, Register(0))])
 }
 
-fn any_address(family: Family) -> Vec<Expression> {
+fn dnat_any_address(family: Family) -> Vec<Expression> {
     let local = vec![
         Expression::fib(Fib::DestinationKind, Register(0)),
         Expression::compare(Register(0), Compare::Equal, &KIND_LOCAL.to_ne_bytes()),

@@ -1,27 +1,28 @@
-//! The link between host and router: one veth pair, an address on each end, routes for the subnets in use.
+//! Plans the link between host and router: one veth pair, an address on each end, and routes for the subnets
+//! in use.
 //!
-//! Both ends know each other's link address for good, so that neither asks nor answers.
+//! Both ends have permanent neighbour entries, so the link needs no ARP or NDP.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use super::{Change, ROUTER_LINK, Scope, crossed, host_link};
+use super::{Change, ROUTER_LINK, Scope, host_link, overlap};
 use crate::address::{Mac, Prefix};
 use crate::desired::{Desired, GATEWAY_V4, GATEWAY_V6, NodeNet, Tables, Tag};
 use crate::nft::Family;
-use crate::observed::{Observed, Place, Side, Where};
+use crate::observed::{Location, NamespaceState, Observed, Side};
 use crate::rtnl::{LinkAddress, Neighbour, Request, Route, VethEnd, Via};
 
-/// Locally administered, the same for all: each is alone with the other end of its link.
+/// A locally administered address. All router links can share it, because they are point-to-point.
 pub(super) const ROUTER_MAC: Mac = Mac([0x02, 0x53, 0x68, 0x6f, 0x61, 0x6c]);
 const HOST_MAC: Mac = Mac([0x02, 0x53, 0x68, 0x6f, 0x61, 0x68]);
 
-/// What Ethernet takes, where nothing says otherwise.
-const USUAL_MTU: u32 = 1500;
+/// The Ethernet MTU.
+const DEFAULT_MTU: u32 = 1500;
 
-/// What belongs to a link, or to none, in one place.
+/// The desired addresses, neighbours and routes of some links in one namespace.
 #[derive(Debug, Default)]
-pub(super) struct Wanted {
+pub(super) struct LinkConfig {
     pub(super) addresses: BTreeSet<LinkAddress>,
     pub(super) neighbours: BTreeSet<Neighbour>,
     pub(super) routes: BTreeSet<Route>,
@@ -34,97 +35,106 @@ pub(super) fn plan(
     scope: &Scope,
     changes: &mut Vec<Change>,
 ) {
-    // Others' routes are looked for in every plan: a new address has a route before anything leads to it.
-    let crossed = crossed::routes(tag, desired, observed).next().is_some();
-    if !scope.rules && !scope.ports && !crossed {
+    // Check for overlapping routes in every plan, so that a new address has its route before traffic is sent
+    // to it.
+    let has_overlap = overlap::routes(tag, desired, observed).next().is_some();
+    if !scope.rules && !scope.ports && !has_overlap {
         return;
     }
-    let routed = crossed::destinations(tag, desired, observed);
-    let pair = Pair::find(tag, desired, observed, changes);
+    let routed = overlap::destinations(tag, desired, observed);
+    let pair = HostVethPair::find(tag, desired, observed, changes);
     let node = &desired.tables.node;
-    let mut host = Requests::new(&observed.host, pair.host);
+    let mut host = RequestBuilder::new(&observed.host, pair.host);
     host.bring_up(
         pair.host,
         &host_link(tag),
         observed.has_v6(Side::Host),
-        pair.fresh,
+        pair.is_new,
     );
     let mtu = mtu(desired, observed);
-    if !pair.fresh {
+    if !pair.is_new {
         host.set_mtu(pair.host, mtu);
     }
-    host.become_(&of_host(node, &routed, pair.host, observed.has_v6(Side::Host)));
-    let mut router = Requests::new(&observed.router, pair.router);
-    router.with_link(ROUTES_OF_THE_PLACE);
+    host.reconcile(&host_config(
+        node,
+        &routed,
+        pair.host,
+        observed.has_v6(Side::Host),
+    ));
+    let mut router = RequestBuilder::new(&observed.router, pair.router);
+    router.with_link(NO_LINK);
     router.bring_up(LOOPBACK, "", false, false);
     router.bring_up(
         pair.router,
         &host_link(tag),
         observed.has_v6(Side::Router),
-        pair.fresh,
+        pair.is_new,
     );
-    if !pair.fresh {
+    if !pair.is_new {
         router.set_mtu(pair.router, mtu);
     }
-    router.become_(&of_router(
+    router.reconcile(&router_config(
         &desired.tables,
         pair.router,
         observed.has_v6(Side::Router),
     ));
     for (side, mut requests) in [(Side::Router, router.list), (Side::Host, host.list)] {
-        // A route is removed after the narrower or wider ones that replace it are there.
+        // Remove routes only after their narrower or wider replacements exist.
         requests.sort_by_key(|request| matches!(request, Request::RemoveRoute(_)));
         if !requests.is_empty() {
-            let place = Where::Side(side);
-            changes.push(Change::Links { place, requests });
+            let location = Location::Side(side);
+            changes.push(Change::Links { location, requests });
         }
     }
 }
 
-/// The number of `lo` in every namespace.
+/// The index of `lo` in every namespace.
 pub(super) const LOOPBACK: u32 = 1;
 
-/// The longest packet for links of containers.
+/// Returns the MTU for container links.
 pub(super) fn mtu(desired: &Desired, observed: &Observed) -> u32 {
     let host = &observed.host;
-    let ways_out = host.others_routes.iter().filter(|route| route.to.length() == 0);
-    let of_route = |route: &Route| Some(host.links.get(&route.via.link()?)?.mtu);
-    let found = ways_out.filter_map(of_route).min();
-    // IPv6 needs 1,280; the loopback device's 65,536 is no Ethernet's.
-    let found = found.unwrap_or(USUAL_MTU).clamp(1280, 65_000);
+    let default_routes = host.foreign_routes.iter().filter(|route| route.to.length() == 0);
+    let route_mtu = |route: &Route| Some(host.links.get(&route.via.link()?)?.mtu);
+    let found = default_routes.filter_map(route_mtu).min();
+    // IPv6 needs at least 1,280. The loopback device's 65,536 is too large for Ethernet.
+    let found = found.unwrap_or(DEFAULT_MTU).clamp(1280, 65_000);
     desired.tables.node.mtu.unwrap_or(found)
 }
 
-/// The numbers of both ends, there or about to be made.
-struct Pair {
+/// The indexes of both ends of the pair, which either exists or is planned.
+struct HostVethPair {
     host: u32,
     router: u32,
-    fresh: bool,
+    is_new: bool,
 }
 
-impl Pair {
+impl HostVethPair {
     fn find(tag: &Tag, desired: &Desired, observed: &Observed, changes: &mut Vec<Change>) -> Self {
         let name = host_link(tag);
-        let ends = (observed.host.named(&name), observed.router.named(ROUTER_LINK));
+        let ends = (
+            observed.host.link_by_name(&name),
+            observed.router.link_by_name(ROUTER_LINK),
+        );
         if let (Some(host), Some(router)) = ends {
             return Self {
                 host: host.index,
                 router: router.index,
-                fresh: false,
+                is_new: false,
             };
         }
-        // Half a pair is none: the other end was moved or renamed.
+        // If only one end is found, the other was moved or renamed. Recreate the pair.
         let halves = [(Side::Host, ends.0), (Side::Router, ends.1)];
         for (side, end) in halves.into_iter().filter_map(|(side, end)| Some((side, end?))) {
             changes.push(Change::Links {
-                place: Where::Side(side),
+                location: Location::Side(side),
                 requests: vec![Request::RemoveLink(end.index)],
             });
         }
         let pair = Self {
             host: observed.host.free_index(0),
             router: observed.router.free_index(0),
-            fresh: true,
+            is_new: true,
         };
         let end = |index, name: &str, mac| VethEnd {
             index,
@@ -132,11 +142,11 @@ impl Pair {
             mac,
         };
         changes.push(Change::Links {
-            place: Where::Side(Side::Router),
+            location: Location::Side(Side::Router),
             requests: vec![Request::AddVeth {
                 here: end(pair.router, ROUTER_LINK, ROUTER_MAC),
                 there: end(pair.host, &name, HOST_MAC),
-                namespace: Where::Side(Side::Host),
+                namespace: Location::Side(Side::Host),
                 mtu: mtu(desired, observed),
             }],
         });
@@ -144,15 +154,15 @@ impl Pair {
     }
 }
 
-fn of_host(node: &NodeNet, routed: &BTreeSet<Prefix>, link: u32, v6: bool) -> Wanted {
-    let mut wanted = Wanted::default();
-    let spoken = |address: &IpAddr| v6 || address.is_ipv4();
-    for address in node.host.iter().filter(spoken) {
+fn host_config(node: &NodeNet, routed: &BTreeSet<Prefix>, link: u32, v6: bool) -> LinkConfig {
+    let mut wanted = LinkConfig::default();
+    let is_enabled = |address: &IpAddr| v6 || address.is_ipv4();
+    for address in node.host.iter().filter(is_enabled) {
         wanted.addresses.insert(host_address(link, address));
     }
     for gateway in [IpAddr::V4(GATEWAY_V4), IpAddr::V6(GATEWAY_V6)]
         .into_iter()
-        .filter(spoken)
+        .filter(is_enabled)
     {
         let family = Family::of(gateway);
         let mac = ROUTER_MAC;
@@ -161,8 +171,8 @@ fn of_host(node: &NodeNet, routed: &BTreeSet<Prefix>, link: u32, v6: bool) -> Wa
             address: gateway,
             mac,
         });
-        let ways = node.router.iter().map(Prefix::host).chain(routed.iter().copied());
-        for to in ways.filter(|to| Family::of(to.address()) == family) {
+        let destinations = node.router.iter().map(Prefix::host).chain(routed.iter().copied());
+        for to in destinations.filter(|to| Family::of(to.address()) == family) {
             let source = node.host.iter().find(|address| Family::of(*address) == family);
             let via = match to == Prefix::host(to.address()) {
                 true => Via::Gateway(link, gateway),
@@ -174,15 +184,15 @@ fn of_host(node: &NodeNet, routed: &BTreeSet<Prefix>, link: u32, v6: bool) -> Wa
     wanted
 }
 
-fn of_router(tables: &Tables, link: u32, v6: bool) -> Wanted {
+fn router_config(tables: &Tables, link: u32, v6: bool) -> LinkConfig {
     let node = &tables.node;
-    let mut wanted = Wanted::default();
-    let spoken = |address: &IpAddr| v6 || address.is_ipv4();
-    for address in node.router.iter().filter(spoken) {
+    let mut wanted = LinkConfig::default();
+    let is_enabled = |address: &IpAddr| v6 || address.is_ipv4();
+    for address in node.router.iter().filter(is_enabled) {
         wanted.addresses.insert(host_address(link, address));
     }
     let gateways = [IpAddr::V4(GATEWAY_V4), IpAddr::V6(GATEWAY_V6)];
-    for address in gateways.into_iter().filter(spoken) {
+    for address in gateways.into_iter().filter(is_enabled) {
         let mac = HOST_MAC;
         wanted.neighbours.insert(Neighbour { link, address, mac });
         let hosts = node
@@ -199,10 +209,10 @@ fn of_router(tables: &Tables, link: u32, v6: bool) -> Wanted {
             });
         }
     }
-    // Addresses of the subnets that nobody has here must not go back to where they came from; nor does anything that belongs
-    // into the encrypted mesh leave in plain.
+    // Unused addresses in the subnets must not be routed back to the host, and traffic for the mesh must
+    // never leave unencrypted.
     let mesh = Prefix::containing(super::mesh::RANGE.into(), super::mesh::RANGE_LENGTH);
-    let subnets = tables.subnets().filter(|subnet| spoken(&subnet.address()));
+    let subnets = tables.subnets().filter(|subnet| is_enabled(&subnet.address()));
     for to in subnets.chain([mesh]) {
         wanted.routes.insert(Route {
             to,
@@ -213,7 +223,7 @@ fn of_router(tables: &Tables, link: u32, v6: bool) -> Wanted {
     wanted
 }
 
-/// An address with nothing beside it on the link.
+/// Returns a /32 or /128 address for a link.
 pub(super) fn host_address(link: u32, address: IpAddr) -> LinkAddress {
     let length = Prefix::host(address).length();
     LinkAddress {
@@ -223,20 +233,20 @@ pub(super) fn host_address(link: u32, address: IpAddr) -> LinkAddress {
     }
 }
 
-/// Requests for one place, from what is there.
-pub(super) struct Requests<'a> {
-    there: &'a Place,
-    /// Only what belongs to these links is taken away where nobody wants it.
+/// Builds the rtnetlink requests for one namespace from its observed state.
+pub(super) struct RequestBuilder<'a> {
+    current: &'a NamespaceState,
+    /// Unwanted entries are removed only from these links.
     links: BTreeSet<u32>,
-    /// Whether addresses and neighbours that nobody wants stay: in a container they may be its own.
+    /// Whether to keep unwanted addresses and neighbours, which a container may have added itself.
     lenient: bool,
-    pub(super) list: Vec<Request<Where>>,
+    pub(super) list: Vec<Request<Location>>,
 }
 
-impl<'a> Requests<'a> {
-    pub(super) fn new(there: &'a Place, link: u32) -> Self {
+impl<'a> RequestBuilder<'a> {
+    pub(super) fn new(current: &'a NamespaceState, link: u32) -> Self {
         Self {
-            there,
+            current,
             links: BTreeSet::from([link]),
             lenient: false,
             list: Vec::new(),
@@ -254,40 +264,45 @@ impl<'a> Requests<'a> {
 
     /// Prepares a new link for the programs of the fast path.
     pub(super) fn hook(&mut self, link: u32) {
-        self.list.push(Request::Hook(link));
+        self.list.push(Request::AddClsact(link));
     }
 
     /// Sets the MTU of an existing link. Returns whether it had another one.
     pub(super) fn set_mtu(&mut self, link: u32, mtu: u32) -> bool {
-        let differs = self.there.links.get(&link).is_some_and(|there| there.mtu != mtu);
+        let differs = self
+            .current
+            .links
+            .get(&link)
+            .is_some_and(|current| current.mtu != mtu);
         if differs {
             self.list.push(Request::Mtu { link, mtu });
         }
         differs
     }
 
-    /// Marks a link and brings it up; the loopback device is not marked.
-    pub(super) fn bring_up(&mut self, link: u32, alias: &str, v6: bool, fresh: bool) {
-        let there = self.there.links.get(&link).filter(|_| !fresh);
-        if link != LOOPBACK && there.is_none_or(|there| there.alias != alias) {
+    /// Sets a link's alias and brings it up. The loopback device gets no alias.
+    pub(super) fn bring_up(&mut self, link: u32, alias: &str, v6: bool, is_new: bool) {
+        let current = self.current.links.get(&link).filter(|_| !is_new);
+        if link != LOOPBACK && current.is_none_or(|current| current.alias != alias) {
             let alias = alias.to_owned();
             self.list.push(Request::Mark { link, alias, v6 });
         }
-        if there.is_none_or(|there| !there.up) {
+        if current.is_none_or(|current| !current.up) {
             self.list.push(Request::Up(link));
         }
     }
 
-    /// Neighbours before addresses before routes: each needs the one before.
-    pub(super) fn become_(&mut self, wanted: &Wanted) {
-        let there = self.there;
+    /// Adds the requests that establish `wanted`. Neighbours come before addresses and addresses before
+    /// routes, because each depends on the previous.
+    pub(super) fn reconcile(&mut self, wanted: &LinkConfig) {
+        let current = self.current;
         let ours = |link: &u32| self.links.contains(link);
-        let of_ours = |route: &&Route| ours(&route.via.link().unwrap_or(ROUTES_OF_THE_PLACE));
+        let is_managed = |route: &&Route| ours(&route.via.link().unwrap_or(NO_LINK));
         let mut list = Vec::new();
-        let old_routes = there
+        let old_routes = current
             .routes
             .iter()
-            .filter(of_ours)
+            .filter(is_managed)
             .filter(|r| !wanted.routes.contains(r));
         list.extend(
             old_routes
@@ -296,12 +311,12 @@ impl<'a> Requests<'a> {
                 .map(Request::RemoveRoute),
         );
         let strict = |link: &u32| !self.lenient && ours(link);
-        let old_addresses = there
+        let old_addresses = current
             .addresses
             .iter()
             .filter(|a| strict(&a.link) && !wanted.addresses.contains(a));
         list.extend(old_addresses.copied().map(Request::RemoveAddress));
-        let old_neighbours = there.neighbours.iter().filter(|n| strict(&n.link));
+        let old_neighbours = current.neighbours.iter().filter(|n| strict(&n.link));
         let replaced = |n: &&Neighbour| {
             wanted
                 .neighbours
@@ -317,21 +332,21 @@ impl<'a> Requests<'a> {
         list.extend(
             wanted
                 .neighbours
-                .difference(&there.neighbours)
+                .difference(&current.neighbours)
                 .copied()
                 .map(Request::SetNeighbour),
         );
         list.extend(
             wanted
                 .addresses
-                .difference(&there.addresses)
+                .difference(&current.addresses)
                 .copied()
                 .map(Request::AddAddress),
         );
         list.extend(
             wanted
                 .routes
-                .difference(&there.routes)
+                .difference(&current.routes)
                 .copied()
                 .map(Request::SetRoute),
         );
@@ -339,5 +354,5 @@ impl<'a> Requests<'a> {
     }
 }
 
-/// Stands for routes that lead to no link.
-pub(super) const ROUTES_OF_THE_PLACE: u32 = 0;
+/// The pseudo index for routes without a link.
+pub(super) const NO_LINK: u32 = 0;

@@ -1,21 +1,21 @@
-//! The router's tables: who may send what to whom, and how connections are spread over backends.
+//! The router's nftables: network isolation and load balancing.
 //!
-//! `spoof` drops what a link sends from an address that is not its own; `spread` gives new connections to a VIP or a
-//! published port a backend; `forward` keeps networks apart, by the chain of the sender's network.
+//! The `spoof` chain drops packets with a forged source. `spread` picks a backend for new connections to a
+//! VIP or published port. `forward` isolates networks by jumping to the chain of the sender's network.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
-use super::across::Across;
-use super::firewall::{all, goes_out_by, goes_out_by_any, known, refuse, then, to};
+use super::cross_node::CrossNodeRules;
+use super::firewall::{all, established, output_has_prefix, output_is, reject, then, to};
 use super::ruleset::Ruleset;
-use super::slots::{self, Keys, Spread};
+use super::slots::{self, Balancer, BalancerKeys};
 use super::{Phases, ROUTER_LINK, Scope, from_host, table};
 use crate::address::Addresses;
 use crate::desired::{Desired, Network, NetworkId, PortKey, Tag};
 use crate::nft::wire::{TYPE_IPV4, TYPE_IPV6, TYPE_MARK, TYPE_PROTOCOL, TYPE_SERVICE};
 use crate::nft::{
-    Base, ChainType, Data, Expression, Family, Hook, Key, Register, SetDefinition, SetValue, TableState,
+    BaseChain, ChainType, Data, Expression, Family, Hook, Key, Register, SetDefinition, SetValue, TableState,
     Verdict, Word, concatenated,
 };
 use crate::observed::{Observed, Side};
@@ -24,29 +24,29 @@ const NETWORKS: &str = "networks";
 const HAIRPINS: &str = "hairpins";
 const DRAINING: &str = "draining";
 
-/// Before connections are tracked, so that what is dropped leaves no trace.
+/// Before conntrack, so that dropped packets create no entries.
 const BEFORE_TRACKING: i32 = -310;
-/// Before what `iptables` would do at −100, and after it on the way out.
+/// Before the DNAT of `iptables` at −100.
 pub(super) const BEFORE_OTHERS_NAT: i32 = -110;
 pub(super) const OTHERS_NAT_OUT: i32 = 90;
 
-/// Connections to the VIPs of groups.
-pub(super) fn vips(family: Family) -> Spread {
-    Spread {
+/// Returns the balancer for the VIPs of groups.
+pub(super) fn vip_balancer(family: Family) -> Balancer {
+    Balancer {
         family,
         verdicts: "vips",
-        places: "backends",
+        slots: "backends",
         chain: "n",
         ports: false,
     }
 }
 
-/// Connections to the VIPs of published ports.
-pub(super) fn doors(family: Family) -> Spread {
-    Spread {
+/// Returns the balancer for the VIPs of published ports.
+pub(super) fn port_balancer(family: Family) -> Balancer {
+    Balancer {
         family,
         verdicts: "doors",
-        places: "door-backends",
+        slots: "door-backends",
         chain: "p",
         ports: true,
     }
@@ -59,58 +59,63 @@ pub(super) fn plan(
     observed: &Observed,
     scope: &Scope,
 ) -> Phases {
-    let there = observed.tables.get(&(Side::Router, family));
-    let mut phases = if scope.rules || scope.ports || there.is_none() {
-        ruleset(tag, family, desired, observed).compare(there)
+    let current = observed.tables.get(&(Side::Router, family));
+    let mut phases = if scope.rules || scope.ports || current.is_none() {
+        ruleset(tag, family, desired, observed).compare(current)
     } else {
         Phases::default()
     };
     let empty = TableState::default();
-    let there = there.filter(|_| !phases.whole).unwrap_or(&empty);
-    // A table that is made anew has nothing in it, whatever the scope was.
-    let every = scope.whole || phases.whole;
+    let current = current.filter(|_| !phases.recreate).unwrap_or(&empty);
+    // A recreated table is empty, so all keys are planned regardless of the scope.
+    let all_keys = scope.whole || phases.recreate;
     let name = table(tag, family).name;
     slots::compare(
-        &vips(family),
+        &vip_balancer(family),
         &name,
-        &vip_keys(family, desired, scope, every),
-        there,
+        &vip_keys(family, desired, scope, all_keys),
+        current,
         &mut phases,
     );
     slots::compare(
-        &doors(family),
+        &port_balancer(family),
         &name,
-        &door_keys(family, desired, scope, every),
-        there,
+        &port_keys(family, desired, scope, all_keys),
+        current,
         &mut phases,
     );
-    gone_from_draining(family, desired, there, &mut phases);
+    collect_drained(family, desired, current, &mut phases);
     phases
 }
 
-/// What takes backends that are gone out of a table of which nothing else is known.
-pub(super) fn without(tag: &Tag, family: Family, gone: &BTreeSet<IpAddr>, there: &TableState) -> Phases {
+/// Plans the removal of the `gone` backends using only the observed table.
+pub(super) fn remove_backends(
+    tag: &Tag,
+    family: Family,
+    gone: &BTreeSet<IpAddr>,
+    current: &TableState,
+) -> Phases {
     let mut phases = Phases::default();
     let name = table(tag, family).name;
-    for spread in [vips(family), doors(family)] {
-        let keys = slots::without(&spread, gone, there);
-        slots::compare(&spread, &name, &keys, there, &mut phases);
+    for balancer in [vip_balancer(family), port_balancer(family)] {
+        let keys = slots::without_backends(&balancer, gone, current);
+        slots::compare(&balancer, &name, &keys, current, &mut phases);
     }
     phases
 }
 
-fn gone_from_draining(family: Family, desired: &Desired, there: &TableState, phases: &mut Phases) {
-    let Some(set) = there.sets.get(DRAINING).filter(|set| !set.elements.is_empty()) else {
+fn collect_drained(family: Family, desired: &Desired, current: &TableState, phases: &mut Phases) {
+    let Some(set) = current.sets.get(DRAINING).filter(|set| !set.elements.is_empty()) else {
         return;
     };
     let draining = desired.tables.draining();
     let known = set.elements.keys().filter_map(|key| key.word.address(family));
     phases
-        .gone
+        .removed
         .extend(known.filter(|address| !draining.contains(address)));
 }
 
-/// The type of an address, for listings.
+/// Returns the `nft` type of an address, for listings.
 pub(super) fn address_type(family: Family) -> u32 {
     match family {
         Family::V4 => TYPE_IPV4,
@@ -119,21 +124,21 @@ pub(super) fn address_type(family: Family) -> u32 {
 }
 
 fn ruleset(tag: &Tag, family: Family, desired: &Desired, observed: &Observed) -> Ruleset {
-    let others = vec![vips(family).chain, doors(family).chain];
+    let others = vec![vip_balancer(family).chain, port_balancer(family).chain];
     let mut rules = Ruleset::new(table(tag, family).name, others);
     sets(&mut rules, family, desired);
     from_host::sets(&mut rules, family, desired);
-    let base = |kind, hook, priority| Some(Base { kind, hook, priority });
-    let across = Across::of(desired);
-    across.chains(&mut rules, family, desired);
+    let base = |kind, hook, priority| Some(BaseChain { kind, hook, priority });
+    let cross_node = CrossNodeRules::new(desired);
+    cross_node.add_chains(&mut rules, family, desired);
     rules.chain(
         "spoof",
         base(ChainType::Filter, Hook::Prerouting, BEFORE_TRACKING),
-        across.spoof(family, desired),
+        cross_node.anti_spoofing(family, desired),
     );
-    let spread = [vips(family), doors(family)].map(|spread| {
+    let spread = [vip_balancer(family), port_balancer(family)].map(|spread| {
         let mut steps = spread.load_key();
-        steps.push(Expression::verdict_of(spread.verdicts, Register(0)));
+        steps.push(Expression::verdict_map(spread.verdicts, Register(0)));
         steps
     });
     rules.chain(
@@ -144,7 +149,7 @@ fn ruleset(tag: &Tag, family: Family, desired: &Desired, observed: &Observed) ->
     rules.chain(
         "forward",
         base(ChainType::Filter, Hook::Forward, 0),
-        forward(family, &across),
+        forward_rules(family, &cross_node),
     );
     rules.chain(
         "itself",
@@ -154,54 +159,59 @@ fn ruleset(tag: &Tag, family: Family, desired: &Desired, observed: &Observed) ->
     for (id, network) in &desired.tables.networks {
         let mut inner = Vec::new();
         if network.local {
-            let refusals = refuse(Expression::prohibited(family)).into_iter();
-            inner.extend(refusals.map(|rule| all([goes_out_by_any(super::tunnel::ALL_LINKS), rule])));
+            let refusals = reject(Expression::prohibited(family)).into_iter();
+            inner
+                .extend(refusals.map(|rule| all([output_has_prefix(super::tunnel::NODE_LINK_PREFIX), rule])));
         }
         for subnet in network
             .subnets
             .iter()
-            .filter(|s| network.meet && Family::of(s.address()) == family)
+            .filter(|s| network.icc && Family::of(s.address()) == family)
         {
             let mut rule = to(*subnet);
             rule.extend(observed.timeout_policies.then(Expression::idle_timeouts));
             inner.push(then(rule, &Verdict::Accept));
         }
         if !network.internal {
-            inner.push(then(goes_out_by(ROUTER_LINK), &Verdict::Accept));
+            inner.push(then(output_is(ROUTER_LINK), &Verdict::Accept));
         }
-        inner.extend(refuse(Expression::prohibited(family)));
-        rules.chain(&chain_of(id), None, inner);
+        inner.extend(reject(Expression::prohibited(family)));
+        rules.chain(&network_chain(id), None, inner);
     }
     rules
 }
 
-fn chain_of(network: &NetworkId) -> String {
+fn network_chain(network: &NetworkId) -> String {
     format!("net-{network}")
 }
 
 fn sets(rules: &mut Ruleset, family: Family, desired: &Desired) {
     let address = address_type(family);
     let length = family.length();
-    for spread in [vips(family), doors(family)] {
+    for balancer in [vip_balancer(family), port_balancer(family)] {
         let mut key = vec![address];
         let mut backend = vec![address];
-        if spread.ports {
+        if balancer.ports {
             key.extend([TYPE_PROTOCOL, TYPE_SERVICE]);
             backend.push(TYPE_SERVICE);
         }
-        let verdicts = SetDefinition::new(concatenated(&key), spread.key_length(), SetValue::Verdict);
-        rules.open_set(spread.verdicts, verdicts);
+        let verdicts = SetDefinition::new(concatenated(&key), balancer.key_length(), SetValue::Verdict);
+        rules.unmanaged_set(balancer.verdicts, verdicts);
         key.push(TYPE_MARK);
         let value = SetValue::Word {
             kind: concatenated(&backend),
-            length: length + if spread.ports { 4 } else { 0 },
+            length: length + if balancer.ports { 4 } else { 0 },
         };
-        let places = SetDefinition::new(concatenated(&key), spread.key_length() + 4, value);
-        rules.open_set(spread.places, places);
+        let slots = SetDefinition::new(concatenated(&key), balancer.key_length() + 4, value);
+        rules.unmanaged_set(balancer.slots, slots);
     }
     let mut networks = SetDefinition::new(address, length, SetValue::Verdict);
     networks.intervals = true;
-    rules.set(NETWORKS, networks, intervals(family, desired, |_| true, chain_of));
+    rules.set(
+        NETWORKS,
+        networks,
+        intervals(family, desired, |_| true, network_chain),
+    );
     let pair = SetDefinition::new(concatenated(&[address, address]), length * 2, SetValue::None);
     rules.set(HAIRPINS, pair, hairpins(family, desired));
     let draining = desired.tables.draining();
@@ -214,7 +224,8 @@ fn sets(rules: &mut Ruleset, family: Family, desired: &Desired) {
     );
 }
 
-/// The senders' networks, each with its chain, as the kernel keeps intervals: where one begins, and where nothing is.
+/// Returns the interval elements that map each wanted network's subnets to its chain. The kernel stores an
+/// interval as a start element and an end element.
 pub(super) fn intervals(
     family: Family,
     desired: &Desired,
@@ -274,21 +285,25 @@ fn hairpins(family: Family, desired: &Desired) -> BTreeMap<Key, Data> {
         .collect()
 }
 
-fn forward(family: Family, across: &Across) -> Vec<Vec<Expression>> {
+fn forward_rules(family: Family, cross_node: &CrossNodeRules) -> Vec<Vec<Expression>> {
     let networks = vec![
         Expression::source(family, Register(0)),
-        Expression::verdict_of(NETWORKS, Register(0)),
+        Expression::verdict_map(NETWORKS, Register(0)),
     ];
-    let mut rules = vec![from_host::no_return(family), then(known(), &Verdict::Accept)];
-    rules.extend(across.refused());
+    let mut rules = vec![
+        from_host::no_return(family),
+        then(established(), &Verdict::Accept),
+    ];
+    rules.extend(cross_node.drop_transit());
     rules.push(networks);
     rules.extend(from_host::new_connections(family));
-    rules.extend(across.accepted());
+    rules.extend(cross_node.accept_external());
     rules.push(vec![Expression::verdict(&Verdict::Drop)]);
     rules
 }
 
-/// A container that was given itself as backend would answer itself directly, and not understand the answer.
+/// Returns the SNAT rule for a container that was chosen as its own backend. Without it, the reply would
+/// bypass the router and not be translated back.
 fn hairpin(family: Family, router: &Addresses) -> Option<Vec<Expression>> {
     let address = router.iter().find(|address| Family::of(*address) == family)?;
     let next = Register(u8::try_from(family.length() / 4).unwrap_or_default());
@@ -305,12 +320,12 @@ fn hairpin(family: Family, router: &Addresses) -> Option<Vec<Expression>> {
     ]))
 }
 
-fn vip_keys(family: Family, desired: &Desired, scope: &Scope, every: bool) -> Keys {
-    let mut keys = Keys {
-        all: every,
-        ..Keys::default()
+fn vip_keys(family: Family, desired: &Desired, scope: &Scope, all_keys: bool) -> BalancerKeys {
+    let mut keys = BalancerKeys {
+        all: all_keys,
+        ..BalancerKeys::default()
     };
-    let wanted = |vip: &IpAddr| Family::of(*vip) == family && (every || scope.vips.contains(vip));
+    let wanted = |vip: &IpAddr| Family::of(*vip) == family && (all_keys || scope.vips.contains(vip));
     for group in desired.tables.groups.values() {
         for vip in group.vip.iter().filter(wanted) {
             let backends = group.backends.iter().filter(|a| Family::of(**a) == family);
@@ -326,42 +341,42 @@ fn vip_keys(family: Family, desired: &Desired, scope: &Scope, every: bool) -> Ke
     keys
 }
 
-/// The key of a published port: its VIP, protocol and port.
-fn door(vip: IpAddr, port: &PortKey) -> Word {
+/// Returns the key of a published port: its VIP, protocol and port.
+fn port_key(vip: IpAddr, port: &PortKey) -> Word {
     Word::from(vip)
         .then(&[port.protocol.number()])
         .then(&port.port.to_be_bytes())
 }
 
-/// A backend with its port.
+/// Encodes a backend's address and port.
 pub(super) fn backend(address: SocketAddr) -> Word {
     Word::from(address.ip()).then(&address.port().to_be_bytes())
 }
 
-fn door_keys(family: Family, desired: &Desired, scope: &Scope, every: bool) -> Keys {
-    let mut keys = Keys {
-        all: every,
-        ..Keys::default()
+fn port_keys(family: Family, desired: &Desired, scope: &Scope, all_keys: bool) -> BalancerKeys {
+    let mut keys = BalancerKeys {
+        all: all_keys,
+        ..BalancerKeys::default()
     };
     let ours = |vip: &IpAddr| Family::of(*vip) == family;
     let wanted =
-        |vip: IpAddr, port: &PortKey| every || scope.doors.contains(&(vip, port.protocol, port.port));
+        |vip: IpAddr, port: &PortKey| all_keys || scope.port_keys.contains(&(vip, port.protocol, port.port));
     for (port, published) in &desired.tables.ports {
         for vip in published.vip.iter().filter(ours).filter(|vip| wanted(*vip, port)) {
             let backends = published.backends.iter().filter(|b| Family::of(b.ip()) == family);
             keys.wanted
-                .entry(door(vip, port))
+                .entry(port_key(vip, port))
                 .or_default()
                 .extend(backends.map(|b| backend(*b)));
         }
     }
-    for (vip, protocol, port) in scope.doors.iter().filter(|(vip, ..)| ours(vip)) {
+    for (vip, protocol, port) in scope.port_keys.iter().filter(|(vip, ..)| ours(vip)) {
         let port = PortKey {
             protocol: *protocol,
             address: None,
             port: *port,
         };
-        let key = door(*vip, &port);
+        let key = port_key(*vip, &port);
         if !keys.wanted.contains_key(&key) {
             keys.removed.insert(key);
         }

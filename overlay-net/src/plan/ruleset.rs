@@ -1,39 +1,40 @@
-//! The part of a table that is compared as a whole: chains with their rules, sets, and the elements of small sets.
+//! Compares the parts of a table that are always planned in full: chains, rules, sets, and the elements of
+//! small sets.
 //!
-//! A table whose sets or hooks are not as they should be, or that is not there, is made anew in one transaction, in
-//! which the old one goes: what has no table in between loses no packet. Everything less is changed where it is.
+//! A table that is missing or has the wrong sets or hooks is deleted and recreated in one transaction, so no
+//! packet is lost. Smaller differences are fixed in place.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::across::WITH_OTHER_NODES;
+use super::cross_node::MULTI_NODE_OBJECTS;
 use super::{Phases, from_host, host};
 use crate::nft::{
-    Base, ChainState, Data, Expression, Key, Operation, Rule, SetDefinition, SetState, TableState,
+    BaseChain, ChainState, Data, Expression, Key, Operation, Rule, SetDefinition, SetState, TableState,
 };
 
 /// Sets that the tables of earlier releases lack. They are added to the existing table.
 const ADDED_ON_UPGRADE: [&str; 3] = [host::SUBNETS, from_host::SUBNETS, from_host::PORTS];
 
-/// What a table shall be.
+/// The desired contents of a table.
 #[derive(Debug, Default)]
 pub(super) struct Ruleset {
-    /// The comment of its rules begins so.
+    /// The prefix of the rules' comments.
     tag: String,
-    chains: BTreeMap<String, (Option<Base>, Vec<Rule>)>,
+    chains: BTreeMap<String, (Option<BaseChain>, Vec<Rule>)>,
     sets: BTreeMap<String, Set>,
-    /// Chains called so, with a number behind, are left alone: others mind them.
+    /// Chains named with one of these prefixes and a number are managed elsewhere and left alone.
     keep: Vec<&'static str>,
 }
 
 #[derive(Debug)]
 struct Set {
     definition: SetDefinition,
-    /// None: others mind what is in it.
+    /// `None` if the elements are managed elsewhere.
     elements: Option<BTreeMap<Key, Data>>,
 }
 
 impl Ruleset {
-    /// Of a tag; chains that are called one of `keep` and a number are others' business.
+    /// Creates an empty ruleset. Chains named with a prefix in `keep` and a number are left alone.
     pub(super) fn new(tag: String, keep: Vec<&'static str>) -> Self {
         Self {
             tag,
@@ -42,7 +43,7 @@ impl Ruleset {
         }
     }
 
-    pub(super) fn chain(&mut self, name: &str, base: Option<Base>, rules: Vec<Vec<Expression>>) {
+    pub(super) fn chain(&mut self, name: &str, base: Option<BaseChain>, rules: Vec<Vec<Expression>>) {
         let rules = rules
             .into_iter()
             .map(|expressions| Rule::new(&self.tag, expressions))
@@ -55,69 +56,69 @@ impl Ruleset {
         self.sets.insert(name.to_owned(), Set { definition, elements });
     }
 
-    /// A set whose elements others mind.
-    pub(super) fn open_set(&mut self, name: &str, definition: SetDefinition) {
+    /// Adds a set whose elements are managed elsewhere.
+    pub(super) fn unmanaged_set(&mut self, name: &str, definition: SetDefinition) {
         let elements = None;
         self.sets.insert(name.to_owned(), Set { definition, elements });
     }
 
-    /// What a small set shall have.
+    /// Returns the desired elements of a set.
     pub(super) fn elements(&self, set: &str) -> Option<&BTreeMap<Key, Data>> {
         self.sets.get(set).and_then(|set| set.elements.as_ref())
     }
 
-    /// What has to happen; when the table has to be made anew, `observed` must be taken for empty from here on.
+    /// Returns the operations that reconcile the table. If it is recreated, the caller must treat `observed`
+    /// as empty.
     pub(super) fn compare(&self, observed: Option<&TableState>) -> Phases {
         let mut phases = Phases::default();
-        let there = observed.filter(|state| self.fits(state));
-        if there.is_none() {
-            phases.whole = true;
+        let current = observed.filter(|state| self.can_update_in_place(state));
+        if current.is_none() {
+            phases.recreate = true;
             phases.make.push(Operation::AddTable);
             if observed.is_some() {
                 phases.make.extend([Operation::RemoveTable, Operation::AddTable]);
             }
         }
         let empty = TableState::default();
-        let there = there.unwrap_or(&empty);
-        self.chains_and_sets(there, &mut phases);
+        let current = current.unwrap_or(&empty);
+        self.add_chains_and_sets(current, &mut phases);
         for (name, set) in &self.sets {
             if let Some(elements) = &set.elements {
-                let found = there.sets.get(name).map(|set| &set.elements);
-                elements_of(name, elements, found, &mut phases);
+                let found = current.sets.get(name).map(|set| &set.elements);
+                update_elements(name, elements, found, &mut phases);
             }
         }
-        self.rules(there, &mut phases);
-        self.leftovers(there, &mut phases);
+        self.update_rules(current, &mut phases);
+        self.remove_leftovers(current, &mut phases);
         phases
     }
 
-    /// Whether the table can become the one it shall be without being made anew.
-    fn fits(&self, observed: &TableState) -> bool {
-        let comes_and_goes =
-            |name: &str| WITH_OTHER_NODES.contains(&name) || ADDED_ON_UPGRADE.contains(&name);
+    /// Returns whether the table can be updated without recreating it.
+    fn can_update_in_place(&self, observed: &TableState) -> bool {
+        let is_optional = |name: &str| MULTI_NODE_OBJECTS.contains(&name) || ADDED_ON_UPGRADE.contains(&name);
         let chains = self
             .chains
             .iter()
             .all(|(name, (base, _))| match observed.chains.get(name) {
-                Some(there) => there.base == *base,
-                // A hook that is missing while the table is there: other tools do not do that by halves.
-                None => base.is_none() || comes_and_goes(name),
+                Some(current) => current.base == *base,
+                // A missing base chain means that the table was tampered with, so recreate it.
+                None => base.is_none() || is_optional(name),
             });
         let foreign_hook = observed.chains.iter().any(|(name, state)| {
-            state.base.is_some() && !self.chains.contains_key(name) && !comes_and_goes(name)
+            state.base.is_some() && !self.chains.contains_key(name) && !is_optional(name)
         });
         let sets = self.sets.iter().all(|(name, set)| match observed.sets.get(name) {
-            Some(there) => there.is(&SetState::new(&set.definition)),
-            None => comes_and_goes(name),
+            Some(current) => current.has_same_definition(&SetState::new(&set.definition)),
+            None => is_optional(name),
         });
         let mut foreign = observed.sets.keys().filter(|name| !self.sets.contains_key(*name));
-        let foreign_set = foreign.any(|name| !comes_and_goes(name));
+        let foreign_set = foreign.any(|name| !is_optional(name));
         chains && sets && !foreign_hook && !foreign_set
     }
 
-    fn chains_and_sets(&self, there: &TableState, phases: &mut Phases) {
+    fn add_chains_and_sets(&self, current: &TableState, phases: &mut Phases) {
         for (name, (base, _)) in &self.chains {
-            if !there.chains.contains_key(name) {
+            if !current.chains.contains_key(name) {
                 phases.make.push(Operation::AddChain {
                     chain: name.clone(),
                     base: *base,
@@ -125,7 +126,7 @@ impl Ruleset {
             }
         }
         for (name, set) in &self.sets {
-            if !there.sets.contains_key(name) {
+            if !current.sets.contains_key(name) {
                 phases.make.push(Operation::AddSet {
                     set: name.clone(),
                     definition: set.definition.clone(),
@@ -134,10 +135,10 @@ impl Ruleset {
         }
     }
 
-    fn rules(&self, there: &TableState, phases: &mut Phases) {
+    fn update_rules(&self, current: &TableState, phases: &mut Phases) {
         let mut operations = Vec::new();
         for (name, (_, rules)) in &self.chains {
-            chain_rules(name, rules, there.chains.get(name), &mut operations);
+            chain_rules(name, rules, current.chains.get(name), &mut operations);
         }
         // The policy need not be observed: the kernel refuses to remove it while a rule refers to it.
         let reference = Expression::idle_timeouts();
@@ -150,17 +151,17 @@ impl Ruleset {
         phases.make.extend(operations);
     }
 
-    fn leftovers(&self, there: &TableState, phases: &mut Phases) {
+    fn remove_leftovers(&self, current: &TableState, phases: &mut Phases) {
         let numbered = |name: &str| !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_digit());
         let kept = |name: &String| {
             self.keep
                 .iter()
                 .any(|start| name.strip_prefix(start).is_some_and(numbered))
         };
-        let chains = there.chains.keys();
+        let chains = current.chains.keys();
         let chains = chains.filter(|name| !self.chains.contains_key(*name) && !kept(name));
-        let sets = there.sets.keys().filter(|name| !self.sets.contains_key(*name));
-        // Rules name sets, and sets chains.
+        let sets = current.sets.keys().filter(|name| !self.sets.contains_key(*name));
+        // Rules refer to sets and sets to chains, so remove them in that order.
         let flush = chains
             .clone()
             .map(|name| Operation::FlushChain { chain: name.clone() });
@@ -174,9 +175,14 @@ impl Ruleset {
     }
 }
 
-/// Writes a chain's rules anew if they are not the ones that shall be there.
-pub(super) fn chain_rules(name: &str, rules: &[Rule], there: Option<&ChainState>, out: &mut Vec<Operation>) {
-    let found = there.map(|chain| chain.rules.as_slice()).unwrap_or_default();
+/// Rewrites a chain's rules if they differ from `rules`.
+pub(super) fn chain_rules(
+    name: &str,
+    rules: &[Rule],
+    current: Option<&ChainState>,
+    out: &mut Vec<Operation>,
+) {
+    let found = current.map(|chain| chain.rules.as_slice()).unwrap_or_default();
     let same = found.len() == rules.len() && found.iter().zip(rules).all(|(f, r)| f.comment == r.comment);
     if same {
         return;
@@ -192,8 +198,8 @@ pub(super) fn chain_rules(name: &str, rules: &[Rule], there: Option<&ChainState>
     }));
 }
 
-/// New elements first; those that point elsewhere now are replaced in the same transaction; old ones go last.
-fn elements_of(
+/// Adds new elements and replaces changed ones in the first transaction, and removes old ones in the last.
+fn update_elements(
     set: &str,
     wanted: &BTreeMap<Key, Data>,
     found: Option<&BTreeMap<Key, Data>>,
@@ -213,7 +219,8 @@ fn elements_of(
         .copied()
         .collect();
     if intervals && !(add.is_empty() && old.is_empty()) {
-        // An interval is two elements, and a new one may lie across an old one: all at once, as a whole.
+        // An interval is two elements, and a new one may overlap an old one, so replace all of them
+        // atomically.
         replace_all(set, wanted, found, phases);
         return;
     }

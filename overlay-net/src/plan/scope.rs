@@ -1,7 +1,8 @@
-//! What a change of the desired state touches, so that planning costs what changed and not what there is.
+//! The parts of the state affected by a change, so that planning cost depends on the change rather than on
+//! the whole state.
 //!
-//! Made by the engine from the old and the new state. A scope that is too wide costs time; one that is too narrow
-//! would leave something undone, which a property test over both rules out.
+//! The engine computes it from the old and new desired state. A scope that is too wide only costs time. A
+//! property test checks that it is never too narrow.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -10,32 +11,32 @@ use std::sync::Arc;
 use crate::changed::{changed, same};
 use crate::desired::{Desired, EndpointId, Group, PortKey, Protocol, Published};
 
-/// Which parts of the state a plan looks at.
+/// The parts of the state that a plan compares.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Scope {
-    /// All of them; also what is there and desired by nobody.
+    /// Everything, including objects that exist but are not desired.
     pub whole: bool,
-    /// Tables but for what is spread over backends.
+    /// The nftables, except for the load balancing maps.
     pub rules: bool,
     /// The links of these endpoints.
     pub endpoints: BTreeSet<EndpointId>,
     /// These VIPs.
     pub vips: BTreeSet<IpAddr>,
-    /// Whether published ports may lead to other addresses, each of which has a route in the host.
+    /// Whether the targets of published ports may have changed. Each has a route in the host.
     pub ports: bool,
-    /// These published ports, by VIP.
-    pub doors: BTreeSet<(IpAddr, Protocol, u16)>,
-    /// The tunnel to other nodes, and which nodes there are.
+    /// These published ports, by VIP, protocol and port.
+    pub port_keys: BTreeSet<(IpAddr, Protocol, u16)>,
+    /// The tunnels and the set of other nodes.
     pub nodes: bool,
-    /// Where these addresses live.
-    pub places: BTreeSet<IpAddr>,
-    /// Whether links of ours that belong to no endpoint are removed: only once it is certain that they do not go
-    /// with their namespace, since removing a link stops the whole kernel's work on links for tens of milliseconds.
+    /// The location of these addresses.
+    pub locations: BTreeSet<IpAddr>,
+    /// Whether to remove links that belong to no endpoint. Set only once they have clearly outlived their
+    /// namespace, because removing a link blocks all link operations in the kernel for tens of milliseconds.
     pub sweep: bool,
 }
 
 impl Scope {
-    /// Everything.
+    /// Returns a scope that covers everything except the sweep.
     pub fn whole() -> Self {
         Self {
             whole: true,
@@ -45,7 +46,7 @@ impl Scope {
         }
     }
 
-    /// What differs between two desired states.
+    /// Returns the scope of the differences between two desired states.
     pub fn between(old: &Desired, new: &Desired) -> Self {
         let mut scope = Self::default();
         let (before, after) = (&*old.tables, &*new.tables);
@@ -67,21 +68,21 @@ impl Scope {
                 .into_iter()
                 .flatten()
                 .flat_map(|p: &Arc<Published>| p.vip.iter());
-            scope.doors.extend(vips.map(|vip| door(vip, port)));
+            scope.port_keys.extend(vips.map(|vip| port_key(vip, port)));
         }
         let endpoints = changed(&old.endpoints, &new.endpoints, same);
         scope.endpoints = endpoints.map(|(id, _)| id.clone()).collect();
         scope.rules |= !scope.endpoints.is_empty();
-        scope.nodes_between(old, new);
-        scope.routes_between(old, new);
+        scope.add_node_changes(old, new);
+        scope.add_route_changes(old, new);
         scope
     }
 
     /// Adds the endpoints whose routes change with their network or with the MTU between nodes.
-    fn routes_between(&mut self, old: &Desired, new: &Desired) {
+    fn add_route_changes(&mut self, old: &Desired, new: &Desired) {
         let (before, after) = (&*old.tables, &*new.tables);
         let all = before.others.tunnel() != after.others.tunnel()
-            || before.others.narrow != after.others.narrow
+            || before.others.path_mtus != after.others.path_mtus
             || before.node.mtu != after.node.mtu;
         let networks: BTreeSet<_> = changed(&before.networks, &after.networks, same)
             .map(|(id, _)| id)
@@ -100,47 +101,48 @@ impl Scope {
         }
     }
 
-    fn nodes_between(&mut self, old: &Desired, new: &Desired) {
+    fn add_node_changes(&mut self, old: &Desired, new: &Desired) {
         let (before, after) = (&old.tables.others, &new.tables.others);
         self.nodes = before.tunnel != after.tunnel
-            || before.narrow != after.narrow
+            || before.path_mtus != after.path_mtus
             || before.mesh != after.mesh
             || before.keys != after.keys
             || before.next_keys != after.next_keys
             || before.nodes.keys().ne(after.nodes.keys());
         self.rules |= self.nodes;
         let plain = changed(&before.nodes, &after.nodes, same);
-        for (_, [before, after]) in plain.chain(changed(&before.sealed, &after.sealed, same)) {
-            let nobody = BTreeSet::new();
-            let [before, after] = [before, after].map(|there| there.map_or(&nobody, |there| &**there));
-            self.places.extend(before.symmetric_difference(after));
+        for (_, [before, after]) in plain.chain(changed(&before.encrypted, &after.encrypted, same)) {
+            let empty = BTreeSet::new();
+            let [before, after] =
+                [before, after].map(|addresses| addresses.map_or(&empty, |addresses| &**addresses));
+            self.locations.extend(before.symmetric_difference(after));
         }
         if after.tunnel().is_none() {
             return;
         }
-        // An address that a container here gets or loses may be another node's in the tables.
+        // The tables may assign the address of a new or removed local endpoint to another node.
         for (_, endpoints) in changed(&old.endpoints, &new.endpoints, same) {
             let attachments = endpoints
                 .into_iter()
                 .flatten()
                 .flat_map(|endpoint| &endpoint.attachments);
-            self.places
-                .extend(attachments.flat_map(|place| place.addresses.iter()));
+            self.locations
+                .extend(attachments.flat_map(|attachment| attachment.addresses.iter()));
         }
     }
 
-    /// Whether everything of the tunnel is looked at.
+    /// Returns whether the plan covers the tunnels in full.
     pub(super) fn has_all_nodes(&self) -> bool {
         self.whole || self.nodes
     }
 
-    /// Whether an endpoint's links are looked at.
+    /// Returns whether the plan covers an endpoint's links.
     pub fn has_endpoint(&self, id: &EndpointId) -> bool {
         self.whole || self.endpoints.contains(id)
     }
 }
 
-fn door(vip: IpAddr, port: &PortKey) -> (IpAddr, Protocol, u16) {
+fn port_key(vip: IpAddr, port: &PortKey) -> (IpAddr, Protocol, u16) {
     (vip, port.protocol, port.port)
 }
 
@@ -152,7 +154,7 @@ mod tests {
     use crate::desired::{Desired, Group, Tables};
 
     #[test]
-    fn only_what_differs_is_in_scope() {
+    fn covers_only_differences() {
         let group = |vip: &str| Group {
             network: "n".parse().unwrap(),
             vip: [vip.parse().unwrap()].into_iter().collect(),
@@ -173,7 +175,7 @@ mod tests {
         tables
             .groups
             .insert("b".parse().unwrap(), Arc::new(group("10.0.0.9")));
-        // Equal though not the same.
+        // Equal, but a different allocation.
         tables
             .groups
             .insert("c".parse().unwrap(), Arc::new(group("10.0.0.3")));

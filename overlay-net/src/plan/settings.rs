@@ -1,45 +1,45 @@
-//! Settings of the kernel: packets are passed on, and the kernel's own guesses about them are off.
+//! Plans sysctls: enables forwarding, and disables reverse path filtering and redirects.
 //!
-//! Of the host's own settings only those are changed without which no container reaches the world.
+//! On the host, only the settings that containers need for egress are changed.
 
 use super::{Change, host_link};
 use crate::desired::{Desired, Tag};
 use crate::nft::Family;
 use crate::observed::{Observed, Side};
 
-/// A setting, one file below `/proc/sys/net`.
+/// A sysctl below `/proc/sys/net`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Setting {
-    /// Packets for others are passed on.
+    /// IP forwarding.
     Forward(Family),
-    /// Routers' announcements are heard on this link: 1 only while nothing is passed on, 2 in any case.
-    Announcements(String),
-    /// Packets must come by the link that the way back would take; the larger of `all` and the link counts.
+    /// `accept_ra` of a link: 1 accepts router advertisements only while forwarding is off, 2 always.
+    AcceptRa(String),
+    /// `rp_filter` of a link. The kernel uses the larger of this value and that of `all`.
     ReversePath(String),
-    /// Senders are told of shorter ways.
+    /// `send_redirects` of a link.
     Redirects(String),
-    /// IPv6 is switched off.
-    NoV6,
+    /// `disable_ipv6` for all links.
+    DisableV6,
     /// The conntrack timeout of this TCP state.
     TcpTimeout(&'static str),
 }
 
 impl Setting {
-    /// Its path below `/proc/sys/net`.
+    /// Returns the path below `/proc/sys/net`.
     pub fn path(&self) -> String {
         match self {
             Self::Forward(Family::V4) => "ipv4/ip_forward".to_owned(),
             Self::Forward(Family::V6) => "ipv6/conf/all/forwarding".to_owned(),
-            Self::Announcements(link) => format!("ipv6/conf/{link}/accept_ra"),
+            Self::AcceptRa(link) => format!("ipv6/conf/{link}/accept_ra"),
             Self::ReversePath(link) => format!("ipv4/conf/{link}/rp_filter"),
             Self::Redirects(link) => format!("ipv4/conf/{link}/send_redirects"),
             Self::TcpTimeout(state) => format!("netfilter/nf_conntrack_tcp_timeout_{state}"),
-            Self::NoV6 => "ipv6/conf/all/disable_ipv6".to_owned(),
+            Self::DisableV6 => "ipv6/conf/all/disable_ipv6".to_owned(),
         }
     }
 }
 
-/// Settings of the router that are the same for all its links.
+/// Returns the router's sysctls, none of which is specific to one link.
 pub(crate) fn of_router() -> [Setting; 9] {
     let all = || "all".to_owned();
     let new = || "default".to_owned();
@@ -52,24 +52,24 @@ pub(crate) fn of_router() -> [Setting; 9] {
         Setting::Redirects(new()),
         Setting::TcpTimeout("unacknowledged"),
         Setting::TcpTimeout("max_retrans"),
-        Setting::NoV6,
+        Setting::DisableV6,
     ]
 }
 
-/// Settings of the host.
+/// Returns the host's sysctls.
 pub(crate) fn of_host(tag: &Tag) -> [Setting; 4] {
     [
         Setting::Forward(Family::V4),
         Setting::Forward(Family::V6),
         Setting::Redirects(host_link(tag)),
-        Setting::NoV6,
+        Setting::DisableV6,
     ]
 }
 
 pub(super) fn plan(tag: &Tag, desired: &Desired, observed: &Observed) -> Vec<Change> {
     let mut changes = Vec::new();
     let mut want = |side, setting: Setting, value: &'static str| {
-        // What is not there need not be set: no IPv6, or a link that is yet to be made.
+        // Skip sysctls that do not exist: there is no IPv6, or the link is not created yet.
         if observed
             .settings
             .get(&(side, setting.clone()))
@@ -82,9 +82,9 @@ pub(super) fn plan(tag: &Tag, desired: &Desired, observed: &Observed) -> Vec<Cha
         match setting {
             Setting::Forward(_) => want(Side::Router, setting, "1"),
             Setting::ReversePath(_) | Setting::Redirects(_) => want(Side::Router, setting, "0"),
-            // Five days. The fast path needs them for all connections if a policy cannot select its own.
+            // Five days. Without timeout policies, the fast path needs this default for all connections.
             Setting::TcpTimeout(_) if !observed.timeout_policies => want(Side::Router, setting, "432000"),
-            Setting::TcpTimeout(_) | Setting::Announcements(_) | Setting::NoV6 => {}
+            Setting::TcpTimeout(_) | Setting::AcceptRa(_) | Setting::DisableV6 => {}
         }
     }
     want(Side::Host, Setting::Redirects(host_link(tag)), "0");
@@ -96,13 +96,14 @@ pub(super) fn plan(tag: &Tag, desired: &Desired, observed: &Observed) -> Vec<Cha
         .iter()
         .any(|pool| Family::of(pool.address()) == Family::V6);
     if v6 && observed.has_v6(Side::Host) {
-        // A host that passes packets on stops listening to its router, and loses its own way out, unless told twice.
+        // With forwarding on, the host would ignore router advertisements and lose its default route unless
+        // `accept_ra` is 2.
         let own = host_link(tag);
         let listening = observed
             .settings
             .iter()
             .filter_map(|((side, setting), value)| match setting {
-                Setting::Announcements(link) if *side == Side::Host && value == "1" && *link != own => {
+                Setting::AcceptRa(link) if *side == Side::Host && value == "1" && *link != own => {
                     Some(setting.clone())
                 }
                 _ => None,

@@ -1,36 +1,37 @@
-//! Connections spread over backends: a map from (address, place) to backend, and from address to a chain per count.
+//! Load balancing with two maps: one from (key, slot) to a backend, and one from key to a chain per backend
+//! count.
 //!
-//! A key whose count is N goes to the chain that draws one of N places; a change of its backends is therefore a
-//! change of elements. A backend that joins is written before the count is raised, and the count is lowered before a
-//! place is cleared, each in a transaction of its own: a packet that was being looked at in between found a backend.
+//! A key with N backends jumps to the chain that picks one of N slots at random, so changing backends only
+//! changes map elements. A new backend's slot is written before the count is raised, and the count is lowered
+//! before a slot is cleared. Each step is its own transaction, so a packet in flight always finds a backend.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use super::Phases;
-use super::firewall::refuse;
+use super::firewall::reject;
 use super::ruleset::{chain_rules, push_add, push_remove};
 use crate::nft::{Data, Expression, Family, Key, Operation, Register, Rule, TableState, Verdict, Word};
 
-/// Chains for counts up to this one stay when nothing uses them: the next change will.
-const KEPT_COUNTS: u32 = 64;
+/// Chains for counts up to this value are kept when unused, because they are likely to be needed again.
+const MAX_CACHED_COUNT: u32 = 64;
 
-/// One kind of spreading: by an address alone, or by address, protocol and port.
+/// One kind of load balancer, keyed either by address or by address, protocol and port.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Spread {
+pub(super) struct Balancer {
     pub(super) family: Family,
     /// The map from keys to chains.
     pub(super) verdicts: &'static str,
-    /// The map from keys and places to backends.
-    pub(super) places: &'static str,
-    /// Its chains are called so, followed by the count.
+    /// The map from key and slot to backend.
+    pub(super) slots: &'static str,
+    /// The prefix of the chain names, which end with the count.
     pub(super) chain: &'static str,
-    /// Whether a backend has a port of its own.
+    /// Whether keys and backends include a port.
     pub(super) ports: bool,
 }
 
-impl Spread {
-    /// Length of the key in bytes.
+impl Balancer {
+    /// Returns the key length in bytes.
     pub(super) fn key_length(&self) -> u32 {
         self.family.length() + if self.ports { 8 } else { 0 }
     }
@@ -46,63 +47,74 @@ impl Spread {
         load
     }
 
-    /// The rules of the chain that draws one of `count` places.
+    /// Returns the rules of the chain that picks one of `count` slots.
     pub(super) fn rules(&self, tag: &str, count: u32) -> Vec<Rule> {
         if count == 0 {
-            // Nobody is there: said at once. The fate of a single packet decides nothing: the next one asks again.
-            return refuse(Expression::unreachable(self.family))
+            // No backends: reject immediately. This is not remembered, so the client's next packet is
+            // evaluated again.
+            return reject(Expression::unreachable(self.family))
                 .into_iter()
                 .map(|r| Rule::new(tag, r))
                 .collect();
         }
-        let drawn = Register(u8::try_from(self.key_length() / 4).unwrap_or_default());
+        let slot_register = Register(u8::try_from(self.key_length() / 4).unwrap_or_default());
         let first = Register(0);
         let port = self
             .ports
             .then(|| Register(u8::try_from(self.family.length() / 4).unwrap_or_default()));
-        let mut spread = self.load_key();
-        spread.push(Expression::random(count, drawn));
-        spread.push(Expression::value_of(self.places, first, first));
-        spread.push(Expression::destination_nat(self.family, first, port));
-        // A place that is empty after all: the client asks again, and is not let through untranslated.
+        let mut pick = self.load_key();
+        pick.push(Expression::random(count, slot_register));
+        pick.push(Expression::map_lookup(self.slots, first, first));
+        pick.push(Expression::destination_nat(self.family, first, port));
+        // If the slot is empty after all, drop the packet instead of forwarding it untranslated. The client
+        // retransmits.
         let drop = vec![Expression::verdict(&Verdict::Drop)];
-        vec![Rule::new(tag, spread), Rule::new(tag, drop)]
+        vec![Rule::new(tag, pick), Rule::new(tag, drop)]
     }
 
-    fn chain_of(&self, count: u32) -> String {
+    fn chain_name(&self, count: u32) -> String {
         format!("{}{count}", self.chain)
     }
 
-    fn count_of(&self, chain: &str) -> Option<u32> {
+    fn parse_count(&self, chain: &str) -> Option<u32> {
         chain.strip_prefix(self.chain)?.parse().ok()
     }
 
-    fn place(key: Word, place: u32) -> Key {
-        Key::plain(key.then(&place.to_ne_bytes()))
+    fn slot(key: Word, slot: u32) -> Key {
+        Key::plain(key.then(&slot.to_ne_bytes()))
     }
 }
 
 /// The keys to compare, with their backends.
 #[derive(Debug, Default)]
-pub(super) struct Keys {
-    /// Those that shall be there.
+pub(super) struct BalancerKeys {
+    /// The keys that must exist, with their backends.
     pub(super) wanted: BTreeMap<Word, BTreeSet<Word>>,
-    /// Those that shall not.
+    /// The keys that must not exist.
     pub(super) removed: BTreeSet<Word>,
-    /// Whether no other key shall be there.
+    /// Whether to remove all other keys.
     pub(super) all: bool,
 }
 
-/// The keys that lead to somebody who is gone, with whom they lead to besides: by what the table says alone.
-pub(super) fn without(spread: &Spread, gone: &BTreeSet<IpAddr>, observed: &TableState) -> Keys {
-    let change = SpreadChange::new(spread, observed);
-    let mut keys = Keys::default();
+/// Returns the keys that have a backend in `gone`, with their remaining backends. Uses only the observed
+/// table.
+pub(super) fn without_backends(
+    balancer: &Balancer,
+    gone: &BTreeSet<IpAddr>,
+    observed: &TableState,
+) -> BalancerKeys {
+    let change = BalancerChange::new(balancer, observed);
+    let mut keys = BalancerKeys::default();
     for key in change.verdicts.keys() {
-        let count = change.counted(key.word);
+        let count = change.current_count(key.word);
         let backends: BTreeSet<Word> = (0..count)
-            .filter_map(|place| change.at(key.word, place))
+            .filter_map(|slot| change.backend_at(key.word, slot))
             .collect();
-        let stays = |backend: &Word| backend.address(spread.family).is_none_or(|a| !gone.contains(&a));
+        let stays = |backend: &Word| {
+            backend
+                .address(balancer.family)
+                .is_none_or(|a| !gone.contains(&a))
+        };
         if !backends.iter().all(stays) {
             keys.wanted
                 .insert(key.word, backends.into_iter().filter(stays).collect());
@@ -111,22 +123,28 @@ pub(super) fn without(spread: &Spread, gone: &BTreeSet<IpAddr>, observed: &Table
     keys
 }
 
-/// Compares keys with what the table has for them.
-pub(super) fn compare(spread: &Spread, tag: &str, keys: &Keys, observed: &TableState, phases: &mut Phases) {
-    let mut change = SpreadChange::new(spread, observed);
+/// Plans the changes that give the keys their wanted backends.
+pub(super) fn compare(
+    balancer: &Balancer,
+    tag: &str,
+    keys: &BalancerKeys,
+    observed: &TableState,
+    phases: &mut Phases,
+) {
+    let mut change = BalancerChange::new(balancer, observed);
     let wanted = &keys.wanted;
     for (key, backends) in wanted {
-        change.key(*key, Some(backends));
+        change.update_key(*key, Some(backends));
     }
     for key in &keys.removed {
-        change.key(*key, None);
+        change.update_key(*key, None);
     }
     if keys.all {
-        let of_count = |count: u32| {
-            let name = spread.chain_of(count);
-            let broken = observed.chains.get(&name).is_none_or(|there| {
-                let rules = spread.rules(tag, count);
-                there
+        let needs_repair = |count: u32| {
+            let name = balancer.chain_name(count);
+            let broken = observed.chains.get(&name).is_none_or(|current| {
+                let rules = balancer.rules(tag, count);
+                current
                     .rules
                     .iter()
                     .map(|r| &r.comment)
@@ -134,23 +152,23 @@ pub(super) fn compare(spread: &Spread, tag: &str, keys: &Keys, observed: &TableS
             });
             broken.then_some(count)
         };
-        let in_use: Vec<u32> = SpreadChange::counts_in_use(wanted)
+        let in_use: Vec<u32> = BalancerChange::counts_in_use(wanted)
             .into_iter()
-            .filter_map(of_count)
+            .filter_map(needs_repair)
             .collect();
         change.counts.extend(in_use);
-        for key in change.keys_besides(keys) {
-            change.key(key, None);
+        for key in change.stray_keys(keys) {
+            change.update_key(key, None);
         }
     }
     change.finish(tag, keys, phases);
 }
 
-struct SpreadChange<'a> {
-    spread: &'a Spread,
+struct BalancerChange<'a> {
+    balancer: &'a Balancer,
     observed: &'a TableState,
     verdicts: &'a BTreeMap<Key, Data>,
-    places: &'a BTreeMap<Key, Data>,
+    slots: &'a BTreeMap<Key, Data>,
     counts: BTreeSet<u32>,
     write: Vec<(Key, Data)>,
     rewritten: Vec<Key>,
@@ -160,16 +178,16 @@ struct SpreadChange<'a> {
     gone: BTreeSet<Word>,
 }
 
-static NOTHING: BTreeMap<Key, Data> = BTreeMap::new();
+static EMPTY: BTreeMap<Key, Data> = BTreeMap::new();
 
-impl<'a> SpreadChange<'a> {
-    fn new(spread: &'a Spread, observed: &'a TableState) -> Self {
-        let elements = |set: &str| observed.sets.get(set).map_or(&NOTHING, |set| &set.elements);
+impl<'a> BalancerChange<'a> {
+    fn new(balancer: &'a Balancer, observed: &'a TableState) -> Self {
+        let elements = |set: &str| observed.sets.get(set).map_or(&EMPTY, |set| &set.elements);
         Self {
-            spread,
+            balancer,
             observed,
-            verdicts: elements(spread.verdicts),
-            places: elements(spread.places),
+            verdicts: elements(balancer.verdicts),
+            slots: elements(balancer.slots),
             counts: BTreeSet::new(),
             write: Vec::new(),
             rewritten: Vec::new(),
@@ -180,29 +198,29 @@ impl<'a> SpreadChange<'a> {
         }
     }
 
-    /// One key: what it has now becomes what it shall have.
-    fn key(&mut self, key: Word, wanted: Option<&BTreeSet<Word>>) {
+    /// Plans the changes for one key. `None` removes it.
+    fn update_key(&mut self, key: Word, wanted: Option<&BTreeSet<Word>>) {
         let empty = BTreeSet::new();
         let backends = wanted.unwrap_or(&empty);
-        let found: Vec<Option<Word>> = self.found(key);
+        let found: Vec<Option<Word>> = self.current_backends(key);
         let arranged = arrange(&found, backends);
         for (number, backend) in (0_u32..).zip(&arranged) {
-            let place = Spread::place(key, number);
-            let there = self.places.get(&place);
+            let slot = Balancer::slot(key, number);
+            let current = self.slots.get(&slot);
             let data = Data::Word(*backend);
-            if there == Some(&data) {
+            if current == Some(&data) {
                 continue;
             }
-            if there.is_some() {
-                self.rewritten.push(place);
+            if current.is_some() {
+                self.rewritten.push(slot);
             }
-            self.write.push((place, data));
+            self.write.push((slot, data));
         }
         let count = u32::try_from(arranged.len()).unwrap_or_default();
-        self.verdict(key, wanted.map(|_| count));
+        self.update_verdict(key, wanted.map(|_| count));
         let beyond = (count..)
-            .map(|n| Spread::place(key, n))
-            .take_while(|place| self.places.contains_key(place));
+            .map(|n| Balancer::slot(key, n))
+            .take_while(|slot| self.slots.contains_key(slot));
         self.cleared.extend(beyond);
         self.gone.extend(
             found
@@ -212,36 +230,36 @@ impl<'a> SpreadChange<'a> {
         );
     }
 
-    /// The backends of the places from the first on, as far as they are there or counted.
-    fn found(&self, key: Word) -> Vec<Option<Word>> {
-        let counted = self.counted(key);
-        let at = |place| self.at(key, place);
+    /// Returns the backends in slot order: all counted slots, plus any filled slots directly after them.
+    fn current_backends(&self, key: Word) -> Vec<Option<Word>> {
+        let counted = self.current_count(key);
+        let at = |slot| self.backend_at(key, slot);
         let uncounted = (counted..).map(at).take_while(Option::is_some);
         (0..counted).map(at).chain(uncounted).collect()
     }
 
-    fn counted(&self, key: Word) -> u32 {
+    fn current_count(&self, key: Word) -> u32 {
         match self.verdicts.get(&Key::plain(key)) {
-            Some(Data::Verdict(Verdict::Goto(chain))) => self.spread.count_of(chain).unwrap_or(0),
+            Some(Data::Verdict(Verdict::Goto(chain))) => self.balancer.parse_count(chain).unwrap_or(0),
             _ => 0,
         }
     }
 
-    fn at(&self, key: Word, place: u32) -> Option<Word> {
-        match self.places.get(&Spread::place(key, place)) {
+    fn backend_at(&self, key: Word, slot: u32) -> Option<Word> {
+        match self.slots.get(&Balancer::slot(key, slot)) {
             Some(Data::Word(backend)) => Some(*backend),
             _ => None,
         }
     }
 
-    fn verdict(&mut self, key: Word, count: Option<u32>) {
+    fn update_verdict(&mut self, key: Word, count: Option<u32>) {
         let key = Key::plain(key);
-        let there = self.verdicts.get(&key);
-        let data = count.map(|count| Data::Verdict(Verdict::Goto(self.spread.chain_of(count))));
-        if there == data.as_ref() {
+        let current = self.verdicts.get(&key);
+        let data = count.map(|count| Data::Verdict(Verdict::Goto(self.balancer.chain_name(count))));
+        if current == data.as_ref() {
             return;
         }
-        if there.is_some() {
+        if current.is_some() {
             self.switched.push(key);
         }
         if let (Some(data), Some(count)) = (data, count) {
@@ -250,7 +268,7 @@ impl<'a> SpreadChange<'a> {
         }
     }
 
-    /// Counts that keys of `wanted` have: their chains have to be whole.
+    /// Returns the backend counts in use, whose chains must be intact.
     fn counts_in_use(wanted: &BTreeMap<Word, BTreeSet<Word>>) -> BTreeSet<u32> {
         let counts = wanted
             .values()
@@ -258,63 +276,68 @@ impl<'a> SpreadChange<'a> {
         counts.collect()
     }
 
-    /// Keys that only the table has.
-    fn keys_besides(&self, keys: &Keys) -> BTreeSet<Word> {
-        let length = usize::try_from(self.spread.key_length()).unwrap_or_default();
-        let of_places = self
-            .places
+    /// Returns the keys that are in the table but not in `keys`.
+    fn stray_keys(&self, keys: &BalancerKeys) -> BTreeSet<Word> {
+        let length = usize::try_from(self.balancer.key_length()).unwrap_or_default();
+        let slot_keys = self
+            .slots
             .keys()
-            .map(|place| Word::new(&place.word.as_bytes()[..length]));
-        let all = self.verdicts.keys().map(|key| key.word).chain(of_places);
+            .map(|slot| Word::new(&slot.word.as_bytes()[..length]));
+        let all = self.verdicts.keys().map(|key| key.word).chain(slot_keys);
         all.filter(|key| !keys.wanted.contains_key(key) && !keys.removed.contains(key))
             .collect()
     }
 
-    fn finish(mut self, tag: &str, keys: &Keys, phases: &mut Phases) {
+    fn finish(mut self, tag: &str, keys: &BalancerKeys, phases: &mut Phases) {
         for count in &self.counts {
-            let name = self.spread.chain_of(*count);
-            let there = self.observed.chains.get(&name);
-            if there.is_none() {
+            let name = self.balancer.chain_name(*count);
+            let current = self.observed.chains.get(&name);
+            if current.is_none() {
                 phases.make.push(Operation::AddChain {
                     chain: name.clone(),
                     base: None,
                 });
             }
-            chain_rules(&name, &self.spread.rules(tag, *count), there, &mut phases.make);
+            chain_rules(
+                &name,
+                &self.balancer.rules(tag, *count),
+                current,
+                &mut phases.make,
+            );
         }
-        push_remove(self.spread.places, self.rewritten, &mut phases.make);
-        push_add(self.spread.places, self.write, &mut phases.make);
-        push_remove(self.spread.verdicts, self.switched, &mut phases.switch);
-        push_add(self.spread.verdicts, self.switch, &mut phases.switch);
+        push_remove(self.balancer.slots, self.rewritten, &mut phases.make);
+        push_add(self.balancer.slots, self.write, &mut phases.make);
+        push_remove(self.balancer.verdicts, self.switched, &mut phases.switch);
+        push_add(self.balancer.verdicts, self.switch, &mut phases.switch);
         if keys.all {
-            let stray = stray_places(self.spread, self.places, &keys.wanted);
+            let stray = stray_slots(self.balancer, self.slots, &keys.wanted);
             self.cleared.extend(stray);
         }
         push_remove(
-            self.spread.places,
+            self.balancer.slots,
             self.cleared.into_iter().collect(),
             &mut phases.clear,
         );
         if keys.all {
-            unused_chains(self.spread, self.observed, &keys.wanted, &mut phases.clear);
+            unused_chains(self.balancer, self.observed, &keys.wanted, &mut phases.clear);
         }
-        let family = self.spread.family;
+        let family = self.balancer.family;
         phases
-            .gone
+            .removed
             .extend(self.gone.iter().filter_map(|backend| backend.address(family)));
     }
 }
 
-/// Places beyond a key's count, wherever they are.
-fn stray_places(
-    spread: &Spread,
-    places: &BTreeMap<Key, Data>,
+/// Returns all slots beyond their key's count.
+fn stray_slots(
+    balancer: &Balancer,
+    slots: &BTreeMap<Key, Data>,
     wanted: &BTreeMap<Word, BTreeSet<Word>>,
 ) -> Vec<Key> {
-    let length = usize::try_from(spread.key_length()).unwrap_or_default();
-    let stray = |place: &&Key| {
-        let key = Word::new(&place.word.as_bytes()[..length]);
-        let number = place
+    let length = usize::try_from(balancer.key_length()).unwrap_or_default();
+    let stray = |slot: &&Key| {
+        let key = Word::new(&slot.word.as_bytes()[..length]);
+        let number = slot
             .word
             .after(length)
             .first_chunk()
@@ -323,43 +346,44 @@ fn stray_places(
         let count = wanted.get(&key).map_or(0, BTreeSet::len);
         number.is_none_or(|number| number as usize >= count)
     };
-    places.keys().filter(stray).copied().collect()
+    slots.keys().filter(stray).copied().collect()
 }
 
 fn unused_chains(
-    spread: &Spread,
+    balancer: &Balancer,
     observed: &TableState,
     wanted: &BTreeMap<Word, BTreeSet<Word>>,
     out: &mut Vec<Operation>,
 ) {
     let used: BTreeSet<usize> = wanted.values().map(BTreeSet::len).collect();
     for name in observed.chains.keys() {
-        let Some(count) = spread.count_of(name) else {
+        let Some(count) = balancer.parse_count(name) else {
             continue;
         };
-        if count > KEPT_COUNTS && !used.contains(&(count as usize)) {
+        if count > MAX_CACHED_COUNT && !used.contains(&(count as usize)) {
             out.push(Operation::FlushChain { chain: name.clone() });
             out.push(Operation::RemoveChain { chain: name.clone() });
         }
     }
 }
 
-/// Where each backend goes: those that stay keep their place if it remains one, the others fill what is free.
+/// Assigns backends to slots. A backend keeps its slot if that is still in range, and the others fill the
+/// free ones.
 fn arrange(found: &[Option<Word>], wanted: &BTreeSet<Word>) -> Vec<Word> {
     let mut missing = wanted.clone();
-    let mut places: Vec<Option<Word>> = Vec::with_capacity(wanted.len());
-    for place in 0..wanted.len() {
+    let mut slots: Vec<Option<Word>> = Vec::with_capacity(wanted.len());
+    for slot in 0..wanted.len() {
         let kept = found
-            .get(place)
+            .get(slot)
             .copied()
             .flatten()
             .filter(|backend| missing.remove(backend));
-        places.push(kept);
+        slots.push(kept);
     }
     let mut missing = missing.into_iter();
-    places
+    slots
         .into_iter()
-        .filter_map(|place| place.or_else(|| missing.next()))
+        .filter_map(|slot| slot.or_else(|| missing.next()))
         .collect()
 }
 
@@ -369,7 +393,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn those_who_stay_keep_their_place() {
+    fn remaining_backends_keep_their_slots() {
         let word = |n: u8| Word::new(&[10, 0, 0, n]);
         for (found, wanted, expect) in [
             (vec![], vec![1, 2], vec![1, 2]),

@@ -1,6 +1,6 @@
-//! What the process has to be told so that it knows what it shall. Pure.
+//! Computes the updates that bring `shoal-net` to the desired state. Pure.
 //!
-//! Parts of a change are filled up to a bound; the last one makes it take effect.
+//! A large update is split into bounded parts. The last part applies it.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -10,37 +10,37 @@ use serde::Serialize;
 
 use crate::changed::{changed, same};
 use crate::desired::{EndpointId, Group, PortKey, Published, Tables};
-use crate::message::{Asker, GroupNames, Serving, UPDATE_FULL, Update};
+use crate::message::{DnsClient, GroupNames, PortBackends, UPDATE_PART_LEN, Update};
 
-/// All that it is told.
+/// The complete state sent to `shoal-net`.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Told {
-    /// Whose ports it holds.
+pub(crate) struct ProcessState {
+    /// The tables whose published ports it binds.
     pub(crate) ports: Arc<Tables>,
-    /// Whose names it answers.
+    /// The tables whose DNS records it serves.
     pub(crate) names: Arc<Tables>,
-    /// Who asks.
-    pub(crate) endpoints: BTreeMap<EndpointId, Asker>,
-    /// Links of WireGuard devices that it runs, and the sockets that configure them.
+    /// The DNS clients.
+    pub(crate) endpoints: BTreeMap<EndpointId, DnsClient>,
+    /// The link names of its WireGuard devices, with their configuration sockets.
     pub(crate) devices: BTreeMap<String, PathBuf>,
 }
 
-/// Parts that are being filled.
-struct Parts {
+/// Splits an update into parts.
+struct UpdateBuilder {
     done: Vec<Update>,
     current: Update,
     size: usize,
-    /// Whether there is anything to tell.
+    /// Whether there is anything to send.
     any: bool,
 }
 
-impl Told {
-    /// What differs from before; everything, if nothing is known of before.
-    pub(crate) fn since(&self, before: Option<&Self>, number: u64) -> Vec<Update> {
-        let nothing = Self::default();
+impl ProcessState {
+    /// Returns the updates since `before`, or the full state if `before` is `None`.
+    pub(crate) fn diff(&self, before: Option<&Self>, number: u64) -> Vec<Update> {
+        let empty = Self::default();
         let fresh = before.is_none();
-        let before = before.unwrap_or(&nothing);
-        let mut parts = Parts::new(number, fresh, self);
+        let before = before.unwrap_or(&empty);
+        let mut parts = UpdateBuilder::new(number, fresh, self);
         // Reverse lookups for the rest of a pool are forwarded: other hosts may have those addresses.
         if fresh || before.names.subnets().ne(self.names.subnets()) {
             let subnets: Vec<_> = self.names.subnets().collect();
@@ -59,12 +59,12 @@ impl Told {
         }
         if fresh || !Arc::ptr_eq(&before.ports, &self.ports) {
             for (key, [_, port]) in changed(&before.ports.ports, &self.ports.ports, same_backends) {
-                let change = (*key, port.map(|port| serving(port)));
+                let change = (*key, port.map(|port| port_backends(port)));
                 parts.add(&change).ports.push(change);
             }
         }
-        for (id, [_, asker]) in changed(&before.endpoints, &self.endpoints, PartialEq::eq) {
-            let change = (id.clone(), asker.cloned());
+        for (id, [_, client]) in changed(&before.endpoints, &self.endpoints, PartialEq::eq) {
+            let change = (id.clone(), client.cloned());
             parts.add(&change).endpoints.push(change);
         }
         for (name, [_, socket]) in changed(&before.devices, &self.devices, PartialEq::eq) {
@@ -75,12 +75,12 @@ impl Told {
     }
 }
 
-impl Parts {
-    fn new(number: u64, fresh: bool, told: &Told) -> Self {
+impl UpdateBuilder {
+    fn new(number: u64, fresh: bool, state: &ProcessState) -> Self {
         let current = Update {
             number,
             fresh,
-            revision: told.names.revision,
+            revision: state.names.revision,
             ..Update::default()
         };
         Self {
@@ -91,10 +91,10 @@ impl Parts {
         }
     }
 
-    /// The part that a change fits into.
+    /// Returns the part to add `change` to, starting a new one if the current one is full.
     fn add(&mut self, change: &impl Serialize) -> &mut Update {
-        let size = postcard::experimental::serialized_size(change).unwrap_or(UPDATE_FULL);
-        if self.size > 0 && self.size + size > UPDATE_FULL {
+        let size = postcard::experimental::serialized_size(change).unwrap_or(UPDATE_PART_LEN);
+        if self.size > 0 && self.size + size > UPDATE_PART_LEN {
             let next = Update {
                 number: self.current.number,
                 revision: self.current.revision,
@@ -135,33 +135,34 @@ fn names(group: &Group) -> GroupNames {
     }
 }
 
-fn serving(published: &Published) -> Serving {
-    Serving {
+fn port_backends(published: &Published) -> PortBackends {
+    PortBackends {
         backends: published.backends.iter().copied().collect(),
         draining: published.draining.iter().copied().collect(),
     }
 }
 
-/// A port that could not be had leads nowhere: what another process serves there goes on.
+/// Returns the tables without the ports that could not be bound, so that DNAT does not take traffic from the
+/// program that owns them.
 pub(crate) fn without_ports<V>(tables: &Arc<Tables>, taken: &BTreeMap<PortKey, V>) -> Arc<Tables> {
     if taken.keys().all(|key| !tables.ports.contains_key(key)) {
         return Arc::clone(tables);
     }
-    let mut left = Tables::clone(tables);
-    left.ports.retain(|key, _| !taken.contains_key(key));
-    Arc::new(left)
+    let mut filtered = Tables::clone(tables);
+    filtered.ports.retain(|key, _| !taken.contains_key(key));
+    Arc::new(filtered)
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{Told, UPDATE_FULL};
+    use super::{ProcessState, UPDATE_PART_LEN};
     use crate::address::Addresses;
     use crate::desired::{Group, Tables};
-    use crate::message::{Request, frame};
+    use crate::message::{Request, encode_frame};
     use std::collections::{BTreeMap, BTreeSet};
     use std::sync::Arc;
 
-    fn told(groups: impl IntoIterator<Item = (String, usize)>) -> Told {
+    fn state(groups: impl IntoIterator<Item = (String, usize)>) -> ProcessState {
         let group = |count: usize| Group {
             network: "n".parse().unwrap(),
             vip: Addresses::default(),
@@ -176,18 +177,18 @@ mod tests {
             groups: groups.collect(),
             ..Tables::default()
         };
-        Told {
+        ProcessState {
             names: Arc::new(names),
-            ..Told::default()
+            ..ProcessState::default()
         }
     }
 
     #[test]
-    fn only_what_differs_is_told() {
-        let before = told([("a".to_owned(), 1), ("b".to_owned(), 1), ("c".to_owned(), 1)]);
-        let after = told([("a".to_owned(), 1), ("b".to_owned(), 2)]);
-        assert!(before.since(Some(&before.clone()), 1).is_empty());
-        let parts = after.since(Some(&before), 2);
+    fn sends_only_differences() {
+        let before = state([("a".to_owned(), 1), ("b".to_owned(), 1), ("c".to_owned(), 1)]);
+        let after = state([("a".to_owned(), 1), ("b".to_owned(), 2)]);
+        assert!(before.diff(Some(&before.clone()), 1).is_empty());
+        let parts = after.diff(Some(&before), 2);
         assert_eq!(parts.len(), 1);
         let groups: Vec<_> = parts[0]
             .groups
@@ -196,20 +197,20 @@ mod tests {
             .collect();
         assert_eq!(groups, [("b".to_owned(), true), ("c".to_owned(), false)]);
         assert!(parts[0].last && !parts[0].fresh);
-        let parts = Told::default().since(None, 3);
+        let parts = ProcessState::default().diff(None, 3);
         assert!(parts.len() == 1 && parts[0].fresh && parts[0].last);
     }
 
     #[test]
-    fn much_is_told_in_parts() {
-        let parts = told((0..100).map(|n| (format!("g{n}"), 1000))).since(None, 1);
+    fn splits_large_updates() {
+        let parts = state((0..100).map(|n| (format!("g{n}"), 1000))).diff(None, 1);
         assert!(parts.len() > 5);
         assert!(parts[0].fresh && parts[1..].iter().all(|part| !part.fresh));
         let (last, others) = parts.split_last().unwrap();
         assert!(last.last && others.iter().all(|part| !part.last));
         assert_eq!(parts.iter().map(|part| part.groups.len()).sum::<usize>(), 100);
         for part in parts {
-            assert!(frame(&Request::Update(part)).unwrap().len() < UPDATE_FULL + 1000);
+            assert!(encode_frame(&Request::Update(part)).unwrap().len() < UPDATE_PART_LEN + 1000);
         }
     }
 }

@@ -1,5 +1,7 @@
-//! Starts the process: with the socket that it is told by, or with the connection by which its predecessor hands
-//! everything over. A connection to that socket waits until it is accepted, so nobody waits for a start.
+//! Starts `shoal-net`, passing it either the control socket or the connection over which its predecessor
+//! hands over.
+//!
+//! The control socket is already listening, so a client can connect before the process is ready.
 
 use std::fs::{self, OpenOptions, Permissions};
 use std::io;
@@ -9,94 +11,112 @@ use std::os::unix::net::UnixListener;
 use std::path::Path;
 use std::process::Stdio;
 
-use super::link::Link;
-use super::{Place, end};
+use super::connection::ProcessConnection;
+use super::{ProcessConfig, stop};
 use crate::message::Request;
 
-/// What is older than that much text is not kept.
-const LOG_MOST: u64 = 1 << 20;
+/// Size above which the log is truncated when a process starts.
+const MAX_LOG_SIZE: u64 = 1 << 20;
 
-/// A new one.
-pub(super) async fn fresh(place: &Place) -> io::Result<Link> {
-    match fs::remove_file(&place.socket) {
+/// Starts a process without a predecessor and connects to it.
+pub(super) async fn start_fresh(config: &ProcessConfig) -> io::Result<ProcessConnection> {
+    match fs::remove_file(&config.socket) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         _ => {}
     }
-    let listener = UnixListener::bind(&place.socket)?;
-    fs::set_permissions(&place.socket, Permissions::from_mode(0o600))?;
-    let pid = spawn(place, listener.into(), &[])?;
-    greet(place, &[pid]).await
+    let listener = UnixListener::bind(&config.socket)?;
+    fs::set_permissions(&config.socket, Permissions::from_mode(0o600))?;
+    let pid = spawn(config, listener.into(), &[])?;
+    greet(config, &[pid]).await
 }
 
-/// One that waits for what another hands over by this connection; says its number.
-pub(super) fn beside(place: &Place, predecessor: &Link) -> io::Result<u32> {
-    spawn(place, predecessor.descriptor()?, &["take-over"])
+/// Starts a successor that waits for a handover on the predecessor's connection. Returns its PID.
+pub(super) fn start_successor(config: &ProcessConfig, predecessor: &ProcessConnection) -> io::Result<u32> {
+    spawn(config, predecessor.descriptor()?, &["take-over"])
 }
 
-/// Has the other one hand everything over; says who serves then. That is the predecessor still when the successor ended
-/// before it could be given anything.
-pub(super) async fn hand_over(place: &Place, predecessor: Link, successor: u32) -> io::Result<Link> {
+/// Requests the handover and connects to whichever process serves afterwards. That is still the predecessor
+/// if the successor exited before receiving anything.
+pub(super) async fn hand_over(
+    config: &ProcessConfig,
+    predecessor: ProcessConnection,
+    successor: u32,
+) -> io::Result<ProcessConnection> {
     let old = predecessor.pid();
-    let error = match ask_for_it(place, predecessor, successor).await {
+    let error = match request_handover(config, predecessor, successor).await {
         Ok(link) => return Ok(link),
         Err(error) => error,
     };
-    // One that hangs with half of it is in the way. Whoever gave to it then knows that it is gone, and goes on.
-    end::one(place, successor)?;
-    greet(place, &[old]).await.map_err(|_gone| error)
+    // Kill a successor that hangs mid-handover. The predecessor then notices and resumes.
+    stop::kill_pid(config, successor)?;
+    greet(config, &[old]).await.map_err(|_gone| error)
 }
 
-async fn ask_for_it(place: &Place, mut predecessor: Link, successor: u32) -> io::Result<Link> {
+async fn request_handover(
+    config: &ProcessConfig,
+    mut predecessor: ProcessConnection,
+    successor: u32,
+) -> io::Result<ProcessConnection> {
     predecessor.send(&Request::HandOver).await?;
     let both = [predecessor.pid(), successor];
     drop(predecessor);
-    greet(place, &both).await
+    greet(config, &both).await
 }
 
-async fn greet(place: &Place, pids: &[u32]) -> io::Result<Link> {
-    Link::open(&place.socket, pids).await.map_err(|error| {
-        let log = place.log.display();
-        io::Error::new(
-            error.kind(),
-            format!("{} does not serve: {error}; see {log}", place.program.display()),
-        )
-    })
+async fn greet(config: &ProcessConfig, pids: &[u32]) -> io::Result<ProcessConnection> {
+    ProcessConnection::open(&config.socket, pids)
+        .await
+        .map_err(|error| {
+            let log = config.log.display();
+            io::Error::new(
+                error.kind(),
+                format!(
+                    "{} does not respond: {error}; see {log}",
+                    config.program.display()
+                ),
+            )
+        })
 }
 
-fn spawn(place: &Place, input: OwnedFd, arguments: &[&str]) -> io::Result<u32> {
-    let log = log(&place.log)?;
+fn spawn(config: &ProcessConfig, input: OwnedFd, arguments: &[&str]) -> io::Result<u32> {
+    let log = open_log(&config.log)?;
     let named = |error: io::Error| {
         let kind = error.kind();
-        io::Error::new(kind, format!("start {}: {error}", place.program.display()))
+        io::Error::new(kind, format!("start {}: {error}", config.program.display()))
     };
-    let mut command = tokio::process::Command::new(&place.program);
-    command.arg(place.tag.as_str()).arg(&place.router).args(arguments);
+    let mut command = tokio::process::Command::new(&config.program);
+    command
+        .arg(config.tag.as_str())
+        .arg(&config.router)
+        .args(arguments);
     command.env_clear().current_dir("/");
     command
         .stdin(Stdio::from(input))
         .stdout(log.try_clone()?)
         .stderr(log);
-    // Whoever it is a child of by then takes note of its end.
+    // The process is reaped by whichever process is its parent when it exits.
     let child = command.spawn().map_err(named)?;
-    child.id().ok_or_else(|| io::Error::other("it ended at once"))
+    child
+        .id()
+        .ok_or_else(|| io::Error::other("shoal-net exited immediately"))
 }
 
-fn log(path: &Path) -> io::Result<fs::File> {
+fn open_log(path: &Path) -> io::Result<fs::File> {
     let log = OpenOptions::new()
         .create(true)
         .append(true)
         .mode(0o600)
         .open(path)?;
-    if log.metadata()?.len() > LOG_MOST {
+    if log.metadata()?.len() > MAX_LOG_SIZE {
         log.set_len(0)?;
     }
     Ok(log)
 }
 
-/// Whether a process runs this very file: one that was replaced by another build since is not the same.
+/// Returns whether a process runs exactly this file. It does not if the file was replaced by another build.
 pub(super) fn is_program(pid: u32, program: &Path) -> bool {
-    let of = |path: &Path| fs::metadata(path).ok().map(|file| (file.dev(), file.ino()));
-    let running = of(Path::new(&format!("/proc/{pid}/exe")));
-    // If the file is not there, what runs is all there is.
-    running.is_some() && of(program).is_none_or(|file| running == Some(file))
+    let file_id = |path: &Path| fs::metadata(path).ok().map(|file| (file.dev(), file.ino()));
+    let running = file_id(Path::new(&format!("/proc/{pid}/exe")));
+    // If the file is missing, keep the running process.
+    running.is_some() && file_id(program).is_none_or(|file| running == Some(file))
 }

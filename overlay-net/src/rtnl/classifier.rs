@@ -1,6 +1,6 @@
-//! Programs that the kernel runs for each IPv4 packet of a link: messages to the `clsact` queueing discipline.
+//! Attaches eBPF classifiers to a link's `clsact` qdisc, where they run for each IPv4 packet.
 //!
-//! Sent by the engine's thread for the fast path, by itself: links work without them.
+//! Used by the fast path, outside of plans: links work without them.
 
 use std::os::fd::{AsRawFd as _, BorrowedFd};
 
@@ -16,31 +16,35 @@ const TCA_OPTIONS: u16 = 2;
 const TCA_BPF_FD: u16 = 6;
 const TCA_BPF_NAME: u16 = 7;
 const TCA_BPF_FLAGS: u16 = 8;
-/// The program's result says what happens with the packet.
+/// The program's return value decides what happens to the packet.
 const TCA_BPF_FLAG_ACT_DIRECT: u32 = 1;
 const TC_H_CLSACT: u32 = 0xffff_fff1;
 const CLSACT_HANDLE: u32 = 0xffff_0000;
-const RECEIVED: u32 = 0xffff_fff2;
-const SENT: u32 = 0xffff_fff3;
+const INGRESS: u32 = 0xffff_fff2;
+const EGRESS: u32 = 0xffff_fff3;
 /// Priority 1, for IPv4 packets.
 const INFO: u32 = 1 << 16 | 0x0800_u16.to_be() as u32;
 
 /// The two programs of a link.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Classifiers<'a> {
-    /// Runs for received packets.
+    /// The ingress program.
     pub(crate) enter: BorrowedFd<'a>,
-    /// Runs for packets that are sent.
+    /// The egress program.
     pub(crate) leave: BorrowedFd<'a>,
 }
 
 impl RouteSocket {
-    /// Has the kernel run these programs for a link's packets, in place of earlier ones. The link is hooked.
-    pub(crate) fn classify(&mut self, link: u32, programs: Classifiers<'_>) -> Result<Option<Failure>> {
+    /// Attaches the programs to a link, replacing earlier ones. The link must have a `clsact` qdisc.
+    pub(crate) fn attach_classifiers(
+        &mut self,
+        link: u32,
+        programs: Classifiers<'_>,
+    ) -> Result<Option<Failure>> {
         let mut batch = Batch::new();
         for (parent, name, program) in [
-            (RECEIVED, "enter", programs.enter),
-            (SENT, "leave", programs.leave),
+            (INGRESS, "enter", programs.enter),
+            (EGRESS, "leave", programs.leave),
         ] {
             batch.message(
                 RTM_NEWTFILTER,
@@ -59,20 +63,20 @@ impl RouteSocket {
     }
 }
 
-/// Makes the queueing discipline that programs are attached to.
-pub(super) fn hook(batch: &mut Batch, link: u32) {
+/// Appends a request that creates the `clsact` qdisc.
+pub(super) fn add_clsact(batch: &mut Batch, link: u32) {
     let discipline = header(link, CLSACT_HANDLE, TC_H_CLSACT, 0);
     batch.message(RTM_NEWQDISC, CREATE | EXCLUSIVE, &discipline, |m| {
         m.text(TCA_KIND, "clsact");
     });
 }
 
-/// `struct tcmsg`.
+/// Encodes a `struct tcmsg`.
 fn header(link: u32, handle: u32, parent: u32, info: u32) -> [u8; 20] {
     let mut header = [0; 20];
     let fields = [link, handle, parent, info];
-    for (place, field) in header[4..].chunks_exact_mut(4).zip(fields) {
-        place.copy_from_slice(&field.to_ne_bytes());
+    for (chunk, field) in header[4..].chunks_exact_mut(4).zip(fields) {
+        chunk.copy_from_slice(&field.to_ne_bytes());
     }
     header
 }

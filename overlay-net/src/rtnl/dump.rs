@@ -1,7 +1,6 @@
-//! What the kernel has, and the socket for both ways.
+//! The rtnetlink socket, and the parsers for its dumps.
 //!
-//! Called by the engine, one socket a namespace. What this crate cannot express (routes with several ways, other
-//! tables) is left out, never guessed.
+//! Objects that this crate cannot represent, such as multipath routes or routes in other tables, are skipped.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -18,8 +17,8 @@ use super::request::{
 };
 use super::tunnel::{AF_BRIDGE, RTM_GETRULE};
 use super::{
-    Forwarding, LinkAddress, LinkState, MarkRule, MarkedRoute, Neighbour, ROUTES_OF_SHOAL, Result, Route,
-    Via, address_of, is_fine,
+    FdbEntry, LinkAddress, LinkState, MarkRule, MarkedRoute, Neighbour, RTPROT_SHOAL, Result, Route, Via,
+    is_already_done, parse_address,
 };
 use crate::address::{Mac, Prefix};
 use crate::netlink::{Batch, Failure, Protocol, Socket, attributes, u16_ne, u32_ne};
@@ -29,27 +28,27 @@ use crate::nft::Family;
 #[derive(Debug)]
 pub struct RouteSocket(Socket);
 
-/// A route as a dump gives it: also those of others.
+/// A dumped route, created by Shoal or by others.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct AnyRoute {
     /// The route.
     pub route: Route,
-    /// Whether Shoal made it.
+    /// Whether Shoal created the route.
     pub ours: bool,
 }
 
 impl RouteSocket {
-    /// Opens one in the calling thread's namespace.
+    /// Opens a socket in the calling thread's namespace.
     pub fn open() -> Result<Self> {
         Socket::open(Protocol::Route).map(Self)
     }
 
-    /// Opens one that notifications name by this number, where nobody has it.
+    /// Opens a socket with the given port id, if that is free.
     pub fn open_as(port_id: u32) -> Result<Self> {
         Socket::open_as(Protocol::Route, port_id).map(Self)
     }
 
-    /// The number by which notifications name what this socket did.
+    /// Returns the port id that identifies this socket's changes in notifications.
     pub fn port_id(&self) -> Result<u32> {
         self.0.port_id()
     }
@@ -58,8 +57,8 @@ impl RouteSocket {
         &mut self.0
     }
 
-    /// Sends requests together. All are tried; what is given back are the refusals that matter: that something is
-    /// already there, or already gone, does not.
+    /// Sends requests as one batch. The kernel attempts all of them. Returns the failures, except for objects
+    /// that already exist or are already gone.
     pub fn send<N>(
         &mut self,
         requests: &[Request<N>],
@@ -73,13 +72,13 @@ impl RouteSocket {
         failures.retain(|failure| {
             let request = requests.get(failure.message as usize);
             !request.is_some_and(|request| {
-                matches!(request, Request::Hook(_)) || is_fine(failure.errno, request.adds())
+                matches!(request, Request::AddClsact(_)) || is_already_done(failure.errno, request.adds())
             })
         });
         Ok(failures)
     }
 
-    /// All links.
+    /// Dumps all links.
     pub fn links(&mut self) -> Result<Vec<LinkState>> {
         self.0.dump(
             RTM_GETLINK,
@@ -92,7 +91,7 @@ impl RouteSocket {
         )
     }
 
-    /// The link of a name.
+    /// Returns the link with this name.
     pub fn link(&mut self, name: &str) -> Result<Option<LinkState>> {
         let found = self.0.get(RTM_GETLINK, &link_header(0, 0, 0), |m| {
             m.text(IFLA_IFNAME, name);
@@ -100,13 +99,13 @@ impl RouteSocket {
         Ok(found.and_then(|(_, body)| read_link(&body)))
     }
 
-    /// The link of a number.
-    pub fn link_of(&mut self, index: u32) -> Result<Option<LinkState>> {
+    /// Returns the link with this index.
+    pub fn link_by_index(&mut self, index: u32) -> Result<Option<LinkState>> {
         let found = self.0.get(RTM_GETLINK, &link_header(index, 0, 0), |_| {})?;
         Ok(found.and_then(|(_, body)| read_link(&body)))
     }
 
-    /// All addresses.
+    /// Dumps all addresses.
     pub fn addresses(&mut self) -> Result<Vec<LinkAddress>> {
         self.0.dump(
             RTM_GETADDR,
@@ -119,11 +118,11 @@ impl RouteSocket {
         )
     }
 
-    /// All routes of the main table that this crate can express.
+    /// Dumps the routes of the main table that this crate can represent.
     pub fn routes(&mut self) -> Result<Vec<AnyRoute>> {
         let mut header = [0; 12];
         header[4] = RT_TABLE_MAIN;
-        // In one namespace after the other, since IPv6 does not answer for both.
+        // Dump each family separately.
         let mut all = Vec::new();
         for family in Family::ALL {
             header[0] = family.number();
@@ -137,7 +136,7 @@ impl RouteSocket {
                 });
             match found {
                 Ok(found) => all.extend(found),
-                // No such table yet: no such route.
+                // The table does not exist yet, so there are no routes.
                 Err(crate::netlink::NetlinkError::Refused(failure)) if failure.errno == Errno::NOENT => {}
                 Err(error) => return Err(error),
             }
@@ -145,8 +144,9 @@ impl RouteSocket {
         Ok(all)
     }
 
-    /// The IPv6 addresses that packets are accepted for: the kernel takes a moment for one that is new.
-    pub fn accepted(&mut self) -> Result<BTreeSet<IpAddr>> {
+    /// Returns the IPv6 addresses that have a local route. The kernel adds it shortly after the address and
+    /// accepts no packets until then.
+    pub fn local_v6_addresses(&mut self) -> Result<BTreeSet<IpAddr>> {
         let mut header = [0; 12];
         header[0] = Family::V6.number();
         header[4] = RT_TABLE_LOCAL;
@@ -163,13 +163,13 @@ impl RouteSocket {
                     return;
                 };
                 if header[4] == RT_TABLE_LOCAL && header[7] == RTN_LOCAL {
-                    addresses.extend(attributes(list).get(RTA_DST).and_then(address_of));
+                    addresses.extend(attributes(list).get(RTA_DST).and_then(parse_address));
                 }
             },
         )
     }
 
-    /// All permanent neighbours.
+    /// Dumps all permanent neighbours.
     pub fn neighbours(&mut self) -> Result<Vec<Neighbour>> {
         self.0.dump(
             RTM_GETNEIGH,
@@ -182,8 +182,8 @@ impl RouteSocket {
         )
     }
 
-    /// The forwarding entries of a tunnel.
-    pub fn forwardings(&mut self, link: u32) -> Result<Vec<Forwarding>> {
+    /// Dumps the FDB entries of a tunnel.
+    pub fn forwardings(&mut self, link: u32) -> Result<Vec<FdbEntry>> {
         let mut header = [0; 12];
         header[0] = AF_BRIDGE;
         header[4..8].copy_from_slice(&link.to_ne_bytes());
@@ -193,23 +193,23 @@ impl RouteSocket {
             |_| {},
             Vec::new,
             |entries, _, body| {
-                entries.extend(Forwarding::read(body).filter(|entry| entry.link == link));
+                entries.extend(FdbEntry::read(body).filter(|entry| entry.link == link));
             },
         )
     }
 
-    /// The rules of Shoal's that lead to tables of their own.
+    /// Dumps Shoal's policy routing rules.
     pub fn mark_rules(&mut self) -> Result<Vec<MarkRule>> {
-        self.of_both_families(RTM_GETRULE, 0, MarkRule::read)
+        self.dump_both_families(RTM_GETRULE, 0, MarkRule::read)
     }
 
-    /// The default routes of those tables.
+    /// Dumps the default routes of the tables that those rules select.
     pub fn marked_routes(&mut self) -> Result<Vec<MarkedRoute>> {
-        self.of_both_families(RTM_GETROUTE, ROUTES_OF_SHOAL, MarkedRoute::read)
+        self.dump_both_families(RTM_GETROUTE, RTPROT_SHOAL, MarkedRoute::read)
     }
 
-    /// One dump a family; `protocol` filters by who made a route.
-    fn of_both_families<T>(
+    /// Runs one dump per family. `protocol` filters routes by their creator.
+    fn dump_both_families<T>(
         &mut self,
         kind: u16,
         protocol: u8,
@@ -223,7 +223,7 @@ impl RouteSocket {
             let each = |found: &mut Vec<T>, _, body: &[u8]| found.extend(read(body));
             match self.0.dump(kind, &header, |_| {}, Vec::new, each) {
                 Ok(found) => all.extend(found),
-                // A kernel without IPv6.
+                // The kernel has no IPv6.
                 Err(crate::netlink::NetlinkError::Refused(failure))
                     if matches!(failure.errno, Errno::OPNOTSUPP | Errno::AFNOSUPPORT) => {}
                 Err(error) => return Err(error),
@@ -256,24 +256,25 @@ fn read_link(body: &[u8]) -> Option<LinkState> {
             .map(Mac),
         mtu: list.clone().get(IFLA_MTU).and_then(u32_ne).unwrap_or_default(),
         up: u32_ne(&header[8..])? & IFF_UP != 0,
-        carries: list.clone().get(IFLA_OPERSTATE).and_then(<[u8]>::first) == Some(&IF_OPER_UP),
-        other_end: list.get(IFLA_LINK_NETNSID).and_then(u32_ne),
+        has_carrier: list.clone().get(IFLA_OPERSTATE).and_then(<[u8]>::first) == Some(&IF_OPER_UP),
+        peer_nsid: list.get(IFLA_LINK_NETNSID).and_then(u32_ne),
     })
 }
 
 fn read_address(body: &[u8]) -> Option<LinkAddress> {
     let (header, list) = body.split_at_checked(8)?;
     let list = attributes(list);
-    // On a link with two ends, IFA_ADDRESS would be the other's.
+    // On a point-to-point link, IFA_ADDRESS is the peer's address.
     let bytes = list.clone().get(IFA_LOCAL).or_else(|| list.get(IFA_ADDRESS))?;
     Some(LinkAddress {
         link: u32_ne(&header[4..])?,
-        address: address_of(bytes)?,
+        address: parse_address(bytes)?,
         length: header[1],
     })
 }
 
-/// A route of the main table, out of a dump or a notification; none if this crate cannot express it.
+/// Parses a route of the main table from a dump or notification. Returns `None` if this crate cannot
+/// represent it.
 pub(crate) fn read_route(body: &[u8]) -> Option<AnyRoute> {
     let (header, list) = body.split_at_checked(12)?;
     let list = attributes(list);
@@ -285,17 +286,20 @@ pub(crate) fn read_route(body: &[u8]) -> Option<AnyRoute> {
     if header[4] != RT_TABLE_MAIN {
         return None;
     }
-    let to = list.clone().get(RTA_DST).map_or(Some(unspecified), address_of)?;
+    let to = list
+        .clone()
+        .get(RTA_DST)
+        .map_or(Some(unspecified), parse_address)?;
     let link = list.clone().get(RTA_OIF).and_then(u32_ne);
-    let gateway = list.clone().get(RTA_GATEWAY).and_then(address_of);
+    let gateway = list.clone().get(RTA_GATEWAY).and_then(parse_address);
     let metrics = attributes(list.clone().get(RTA_METRICS).unwrap_or_default());
     let mtu = metrics.get(RTAX_MTU).and_then(u32_ne);
     let metric = list.clone().get(RTA_PRIORITY).and_then(u32_ne);
-    let ours = header[5] == ROUTES_OF_SHOAL;
+    let ours = header[5] == RTPROT_SHOAL;
     let via = match (header[7], link, gateway) {
         (RTN_UNREACHABLE, ..) => Via::Unreachable,
         (RTN_UNICAST, Some(link), Some(gateway)) => match mtu {
-            Some(mtu) if ours => Via::Narrow(link, gateway, mtu),
+            Some(mtu) if ours => Via::GatewayWithMtu(link, gateway, mtu),
             _ if ours && metric == Some(FALLBACK_METRIC) => Via::Fallback(link, gateway),
             _ => Via::Gateway(link, gateway),
         },
@@ -306,7 +310,7 @@ pub(crate) fn read_route(body: &[u8]) -> Option<AnyRoute> {
         route: Route {
             to: Prefix::containing(to, header[1]),
             via,
-            source: list.get(RTA_PREFSRC).and_then(address_of),
+            source: list.get(RTA_PREFSRC).and_then(parse_address),
         },
         ours,
     })
@@ -320,7 +324,7 @@ fn read_neighbour(body: &[u8]) -> Option<Neighbour> {
     let list = attributes(list);
     Some(Neighbour {
         link: u32_ne(&header[4..])?,
-        address: address_of(list.clone().get(NDA_DST)?)?,
+        address: parse_address(list.clone().get(NDA_DST)?)?,
         mac: list.get(NDA_LLADDR).and_then(|b| b.try_into().ok()).map(Mac)?,
     })
 }

@@ -1,12 +1,10 @@
-//! Requests, as values, and how they are written.
-//!
-//! Plans are made of them; the socket of a namespace sends them, many at once.
+//! The rtnetlink requests that plans consist of, and their encoding.
 
 use std::net::IpAddr;
 use std::os::fd::RawFd;
 
 use super::{
-    Forwarding, LinkAddress, MarkRule, MarkedRoute, MeshLink, Neighbour, PartLink, ROUTES_OF_SHOAL, Route,
+    FdbEntry, LinkAddress, MarkRule, MarkedRoute, MeshLink, Neighbour, RTPROT_SHOAL, Route, SubinterfaceLink,
     TunnelLink, Via, VlanLink, classifier,
 };
 use crate::address::Mac;
@@ -50,7 +48,7 @@ pub(super) const IFF_UP: u32 = 1;
 
 pub(super) const IFA_ADDRESS: u16 = 1;
 pub(super) const IFA_LOCAL: u16 = 2;
-/// Usable at once, without asking whether another has it.
+/// Skips duplicate address detection, so the address is usable immediately.
 const IFA_F_NODAD: u8 = 2;
 
 pub(super) const RTA_DST: u16 = 1;
@@ -80,103 +78,104 @@ pub(super) const NUD_PERMANENT: u16 = 0x80;
 /// One end of a veth pair.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct VethEnd {
-    /// The kernel's number of it, chosen by who makes it, so that what follows in the same batch can name it.
+    /// The interface index. The caller chooses it, so that later requests in the same batch can refer to the
+    /// link.
     pub index: u32,
-    /// Its name.
+    /// The interface name.
     pub name: String,
-    /// Its address.
+    /// The MAC address.
     pub mac: Mac,
 }
 
-/// One change. `N` names namespaces.
+/// An rtnetlink request. `N` identifies namespaces. New links start down.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Request<N> {
-    /// Makes a pair, this end here and down, the other in a namespace and down.
+    /// Creates a veth pair with one end here and the other in `namespace`.
     AddVeth {
-        /// This end.
+        /// The end in the current namespace.
         here: VethEnd,
         /// The other end.
         there: VethEnd,
-        /// Its namespace.
+        /// The namespace of the other end.
         namespace: N,
-        /// The longest packet of both.
+        /// The MTU of both ends.
         mtu: u32,
     },
-    /// Makes a tunnel to other nodes, its link in a namespace and down.
+    /// Creates a VXLAN link in `namespace`.
     AddTunnel {
         /// The link.
         link: TunnelLink,
-        /// Its namespace.
+        /// The link's namespace.
         namespace: N,
     },
-    /// Makes a WireGuard link of the kernel's, in a namespace and down.
+    /// Creates a kernel WireGuard link in `namespace`.
     AddMesh {
         /// The link.
         link: MeshLink,
-        /// Its namespace.
+        /// The link's namespace.
         namespace: N,
     },
-    /// Makes a link on one of this place, itself in a namespace and down.
-    AddPart {
+    /// Creates a macvlan or ipvlan link in `namespace`, with a parent in the current namespace.
+    AddSubinterface {
         /// The link.
-        link: PartLink,
-        /// Its namespace.
+        link: SubinterfaceLink,
+        /// The link's namespace.
         namespace: N,
     },
-    /// Makes a VLAN of a link, beside it and down.
+    /// Creates a VLAN link in the current namespace.
     AddVlan(VlanLink),
-    /// Says what a link is called besides, to be known again, and keeps it from making itself an IPv6 address when
-    /// it comes up. Neither can be said when a pair is made.
+    /// Sets a link's alias and disables its automatic IPv6 link-local address. Neither can be set when a veth
+    /// pair is created.
     Mark {
-        /// The link.
+        /// The link's index.
         link: u32,
-        /// Its alias.
+        /// The alias.
         alias: String,
         /// Whether the namespace has IPv6.
         v6: bool,
     },
-    /// Adds the queueing discipline `clsact`, to which programs attach. Only for a link that is down, since adding it to one
-    /// that is up loses packets. A kernel without `clsact` is not an error.
-    Hook(u32),
+    /// Adds the `clsact` qdisc, to which programs attach. The link must be down, because adding it to a
+    /// running link loses packets. A kernel without `clsact` is not an error.
+    AddClsact(u32),
     /// Brings a link up.
     Up(u32),
-    /// Another longest packet.
+    /// Sets a link's MTU.
     Mtu {
-        /// The link.
+        /// The link's index.
         link: u32,
-        /// In bytes.
+        /// The MTU in bytes.
         mtu: u32,
     },
     /// Removes a link.
     RemoveLink(u32),
-    /// Gives a link an address.
+    /// Adds an address to a link.
     AddAddress(LinkAddress),
-    /// Takes it away.
+    /// Removes an address.
     RemoveAddress(LinkAddress),
-    /// Makes a route, in place of one to the same destination.
+    /// Adds a route, replacing any to the same destination.
     SetRoute(Route),
-    /// Removes a route of Shoal's.
+    /// Removes one of Shoal's routes.
     RemoveRoute(Route),
-    /// Makes a permanent neighbour, in place of what is known of that address.
+    /// Adds a permanent neighbour, replacing any entry for that address.
     SetNeighbour(Neighbour),
-    /// Removes it.
+    /// Removes a neighbour.
     RemoveNeighbour(Neighbour),
-    /// Makes a tunnel's entry for a link address, in place of the one that it has.
-    SetForwarding(Forwarding),
-    /// Removes it.
-    RemoveForwarding(Forwarding),
-    /// Has packets with a mark routed by a table of their own.
+    /// Adds an FDB entry, replacing any for that MAC address.
+    SetForwarding(FdbEntry),
+    /// Removes an FDB entry.
+    RemoveForwarding(FdbEntry),
+    /// Adds a rule that routes marked packets by a separate table.
     AddMarkRule(MarkRule),
-    /// Removes that rule.
+    /// Removes such a rule.
     RemoveMarkRule(MarkRule),
-    /// Makes the default route of such a table, in place of the one that it has.
+    /// Adds or replaces the default route of such a table.
     SetMarkedRoute(MarkedRoute),
-    /// Removes it.
+    /// Removes such a route.
     RemoveMarkedRoute(MarkedRoute),
 }
 
 impl<N> Request<N> {
-    /// Whether it makes something.
+    /// Returns whether the request adds or changes an object, rather than removing one.
     pub(crate) fn adds(&self) -> bool {
         !matches!(
             self,
@@ -190,18 +189,18 @@ impl<N> Request<N> {
         )
     }
 
-    /// The link that has to be there for it.
+    /// Returns the index of the link that the request needs.
     pub(crate) fn link(&self) -> Option<u32> {
         match self {
             Self::AddVeth { .. }
             | Self::AddTunnel { .. }
             | Self::AddMesh { .. }
-            | Self::AddPart { .. }
+            | Self::AddSubinterface { .. }
             | Self::AddVlan(_)
             | Self::AddMarkRule(_)
             | Self::RemoveMarkRule(_) => None,
             Self::Mark { link, .. }
-            | Self::Hook(link)
+            | Self::AddClsact(link)
             | Self::Up(link)
             | Self::Mtu { link, .. }
             | Self::RemoveLink(link) => Some(*link),
@@ -213,7 +212,7 @@ impl<N> Request<N> {
         }
     }
 
-    /// Writes it as the next message of a batch.
+    /// Appends the request to a batch.
     pub(crate) fn write(&self, batch: &mut Batch, descriptor: impl Fn(&N) -> RawFd) {
         match self {
             Self::AddVeth {
@@ -230,15 +229,15 @@ impl<N> Request<N> {
             }
             Self::AddTunnel { link, namespace } => link.write(batch, descriptor(namespace)),
             Self::AddMesh { link, namespace } => link.write(batch, descriptor(namespace)),
-            Self::AddPart { link, namespace } => link.write(batch, descriptor(namespace)),
+            Self::AddSubinterface { link, namespace } => link.write(batch, descriptor(namespace)),
             Self::AddVlan(link) => link.write(batch),
             Self::Mark { link, alias, v6 } => batch.message(RTM_NEWLINK, 0, &link_header(*link, 0, 0), |m| {
                 m.bytes(IFLA_IFALIAS, alias.as_bytes());
                 if *v6 {
-                    no_address_of_its_own(m);
+                    disable_link_local(m);
                 }
             }),
-            Self::Hook(link) => classifier::hook(batch, *link),
+            Self::AddClsact(link) => classifier::add_clsact(batch, *link),
             Self::Up(link) => batch.message(RTM_NEWLINK, 0, &link_header(*link, IFF_UP, IFF_UP), |_| {}),
             Self::Mtu { link, mtu } => batch.message(RTM_NEWLINK, 0, &link_header(*link, 0, 0), |m| {
                 m.u32_ne(IFLA_MTU, *mtu);
@@ -259,7 +258,7 @@ impl<N> Request<N> {
     }
 }
 
-/// `struct ifinfomsg`.
+/// Encodes a `struct ifinfomsg`.
 pub(super) fn link_header(index: u32, flags: u32, change: u32) -> [u8; 16] {
     let mut header = [0; 16];
     header[4..8].copy_from_slice(&index.to_ne_bytes());
@@ -287,8 +286,8 @@ fn veth(message: &mut Message<'_>, (here, there): (&VethEnd, &VethEnd), namespac
     });
 }
 
-/// No link-local address: all that the link needs is given to it, and it asks nobody.
-fn no_address_of_its_own(message: &mut Message<'_>) {
+/// Disables the link-local address. The link is configured statically and needs no neighbour discovery.
+fn disable_link_local(message: &mut Message<'_>) {
     message.nest(IFLA_AF_SPEC, |families| {
         families.nest(u16::from(Family::V6.number()), |inet6| {
             inet6.u8(IFLA_INET6_ADDR_GEN_MODE, IN6_ADDR_GEN_MODE_NONE);
@@ -327,7 +326,7 @@ fn write_address(batch: &mut Batch, kind: u16, flags: u16, address: &LinkAddress
 fn write_route(batch: &mut Batch, kind: u16, flags: u16, route: &Route) {
     let (action, scope, on_link) = match route.via {
         Via::Link(_) => (RTN_UNICAST, RT_SCOPE_LINK, 0),
-        Via::Gateway(..) | Via::Narrow(..) | Via::Fallback(..) => {
+        Via::Gateway(..) | Via::GatewayWithMtu(..) | Via::Fallback(..) => {
             (RTN_UNICAST, RT_SCOPE_UNIVERSE, RTNH_F_ONLINK)
         }
         Via::Unreachable => (RTN_UNREACHABLE, RT_SCOPE_UNIVERSE, 0),
@@ -341,7 +340,7 @@ fn write_route(batch: &mut Batch, kind: u16, flags: u16, route: &Route) {
     // struct rtmsg: family, lengths of destination and source, tos, table, protocol, scope, type, flags.
     let mut header = [0; 12];
     header[..2].copy_from_slice(&[family.number(), route.to.length()]);
-    header[4..8].copy_from_slice(&[RT_TABLE_MAIN, ROUTES_OF_SHOAL, scope, action]);
+    header[4..8].copy_from_slice(&[RT_TABLE_MAIN, RTPROT_SHOAL, scope, action]);
     header[8..].copy_from_slice(&on_link.to_ne_bytes());
     batch.message(kind, flags, &header, |m| {
         if route.to.length() > 0 {
@@ -351,7 +350,9 @@ fn write_route(batch: &mut Batch, kind: u16, flags: u16, route: &Route) {
             Via::Link(link) => {
                 m.u32_ne(RTA_OIF, link);
             }
-            Via::Gateway(link, gateway) | Via::Narrow(link, gateway, _) | Via::Fallback(link, gateway) => {
+            Via::Gateway(link, gateway)
+            | Via::GatewayWithMtu(link, gateway, _)
+            | Via::Fallback(link, gateway) => {
                 put_address(m, RTA_GATEWAY, gateway);
                 m.u32_ne(RTA_OIF, link);
             }
@@ -360,7 +361,7 @@ fn write_route(batch: &mut Batch, kind: u16, flags: u16, route: &Route) {
         if let Via::Fallback(..) = route.via {
             m.u32_ne(RTA_PRIORITY, FALLBACK_METRIC);
         }
-        if let Via::Narrow(.., mtu) = route.via {
+        if let Via::GatewayWithMtu(.., mtu) = route.via {
             m.nest(RTA_METRICS, |metrics| {
                 metrics.u32_ne(RTAX_MTU, mtu);
             });

@@ -1,7 +1,5 @@
-//! The links to other nodes, VXLAN and the kernel's WireGuard, and what decides which of the nodes gets a packet:
-//! forwarding entries, rules by mark, and the routes that those rules lead to.
-//!
-//! Plans are made of these values; `request` and `dump` write and read them by the functions here.
+//! Encodes and parses the links to other nodes (VXLAN and kernel WireGuard) and the objects that select a
+//! packet's destination node: FDB entries, mark rules and their routes.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -11,7 +9,7 @@ use super::request::{
     RTA_OIF, RTA_TABLE, RTAX_MTU, RTM_DELNEIGH, RTM_DELROUTE, RTM_NEWLINK, RTM_NEWNEIGH, RTM_NEWROUTE,
     RTN_UNICAST, RTNH_F_ONLINK, link_header, put_address,
 };
-use super::{ROUTES_OF_SHOAL, address_of};
+use super::{RTPROT_SHOAL, parse_address};
 use crate::address::Mac;
 use crate::netlink::{Batch, attributes, u16_ne, u32_ne};
 use crate::nft::Family;
@@ -26,12 +24,13 @@ const IFLA_VXLAN_LEARNING: u16 = 7;
 const IFLA_VXLAN_PORT: u16 = 15;
 const IFLA_VXLAN_LOCAL6: u16 = 17;
 const IFLA_VXLAN_DF: u16 = 29;
-/// `VXLAN_DF_INHERIT`: what may not be cut inside may not be outside either, so that the sender hears of a narrow path.
+/// `VXLAN_DF_INHERIT`: copies the don't-fragment bit to the outer header, so that the sender learns of a
+/// smaller path MTU.
 const DF_INHERIT: u8 = 2;
 
-/// `AF_BRIDGE`: the family of forwarding entries.
+/// `AF_BRIDGE`: the family of FDB entries.
 pub(super) const AF_BRIDGE: u8 = 7;
-/// The entry is the link's own, not that of a bridge above it.
+/// The entry belongs to the link itself, not to a bridge above it.
 const NTF_SELF: u8 = 2;
 
 const FR_ACT_TO_TBL: u8 = 1;
@@ -39,21 +38,21 @@ const FRA_PRIORITY: u16 = 6;
 const FRA_FWMARK: u16 = 10;
 const FRA_TABLE: u16 = 15;
 const FRA_PROTOCOL: u16 = 21;
-/// Before the main table, which is at 32,766.
+/// Before the rule for the main table, which has priority 32,766.
 const RULE_PRIORITY: u32 = 1000;
 
-/// A VXLAN link. Its UDP socket stays in the namespace that the request is made in.
+/// A VXLAN link. Its UDP socket stays in the namespace in which the link is created.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TunnelLink {
-    /// The kernel's number of it.
+    /// The interface index.
     pub index: u32,
-    /// Its name.
+    /// The interface name.
     pub name: String,
-    /// Its link address.
+    /// The MAC address.
     pub mac: Mac,
-    /// The longest packet inside.
+    /// The MTU.
     pub mtu: u32,
-    /// The source address of its datagrams.
+    /// The outer source address.
     pub address: IpAddr,
     /// The UDP port on both ends.
     pub port: u16,
@@ -61,29 +60,29 @@ pub struct TunnelLink {
     pub id: u32,
 }
 
-/// A WireGuard link of the kernel's. Its UDP socket stays in the namespace that the request is made in.
+/// A kernel WireGuard link. Its UDP socket stays in the namespace in which the link is created.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MeshLink {
-    /// The kernel's number of it.
+    /// The interface index.
     pub index: u32,
-    /// Its name.
+    /// The interface name.
     pub name: String,
-    /// The longest packet inside.
+    /// The MTU.
     pub mtu: u32,
 }
 
-/// To which node a tunnel sends what is for a link address.
+/// An FDB entry: the node to which a tunnel sends frames for a MAC address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Forwarding {
-    /// The tunnel's link.
+pub struct FdbEntry {
+    /// The tunnel link's index.
     pub link: u32,
-    /// The link address of the other end.
+    /// The MAC address of the remote end.
     pub mac: Mac,
     /// The address of the node.
     pub node: IpAddr,
 }
 
-/// Packets with a mark are routed by the table that has the mark's number.
+/// A policy routing rule: packets with the mark use the table with the same number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct MarkRule {
     /// The packets' family.
@@ -92,17 +91,17 @@ pub struct MarkRule {
     pub mark: u32,
 }
 
-/// The default route of the table that a [`MarkRule`] leads to.
+/// The default route of the table that a [`MarkRule`] selects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct MarkedRoute {
-    /// The mark, and the number of the table.
+    /// The mark, which is also the table number.
     pub mark: u32,
-    /// The link that packets leave by.
+    /// The index of the output link.
     pub link: u32,
-    /// The neighbour that they are sent to; the unspecified address on a link that has no neighbours.
+    /// The gateway, or the unspecified address on a link without neighbours.
     pub gateway: IpAddr,
-    /// The longest packet that gets through everywhere on that way, where that is less than the link takes.
-    pub narrow: Option<u32>,
+    /// The path MTU, if it is below the link's MTU.
+    pub path_mtu: Option<u32>,
 }
 
 impl TunnelLink {
@@ -143,7 +142,7 @@ impl MeshLink {
     }
 }
 
-impl Forwarding {
+impl FdbEntry {
     pub(super) fn write(&self, batch: &mut Batch, adds: bool) {
         let (kind, flags) = if adds {
             (RTM_NEWNEIGH, CREATE | REPLACE)
@@ -175,7 +174,7 @@ impl Forwarding {
                 .get(NDA_LLADDR)
                 .and_then(|b| b.try_into().ok())
                 .map(Mac)?,
-            node: list.get(NDA_DST).and_then(address_of)?,
+            node: list.get(NDA_DST).and_then(parse_address)?,
         })
     }
 }
@@ -195,7 +194,7 @@ impl MarkRule {
             m.u32_ne(FRA_PRIORITY, RULE_PRIORITY)
                 .u32_ne(FRA_FWMARK, self.mark)
                 .u32_ne(FRA_TABLE, self.mark)
-                .u8(FRA_PROTOCOL, ROUTES_OF_SHOAL);
+                .u8(FRA_PROTOCOL, RTPROT_SHOAL);
         });
     }
 
@@ -204,8 +203,7 @@ impl MarkRule {
         let list = attributes(list);
         let number = |kind| list.clone().get(kind).and_then(u32_ne);
         let mark = number(FRA_FWMARK)?;
-        let ours =
-            list.clone().get(FRA_PROTOCOL) == Some(&[ROUTES_OF_SHOAL]) && number(FRA_TABLE) == Some(mark);
+        let ours = list.clone().get(FRA_PROTOCOL) == Some(&[RTPROT_SHOAL]) && number(FRA_TABLE) == Some(mark);
         let family = Family::ALL
             .into_iter()
             .find(|family| family.number() == header[0])?;
@@ -223,7 +221,7 @@ impl MarkedRoute {
         // struct rtmsg: family, lengths of destination and source, tos, table, protocol, scope, type, flags.
         let mut header = [0; 12];
         header[0] = Family::of(self.gateway).number();
-        header[5] = ROUTES_OF_SHOAL;
+        header[5] = RTPROT_SHOAL;
         header[7] = RTN_UNICAST;
         let neighbour = !self.gateway.is_unspecified();
         if neighbour {
@@ -236,7 +234,7 @@ impl MarkedRoute {
             if neighbour {
                 put_address(m, RTA_GATEWAY, self.gateway);
             }
-            if let Some(mtu) = self.narrow {
+            if let Some(mtu) = self.path_mtu {
                 m.nest(RTA_METRICS, |metrics| {
                     metrics.u32_ne(RTAX_MTU, mtu);
                 });
@@ -244,14 +242,14 @@ impl MarkedRoute {
         });
     }
 
-    /// One of a table that has neither of the two numbers that the kernel itself uses.
+    /// Parses a default route of Shoal's. Skips table numbers up to 255, which include the kernel's own.
     pub(super) fn read(body: &[u8]) -> Option<Self> {
         let (header, list) = body.split_at_checked(12)?;
         let list = attributes(list);
         let number = |kind| list.clone().get(kind).and_then(u32_ne);
         let mark = number(RTA_TABLE).filter(|table| *table > 255)?;
-        let ours = header[1] == 0 && header[5] == ROUTES_OF_SHOAL && header[7] == RTN_UNICAST;
-        let alone = if header[0] == Family::V4.number() {
+        let ours = header[1] == 0 && header[5] == RTPROT_SHOAL && header[7] == RTN_UNICAST;
+        let unspecified = if header[0] == Family::V4.number() {
             IpAddr::V4(Ipv4Addr::UNSPECIFIED)
         } else {
             IpAddr::V6(Ipv6Addr::UNSPECIFIED)
@@ -259,8 +257,11 @@ impl MarkedRoute {
         let found = Self {
             mark,
             link: number(RTA_OIF)?,
-            gateway: list.clone().get(RTA_GATEWAY).map_or(Some(alone), address_of)?,
-            narrow: attributes(list.clone().get(RTA_METRICS).unwrap_or_default())
+            gateway: list
+                .clone()
+                .get(RTA_GATEWAY)
+                .map_or(Some(unspecified), parse_address)?,
+            path_mtu: attributes(list.clone().get(RTA_METRICS).unwrap_or_default())
                 .get(RTAX_MTU)
                 .and_then(u32_ne),
         };

@@ -1,7 +1,7 @@
-//! One question: an answer from the tables, or who else is to be asked. Pure.
+//! Answers one DNS query from the tables, or decides to forward it. Pure.
 //!
-//! What comes in is from a container, and may be anything. What the cluster does not know goes on unchanged, as the
-//! bytes that it is: a type, option or flag that is unknown here is none of our business.
+//! The input comes from a container and is untrusted. Queries for other names are forwarded byte for byte, so
+//! unknown types, options and flags are preserved.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -13,149 +13,150 @@ use hickory_proto::rr::{DNSClass, Name, RData, Record, RecordType};
 use super::names::Names;
 use crate::desired::{Name as KnownName, NetworkId};
 
-/// A member's own names for others.
+/// A container's local aliases.
 type Links = BTreeMap<KnownName, KnownName>;
 
-/// Seconds that an answer may be kept. A task may be replaced at any moment, and an asker that keeps names must not
-/// hold on to its address for longer than it takes to notice that it is dead; Docker's 600 s are a known grief.
-const KEEP: u32 = 2;
-/// RFC 1035 section 4.2.1, for who does not say that it takes more.
-const PLAIN_MOST: usize = 512;
-/// Over the loopback device nothing is cut into pieces, whatever its size.
-const EXTENDED_MOST: usize = 4096;
-const HEADER: usize = 12;
+/// TTL in seconds. A task may be replaced at any time, so a caching client must not keep its address for
+/// longer than failure detection takes. Docker's 600 s is a known source of problems.
+const TTL: u32 = 2;
+/// Maximum UDP response size without EDNS (RFC 1035 section 4.2.1).
+const MAX_UDP_LEN: usize = 512;
+/// Maximum UDP response size with EDNS. The loopback device does not fragment at this size.
+const MAX_EDNS_LEN: usize = 4096;
+const HEADER_LEN: usize = 12;
 
-/// How a question came.
+/// The transport over which a query arrived.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Transport {
-    /// As a datagram: of a long answer it has what fits, and a mark so that the rest is asked for in a stream.
+    /// UDP. A long response is truncated and flagged, so that the client retries over TCP.
     Udp,
-    /// In a stream.
+    /// TCP.
     Tcp,
 }
 
-/// What becomes of a question.
+/// The action to take for a query.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Outcome {
-    /// It is answered.
+    /// Send this response.
     Answer(Vec<u8>),
-    /// Somebody outside is asked.
+    /// Forward the query upstream.
     Forward,
-    /// It is no question, and whoever sent it waits for nothing.
+    /// Send nothing, because the message is not a query.
     Ignore,
 }
 
-/// Answers a question of a member of these networks. `turn` is another number for each question: it rotates addresses.
+/// Answers a query from a member of `networks`. `turn` rotates the addresses and should change with each
+/// query.
 pub fn answer(
     names: &Names,
     networks: &[NetworkId],
-    question: &[u8],
+    request: &[u8],
     transport: Transport,
     turn: usize,
 ) -> Outcome {
-    answer_to(names, (networks, &Links::new()), question, transport, turn)
+    answer_with_aliases(names, (networks, &Links::new()), request, transport, turn)
 }
 
-/// The same for a member that has names of its own for others.
-pub(super) fn answer_to(
+/// Like [`answer`], for a client with local aliases.
+pub(super) fn answer_with_aliases(
     names: &Names,
-    asker: (&[NetworkId], &Links),
-    question: &[u8],
+    client: (&[NetworkId], &Links),
+    request: &[u8],
     transport: Transport,
     turn: usize,
 ) -> Outcome {
-    let (networks, _) = asker;
-    let message = match Message::from_vec(question) {
+    let (networks, _) = client;
+    let message = match Message::from_vec(request) {
         Ok(message) => message,
-        Err(_unreadable) => return unreadable(question),
+        Err(_unreadable) => return malformed(request),
     };
     if message.metadata.message_type == MessageType::Response {
         return Outcome::Ignore;
     }
     if message.metadata.op_code != OpCode::Query {
-        return refuse(&message, ResponseCode::NotImp);
+        return error_reply(&message, ResponseCode::NotImp);
     }
     let [query] = message.queries.as_slice() else {
-        return refuse(&message, ResponseCode::FormErr);
+        return error_reply(&message, ResponseCode::FormErr);
     };
     let found = match query.query_class {
-        DNSClass::IN | DNSClass::ANY => known(names, asker, query, turn),
-        _ => Known::Nothing,
+        DNSClass::IN | DNSClass::ANY => lookup(names, client, query, turn),
+        _ => Lookup::External,
     };
     match found {
-        Known::Records(records) => reply(&message, ResponseCode::NoError, records, transport),
-        Known::None => refuse(&message, ResponseCode::NXDomain),
-        Known::Nothing if names.leads_out(networks) => Outcome::Forward,
-        Known::Nothing => refuse(&message, ResponseCode::NXDomain),
+        Lookup::Records(records) => reply(&message, ResponseCode::NoError, records, transport),
+        Lookup::NxDomain => error_reply(&message, ResponseCode::NXDomain),
+        Lookup::External if names.allows_forwarding(networks) => Outcome::Forward,
+        Lookup::External => error_reply(&message, ResponseCode::NXDomain),
     }
 }
 
-/// Whether an answer from outside is one to this question: the same number, and the same question in it. An error or a
-/// truncated answer may omit the question.
-pub fn answers(answer: &[u8], question: &[u8], number: u16) -> bool {
+/// Returns whether an upstream response matches a query: same id and same question. An error or truncated
+/// response may omit the question.
+pub fn is_response_to(answer: &[u8], request: &[u8], id: u16) -> bool {
     const RESPONSE: u8 = 0x80;
     const TRUNCATED: u8 = 0x02;
     /// FORMERR, SERVFAIL, NOTIMP and REFUSED.
     const ERRORS: [u8; 4] = [1, 2, 4, 5];
-    if let Some(&[high, low, flags, code, 0, 0, 0, 0, ..]) = answer.first_chunk::<HEADER>() {
+    if let Some(&[high, low, flags, code, 0, 0, 0, 0, ..]) = answer.first_chunk::<HEADER_LEN>() {
         let is_incomplete = flags & TRUNCATED != 0 || ERRORS.contains(&(code & 0xf));
-        return [high, low] == number.to_be_bytes() && flags & RESPONSE != 0 && is_incomplete;
+        return [high, low] == id.to_be_bytes() && flags & RESPONSE != 0 && is_incomplete;
     }
-    let Some(end) = question_end(question) else {
+    let Some(end) = question_end(request) else {
         return false;
     };
-    let (Some(theirs), Some(ours)) = (answer.get(HEADER..end), question.get(HEADER..end)) else {
+    let (Some(theirs), Some(ours)) = (answer.get(HEADER_LEN..end), request.get(HEADER_LEN..end)) else {
         return false;
     };
-    answer.starts_with(&number.to_be_bytes())
+    answer.starts_with(&id.to_be_bytes())
         && answer[2] & RESPONSE != 0
         && answer[4..6] == [0, 1]
         && theirs.eq_ignore_ascii_case(ours)
 }
 
-/// The answer "it could not be found out" to a question that was to be passed on.
-pub fn failed(question: &[u8]) -> Option<Vec<u8>> {
-    let message = Message::from_vec(question).ok()?;
-    match refuse(&message, ResponseCode::ServFail) {
+/// Returns a SERVFAIL response to a query that could not be forwarded.
+pub fn servfail(request: &[u8]) -> Option<Vec<u8>> {
+    let message = Message::from_vec(request).ok()?;
+    match error_reply(&message, ResponseCode::ServFail) {
         Outcome::Answer(bytes) => Some(bytes),
         Outcome::Forward | Outcome::Ignore => None,
     }
 }
 
-/// Where the first question ends: a name without pointers, a type, a class.
+/// Returns the end offset of the first question: an uncompressed name, a type and a class.
 fn question_end(message: &[u8]) -> Option<usize> {
-    let mut place = HEADER;
+    let mut offset = HEADER_LEN;
     loop {
-        match usize::from(*message.get(place)?) {
-            0 => return Some(place + 5).filter(|end| *end <= message.len()),
-            length if length < 64 => place += 1 + length,
+        match usize::from(*message.get(offset)?) {
+            0 => return Some(offset + 5).filter(|end| *end <= message.len()),
+            length if length < 64 => offset += 1 + length,
             _ => return None,
         }
     }
 }
 
-enum Known {
-    /// The name is the cluster's; there may be no record of the type that was asked for.
+enum Lookup {
+    /// The name belongs to the cluster. There may be no record of the requested type.
     Records(Vec<Record>),
-    /// It is certain that there is no such name.
-    None,
-    /// It is not the cluster's.
-    Nothing,
+    /// The name definitely does not exist.
+    NxDomain,
+    /// The name does not belong to the cluster.
+    External,
 }
 
-fn known(names: &Names, (networks, links): (&[NetworkId], &Links), query: &Query, turn: usize) -> Known {
+fn lookup(names: &Names, (networks, links): (&[NetworkId], &Links), query: &Query, turn: usize) -> Lookup {
     if query.query_type == RecordType::PTR
         && let Ok(range) = query.name.parse_arpa_name()
     {
-        return pointer(names, networks, query, range.addr());
+        return reverse_lookup(names, networks, query, range.addr());
     }
     let name = query.name.to_lowercase().to_ascii();
     let name = name.trim_end_matches('.');
     let name = links.get(name).map_or(name, |target| target.as_str());
     let found = match names.addresses(networks, name) {
         Some(found) => found,
-        None if names.is_slot(networks, name) => return Known::None,
-        None => return Known::Nothing,
+        None if names.is_slot(networks, name) => return Lookup::NxDomain,
+        None => return Lookup::External,
     };
     let wanted = |address: &IpAddr| match query.query_type {
         RecordType::A => address.is_ipv4(),
@@ -173,28 +174,28 @@ fn known(names: &Names, (networks, links): (&[NetworkId], &Links), query: &Query
             IpAddr::V4(v4) => RData::A(A(v4)),
             IpAddr::V6(v6) => RData::AAAA(AAAA(v6)),
         };
-        Record::from_rdata(query.name.clone(), KEEP, data)
+        Record::from_rdata(query.name.clone(), TTL, data)
     };
-    Known::Records(addresses.into_iter().map(record).collect())
+    Lookup::Records(addresses.into_iter().map(record).collect())
 }
 
-fn pointer(names: &Names, networks: &[NetworkId], query: &Query, address: IpAddr) -> Known {
-    let name = names.name_of(networks, address);
+fn reverse_lookup(names: &Names, networks: &[NetworkId], query: &Query, address: IpAddr) -> Lookup {
+    let name = names.reverse_lookup(networks, address);
     let name = name.and_then(|name| Name::from_ascii(format!("{name}.")).ok());
     match name {
         Some(name) => {
             let data = RData::PTR(PTR(name));
-            Known::Records(vec![Record::from_rdata(query.name.clone(), KEEP, data)])
+            Lookup::Records(vec![Record::from_rdata(query.name.clone(), TTL, data)])
         }
-        // Which of its addresses the cluster uses is nobody's business outside.
-        None if names.is_ours(address) => Known::None,
-        None => Known::Nothing,
+        // Do not reveal the cluster's addresses to upstream servers.
+        None if names.is_ours(address) => Lookup::NxDomain,
+        None => Lookup::External,
     }
 }
 
-fn unreadable(question: &[u8]) -> Outcome {
+fn malformed(request: &[u8]) -> Outcome {
     const RESPONSE: u8 = 0x80;
-    let Some(header) = question.first_chunk::<HEADER>() else {
+    let Some(header) = request.first_chunk::<HEADER_LEN>() else {
         return Outcome::Ignore;
     };
     if header[2] & RESPONSE != 0 {
@@ -206,7 +207,7 @@ fn unreadable(question: &[u8]) -> Outcome {
     encoded(&reply)
 }
 
-fn refuse(message: &Message, code: ResponseCode) -> Outcome {
+fn error_reply(message: &Message, code: ResponseCode) -> Outcome {
     reply(message, code, Vec::new(), Transport::Tcp)
 }
 
@@ -218,10 +219,10 @@ fn reply(message: &Message, code: ResponseCode, answers: Vec<Record>, transport:
     reply.metadata.response_code = code;
     reply.queries.clone_from(&message.queries);
     reply.answers = answers;
-    let mut most = usize::from(u16::MAX);
+    let mut max_len = usize::from(u16::MAX);
     if let Some(asked) = &message.edns {
         let mut edns = Edns::new();
-        edns.set_max_payload(u16::try_from(EXTENDED_MOST).unwrap_or(u16::MAX));
+        edns.set_max_payload(u16::try_from(MAX_EDNS_LEN).unwrap_or(u16::MAX));
         edns.set_dnssec_ok(asked.flags().dnssec_ok);
         reply.edns = Some(edns);
     }
@@ -229,28 +230,28 @@ fn reply(message: &Message, code: ResponseCode, answers: Vec<Record>, transport:
         let asked = message
             .edns
             .as_ref()
-            .map_or(PLAIN_MOST, |edns| usize::from(edns.max_payload()));
-        most = asked.clamp(PLAIN_MOST, EXTENDED_MOST);
+            .map_or(MAX_UDP_LEN, |edns| usize::from(edns.max_payload()));
+        max_len = asked.clamp(MAX_UDP_LEN, MAX_EDNS_LEN);
     }
     match reply.to_vec() {
-        Ok(bytes) if bytes.len() <= most => Outcome::Answer(bytes),
-        _ => truncated(reply, most),
+        Ok(bytes) if bytes.len() <= max_len => Outcome::Answer(bytes),
+        _ => truncated(reply, max_len),
     }
 }
 
-/// As many records as fit, marked as not being all. A resolver that does not ask again in a stream, as musl's before 1.2.4,
-/// uses these.
-fn truncated(mut reply: Message, most: usize) -> Outcome {
+/// Returns as many records as fit, with the TC flag set. Resolvers that do not retry over TCP, such as musl
+/// before 1.2.4, use these.
+fn truncated(mut reply: Message, max_len: usize) -> Outcome {
     reply.metadata.truncation = true;
     let all = std::mem::take(&mut reply.answers);
-    let (mut fits, mut beyond) = (0, all.len());
-    while beyond - fits > 1 {
-        let count = usize::midpoint(fits, beyond);
+    let (mut fits, mut too_many) = (0, all.len());
+    while too_many - fits > 1 {
+        let count = usize::midpoint(fits, too_many);
         reply.answers = all[..count].to_vec();
-        if reply.to_vec().is_ok_and(|bytes| bytes.len() <= most) {
+        if reply.to_vec().is_ok_and(|bytes| bytes.len() <= max_len) {
             fits = count;
         } else {
-            beyond = count;
+            too_many = count;
         }
     }
     reply.answers = all[..fits].to_vec();

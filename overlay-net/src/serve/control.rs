@@ -1,7 +1,8 @@
-//! The control socket of `shoal-net`: accepts one connection at a time, the latest, and only from its own user.
+//! The control socket of `shoal-net`. It serves one client at a time, the latest, and only one that runs as
+//! the same user.
 //!
-//! Read by the loop in `serve`. A client may disconnect at any time; that changes nothing. Requests that an earlier client
-//! had sent before the next one connected are still answered.
+//! A client may disconnect at any time without effect. Requests that a client sent before the next one
+//! connected are still handled.
 
 use std::future::pending;
 use std::io::{self, Write as _};
@@ -16,13 +17,13 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::UnixStream;
 use tokio::time::timeout;
 
-use crate::message::{Frames, Reply, Request, frame};
-use crate::sys::registered;
+use crate::message::{FrameDecoder, Reply, Request, encode_frame};
+use crate::sys::register_listener;
 
-/// Who does not read replies for so long is gone.
-const PATIENCE: Duration = Duration::from_secs(2);
-/// After a failure to accept: this process has too much open.
-const PAUSE: Duration = Duration::from_millis(100);
+/// A client that does not read its replies for this long is disconnected.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(2);
+/// Delay after a failed accept, which means that descriptors are exhausted.
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
 /// The listening socket and the connected client.
 #[derive(Debug)]
@@ -35,19 +36,19 @@ pub(super) struct Control {
 #[derive(Debug)]
 pub(super) struct Connection {
     stream: UnixStream,
-    frames: Frames,
+    frames: FrameDecoder,
 }
 
 impl Control {
     pub(super) fn new(listener: std_net::UnixListener) -> io::Result<Self> {
         listener.set_nonblocking(true)?;
         Ok(Self {
-            listener: registered(listener)?,
+            listener: register_listener(listener)?,
             connection: None,
         })
     }
 
-    /// The next request of the connected client. Cancel safe.
+    /// Receives the next request of the connected client. Cancel safe.
     pub(super) async fn next(&mut self) -> io::Result<Request> {
         loop {
             let Self { listener, connection } = self;
@@ -62,15 +63,15 @@ impl Control {
                 request = read => match request {
                     Ok(Some(request)) => return Ok(request),
                     Ok(None) => {
-                        tracing::info!("the network has gone; going on without");
+                        tracing::info!("shoald disconnected; continuing without it");
                         self.connection = None;
                     }
                     Err(error) => {
-                        tracing::error!(%error, "the network cannot be understood");
+                        tracing::error!(%error, "cannot read a request from shoald");
                         self.connection = None;
                     }
                 },
-                waiting = client_waits(listener) => {
+                waiting = wait_for_client(listener) => {
                     waiting?;
                     if let Some(request) = self.next_unread() {
                         return Ok(request);
@@ -81,11 +82,11 @@ impl Control {
         }
     }
 
-    /// A request that the connected client had sent before another one connected.
+    /// Returns a request that the connected client sent before another one connected.
     ///
-    /// A network that wants `shoal-net` replaced sends [`Request::HandOver`], closes its end and connects anew; the
-    /// successor accepts that connection. The runtime may know of the new connection before it knows that the old one is
-    /// readable, so the kernel is asked.
+    /// To replace `shoal-net`, `shoald` sends [`Request::HandOver`], closes its end and reconnects; the
+    /// successor must accept that connection. The runtime may see the new connection before it sees that the
+    /// old one is readable, so this reads the socket directly.
     fn next_unread(&mut self) -> Option<Request> {
         self.connection.as_mut()?.next_unread()
     }
@@ -96,44 +97,47 @@ impl Control {
             UnixStream::from_std(stream)
         });
         match accepted {
-            Ok(stream) => self.welcome(stream),
+            Ok(stream) => self.authorize(stream),
             Err(error) => {
-                tracing::warn!(%error, "a network cannot be accepted");
-                tokio::time::sleep(PAUSE).await;
+                tracing::warn!(%error, "cannot accept a control connection");
+                tokio::time::sleep(ACCEPT_BACKOFF).await;
             }
         }
     }
 
-    /// Accepts clients that run as the user of this process and no others.
-    fn welcome(&mut self, stream: UnixStream) {
+    /// Accepts a client only if it runs as this process's user.
+    fn authorize(&mut self, stream: UnixStream) {
         let own = rustix::process::geteuid().as_raw();
         match stream.peer_cred() {
             Ok(peer) if peer.uid() == own => {
-                let frames = Frames::default();
+                let frames = FrameDecoder::default();
                 self.connection = Some(Connection { stream, frames });
             }
-            Ok(peer) => tracing::warn!(user = peer.uid(), "somebody else wanted to say something"),
-            Err(error) => tracing::warn!(%error, "it is not known who wanted to say something"),
+            Ok(peer) => tracing::warn!(
+                user = peer.uid(),
+                "rejected a control connection from another user"
+            ),
+            Err(error) => tracing::warn!(%error, "cannot read the credentials of a control connection"),
         }
     }
 
-    /// Replies, if anybody is connected that listens.
+    /// Sends a reply if a client is connected. Disconnects a client that does not read it.
     pub(super) async fn reply(&mut self, reply: &Reply) {
         let Some(connection) = &mut self.connection else {
             return;
         };
-        let sent = match frame(reply) {
-            Ok(bytes) => timeout(PATIENCE, connection.stream.write_all(&bytes)).await,
+        let sent = match encode_frame(reply) {
+            Ok(bytes) => timeout(WRITE_TIMEOUT, connection.stream.write_all(&bytes)).await,
             Err(error) => Ok(Err(error.into())),
         };
         if !matches!(sent, Ok(Ok(()))) {
-            tracing::warn!("the network does not listen");
+            tracing::warn!("cannot send a reply to shoald");
             self.connection = None;
         }
     }
 
-    /// Whether nobody is connected.
-    pub(super) fn is_alone(&self) -> bool {
+    /// Returns whether no client is connected.
+    pub(super) fn is_disconnected(&self) -> bool {
         self.connection.is_none()
     }
 
@@ -155,7 +159,7 @@ impl Connection {
         self.stream.into_std()
     }
 
-    /// The next request that has arrived already; none if there is no whole one, or no valid one.
+    /// Returns the next request that has already arrived, if it is complete and valid.
     fn next_unread(&mut self) -> Option<Request> {
         loop {
             if let Some(request) = self.frames.take().ok()? {
@@ -170,7 +174,7 @@ impl Connection {
         }
     }
 
-    /// None at its end.
+    /// Receives the next request, or `None` at end of stream.
     async fn next(&mut self) -> io::Result<Option<Request>> {
         loop {
             if let Some(request) = self.frames.take()? {
@@ -183,11 +187,11 @@ impl Connection {
     }
 }
 
-/// Waits until a client is in the queue of the listening socket, and leaves it there.
-async fn client_waits(listener: &AsyncFd<std_net::UnixListener>) -> io::Result<()> {
+/// Waits until a connection is pending, without accepting it.
+async fn wait_for_client(listener: &AsyncFd<std_net::UnixListener>) -> io::Result<()> {
     loop {
         let mut ready = listener.readable().await?;
-        // The runtime remembers what was true before the last client was accepted.
+        // The runtime's readiness may be left over from the previous accept.
         let mut queue = [PollFd::new(listener.get_ref(), PollFlags::IN)];
         match poll(&mut queue, Some(&Timespec::default())) {
             Ok(0) => ready.clear_ready(),
@@ -198,12 +202,12 @@ async fn client_waits(listener: &AsyncFd<std_net::UnixListener>) -> io::Result<(
     }
 }
 
-/// Waits until a successor says that it is over; if it only goes, there is nobody left to say so.
-pub(super) async fn told_to_end(successor: std_net::UnixStream) -> io::Result<()> {
+/// Waits until the successor requests an exit. Never returns if the successor only disconnects.
+pub(super) async fn wait_for_exit_request(successor: std_net::UnixStream) -> io::Result<()> {
     successor.set_nonblocking(true)?;
     let mut connection = Connection {
         stream: UnixStream::from_std(successor)?,
-        frames: Frames::default(),
+        frames: FrameDecoder::default(),
     };
     loop {
         match connection.next().await {
@@ -214,42 +218,42 @@ pub(super) async fn told_to_end(successor: std_net::UnixStream) -> io::Result<()
     }
 }
 
-/// Says so to a predecessor, which may be gone.
-pub(super) fn end(mut predecessor: std_net::UnixStream) {
-    let said = frame(&Request::End)
+/// Asks a predecessor to exit, if it is still running.
+pub(super) fn request_exit(mut predecessor: std_net::UnixStream) {
+    let sent = encode_frame(&Request::End)
         .map_err(io::Error::from)
         .and_then(|bytes| predecessor.write_all(&bytes));
-    if let Err(error) = said {
-        tracing::debug!(%error, "the predecessor has ended already");
+    if let Err(error) = sent {
+        tracing::debug!(%error, "the predecessor has already exited");
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::Control;
-    use crate::message::{Request, VERSION, frame};
+    use crate::message::{Request, VERSION, encode_frame};
     use std::io::Write as _;
     use std::os::unix::net::{UnixListener, UnixStream};
 
     #[tokio::test]
-    async fn a_request_to_hand_over_is_read_before_the_next_client_is() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("socket");
+    async fn reads_handover_request_before_next_client() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("socket");
         let mut control = Control::new(UnixListener::bind(&path).unwrap()).unwrap();
         let send = |stream: &mut UnixStream, request: &Request| {
-            stream.write_all(&frame(request).unwrap()).unwrap();
+            stream.write_all(&encode_frame(request).unwrap()).unwrap();
         };
         let mut first = UnixStream::connect(&path).unwrap();
         send(&mut first, &Request::Hello { version: VERSION });
         assert_eq!(control.next().await.unwrap(), Request::Hello { version: VERSION });
-        // All of this happens while the process is busy with the greeting.
+        // All of this happens while the process is still handling the hello.
         send(&mut first, &Request::Ping { number: 1 });
         send(&mut first, &Request::HandOver);
         let mut second = UnixStream::connect(&path).unwrap();
         send(&mut second, &Request::Ping { number: 2 });
         assert_eq!(control.next().await.unwrap(), Request::Ping { number: 1 });
         assert_eq!(control.next().await.unwrap(), Request::HandOver);
-        // The successor gets the connection that asked for it.
+        // The successor gets the connection on which the handover was requested.
         let handed_over = control.take_connection().unwrap().into_std().unwrap();
         drop(first);
         let sent = (&handed_over).write(&[0]);

@@ -1,7 +1,7 @@
-//! One container's questions: answered from the tables on the spot, or passed on.
+//! The DNS server of one container: answers queries from the tables or forwards them.
 //!
-//! What is read at once is bounded, so that a container that floods waits for the others and not they for it. When an
-//! endpoint is dropped, so are its sockets and all that is under way: they would keep its namespace alive.
+//! Reads are bounded per turn, so a container that floods delays only itself. Dropping an endpoint closes its
+//! sockets and cancels its tasks, which would otherwise keep its namespace alive.
 
 use std::cell::{Cell, RefCell};
 use std::io;
@@ -21,31 +21,31 @@ use tokio::sync::{Mutex, Semaphore, watch};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use super::answer::{Outcome, Transport, answer_to, failed};
-use super::forward::{Permit, SharedForwarder, bounds};
-use super::inside::Sockets;
+use super::answer::{Outcome, Transport, answer_with_aliases, servfail};
+use super::forward::{Permit, SharedForwarder, new_client_limit};
 use super::names::Names;
-use crate::message::Asker;
+use super::redirect::Sockets;
+use crate::message::DnsClient;
 
-/// Questions that are read before others have their turn: some 0.2 ms of work.
+/// Number of queries read before yielding: about 0.2 ms of work.
 const BURST: usize = 16;
-/// No question is longer, but with options that no libc sends.
-const QUESTION_MOST: usize = 4096;
-/// TCP connections that every container can have, whatever the others do.
+/// Maximum query length. Only options that no libc sends could exceed it.
+const MAX_QUERY_LEN: usize = 4096;
+/// Number of TCP connections guaranteed to each container.
 const RESERVED_STREAMS: usize = 16;
-/// TCP connections of one container, and the length of its listen queue.
+/// Maximum number of TCP connections per container, and its listen backlog.
 pub(super) const MAX_STREAMS: u16 = 2048;
-/// TCP connections of all containers beyond their reserved ones.
+/// Maximum number of TCP connections of all containers, beyond their reserved ones.
 const MAX_SHARED_STREAMS: usize = 4096;
-/// Bytes of queries that may wait to be read. The kernel doubles this and charges under 1 KiB for each, so a burst of
+/// Receive buffer size for queries. The kernel doubles it and charges under 1 KiB per query, so a burst of
 /// 4,096 is not dropped.
 const RECEIVE_BUFFER: usize = 2 << 20;
-/// How long a stream may say nothing, or take nothing.
+/// Read and write timeout of a TCP connection.
 const STREAM_IDLE: Duration = Duration::from_secs(10);
-/// After a failure to accept: this process has too much open.
-const PAUSE: Duration = Duration::from_millis(100);
+/// Delay after a failed accept, which means that descriptors are exhausted.
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
-/// What all endpoints share.
+/// State shared by all endpoints.
 #[derive(Debug)]
 pub(super) struct Shared {
     pub(super) names: RefCell<Names>,
@@ -56,22 +56,22 @@ pub(super) struct Shared {
     turn: Cell<usize>,
 }
 
-/// An endpoint that is answered.
+/// A container's running DNS server.
 #[derive(Debug)]
 pub(super) struct Endpoint {
-    asker: Rc<Who>,
+    client: Rc<ClientState>,
     udp: Rc<UdpSocket>,
     tcp: Rc<TcpListener>,
-    /// Remembered, since a socket that was closed by force has none.
+    /// Stored because a forcibly closed socket no longer reports its port.
     port: u16,
     tasks: JoinSet<()>,
 }
 
-/// Who asks, as it was last told.
+/// A client's current configuration and its limit on forwarded queries.
 #[derive(Debug)]
-struct Who {
-    told: RefCell<Asker>,
-    under_way: Arc<Semaphore>,
+struct ClientState {
+    config: RefCell<DnsClient>,
+    in_flight: Arc<Semaphore>,
 }
 
 impl Shared {
@@ -81,44 +81,44 @@ impl Shared {
             forwarder,
             stop,
             streams: Arc::new(Semaphore::new(MAX_SHARED_STREAMS)),
-            scratch: RefCell::new(vec![0; QUESTION_MOST].into()),
+            scratch: RefCell::new(vec![0; MAX_QUERY_LEN].into()),
             turn: Cell::new(0),
         }
     }
 
-    fn answer(&self, who: &Who, question: &[u8], transport: Transport) -> Outcome {
+    fn answer(&self, state: &ClientState, query: &[u8], transport: Transport) -> Outcome {
         let turn = self.turn.get();
         self.turn.set(turn.wrapping_add(1));
-        let told = who.told.borrow();
-        let asker = (told.networks.as_slice(), &told.links);
-        answer_to(&self.names.borrow(), asker, question, transport, turn)
+        let config = state.config.borrow();
+        let client = (config.networks.as_slice(), &config.links);
+        answer_with_aliases(&self.names.borrow(), client, query, transport, turn)
     }
 
     async fn stopped(&self) {
         let mut stop = self.stop.clone();
-        // Its sender is gone when the process ends.
+        // This fails only when the process is exiting.
         drop(stop.wait_for(|stop| *stop).await);
     }
 }
 
 impl Endpoint {
-    /// Begins to answer.
-    pub(super) fn serve(shared: &Rc<Shared>, asker: Asker, sockets: Sockets) -> io::Result<Self> {
+    /// Starts serving on these sockets.
+    pub(super) fn serve(shared: &Rc<Shared>, client: DnsClient, sockets: Sockets) -> io::Result<Self> {
         let port = sockets.udp.local_addr()?.port();
         // Without the privilege to force it, the host's limit applies.
         set_socket_recv_buffer_size_force(&sockets.udp, RECEIVE_BUFFER)
             .or_else(|_| set_socket_recv_buffer_size(&sockets.udp, RECEIVE_BUFFER))?;
         let udp = Rc::new(UdpSocket::from_std(sockets.udp)?);
         let tcp = Rc::new(TcpListener::from_std(sockets.tcp)?);
-        let asker = Rc::new(Who {
-            told: RefCell::new(asker),
-            under_way: bounds(),
+        let client = Rc::new(ClientState {
+            config: RefCell::new(client),
+            in_flight: new_client_limit(),
         });
         let mut tasks = JoinSet::new();
-        tasks.spawn_local(datagrams(Rc::clone(shared), Rc::clone(&asker), Rc::clone(&udp)));
-        tasks.spawn_local(streams(Rc::clone(shared), Rc::clone(&asker), Rc::clone(&tcp)));
+        tasks.spawn_local(serve_udp(Rc::clone(shared), Rc::clone(&client), Rc::clone(&udp)));
+        tasks.spawn_local(serve_tcp(Rc::clone(shared), Rc::clone(&client), Rc::clone(&tcp)));
         Ok(Self {
-            asker,
+            client,
             udp,
             tcp,
             port,
@@ -126,25 +126,25 @@ impl Endpoint {
         })
     }
 
-    /// As it was told.
-    pub(super) fn asker(&self) -> Asker {
-        self.asker.told.borrow().clone()
+    /// Returns the client's current configuration.
+    pub(super) fn client(&self) -> DnsClient {
+        self.client.config.borrow().clone()
     }
 
-    /// From now on in these networks, with these servers.
-    pub(super) fn change(&self, asker: Asker) {
-        self.asker.told.replace(asker);
+    /// Replaces the client's configuration.
+    pub(super) fn set_client(&self, client: DnsClient) {
+        self.client.config.replace(client);
     }
 
-    /// Where it is asked.
+    /// Returns the port that the sockets are bound to.
     pub(super) fn port(&self) -> u16 {
         self.port
     }
 
-    /// Whether a socket of its does not work any more: somebody in the container's namespace can close any socket there
-    /// by force, as `ss -K` does.
-    pub(super) fn is_deaf(&mut self) -> bool {
-        // Whoever waits for something to be there is not woken by that.
+    /// Returns whether one of the sockets is broken. A process in the container's namespace can forcibly
+    /// close any socket there, as `ss -K` does.
+    pub(super) fn is_broken(&mut self) -> bool {
+        // A forced close does not wake tasks that wait for readiness, so check the sockets.
         let lost = self
             .udp
             .local_addr()
@@ -153,42 +153,42 @@ impl Endpoint {
         lost || !listens || self.tasks.try_join_next().is_some()
     }
 
-    /// Its sockets: for datagrams, for streams.
+    /// Returns the UDP and TCP sockets, in that order.
     pub(super) fn descriptors(&self) -> [BorrowedFd<'_>; 2] {
         [self.udp.as_fd(), self.tcp.as_fd()]
     }
 
-    /// Lets go of its sockets; what is under way goes on in these tasks, once all are told to stop.
-    pub(super) fn let_go(self) -> JoinSet<()> {
+    /// Releases the sockets and returns the tasks, which finish their work in progress after the stop signal.
+    pub(super) fn into_tasks(self) -> JoinSet<()> {
         self.tasks
     }
 }
 
-async fn datagrams(shared: Rc<Shared>, who: Rc<Who>, socket: Rc<UdpSocket>) {
-    let mut passed_on = JoinSet::new();
+async fn serve_udp(shared: Rc<Shared>, state: Rc<ClientState>, socket: Rc<UdpSocket>) {
+    let mut forwarded = JoinSet::new();
     loop {
         tokio::select! {
             biased;
             () = shared.stopped() => break,
             ready = socket.readable() => {
-                if let Err(error) = ready.and_then(|()| burst(&shared, &who, &socket, &mut passed_on)) {
-                    tracing::warn!(%error, "a container's questions cannot be read");
+                if let Err(error) = ready.and_then(|()| read_burst(&shared, &state, &socket, &mut forwarded)) {
+                    tracing::warn!(%error, "cannot read a container's DNS queries");
                     return;
                 }
             }
         }
-        while passed_on.try_join_next().is_some() {}
+        while forwarded.try_join_next().is_some() {}
         tokio::task::yield_now().await;
     }
-    while passed_on.join_next().await.is_some() {}
+    while forwarded.join_next().await.is_some() {}
 }
 
-/// Reads what is there, up to a bound.
-fn burst(
+/// Handles up to `BURST` pending queries.
+fn read_burst(
     shared: &Rc<Shared>,
-    who: &Rc<Who>,
+    state: &Rc<ClientState>,
     socket: &Rc<UdpSocket>,
-    passed_on: &mut JoinSet<()>,
+    forwarded: &mut JoinSet<()>,
 ) -> io::Result<()> {
     for _ in 0..BURST {
         let mut scratch = shared.scratch.borrow_mut();
@@ -197,59 +197,59 @@ fn burst(
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(()),
             Err(error) => return Err(error),
         };
-        let question = &scratch[..length];
-        match shared.answer(who, question, Transport::Udp) {
+        let query = &scratch[..length];
+        match shared.answer(state, query, Transport::Udp) {
             Outcome::Answer(answer) => send(socket, &answer, from),
             Outcome::Ignore => {}
-            Outcome::Forward => match shared.forwarder.permit(&who.under_way) {
+            Outcome::Forward => match shared.forwarder.permit(&state.in_flight) {
                 Some(permit) => {
-                    let asked = Passed {
-                        question: question.to_vec(),
-                        servers: who.told.borrow().servers.clone(),
+                    let request = ForwardedQuery {
+                        query: query.to_vec(),
+                        servers: state.config.borrow().servers.clone(),
                         permit,
                     };
-                    let task = pass_on(Rc::clone(shared), asked, Rc::clone(socket), from);
-                    passed_on.spawn_local(task);
+                    let task = forward_udp(Rc::clone(shared), request, Rc::clone(socket), from);
+                    forwarded.spawn_local(task);
                 }
-                None => send(socket, &failed(question).unwrap_or_default(), from),
+                None => send(socket, &servfail(query).unwrap_or_default(), from),
             },
         }
     }
     Ok(())
 }
 
-/// A datagram that does not fit into the asker's buffer is lost, as on any network.
+/// Sends a response. It is dropped if it cannot be sent immediately, as on any network.
 fn send(socket: &UdpSocket, answer: &[u8], to: SocketAddr) {
     if !answer.is_empty()
         && let Err(error) = socket.try_send_to(answer, to)
     {
-        tracing::debug!(%error, "an answer is lost");
+        tracing::debug!(%error, "dropped a DNS response");
     }
 }
 
-struct Passed {
-    question: Vec<u8>,
+struct ForwardedQuery {
+    query: Vec<u8>,
     servers: Vec<IpAddr>,
     permit: Permit,
 }
 
-impl Passed {
+impl ForwardedQuery {
     async fn answer(self, shared: &Shared, transport: Transport) -> Option<Vec<u8>> {
         let answer = shared
             .forwarder
-            .ask(&self.servers, &self.question, transport)
+            .forward(&self.servers, &self.query, transport)
             .await;
         drop(self.permit);
-        answer.or_else(|| failed(&self.question))
+        answer.or_else(|| servfail(&self.query))
     }
 }
 
-async fn pass_on(shared: Rc<Shared>, asked: Passed, socket: Rc<UdpSocket>, from: SocketAddr) {
-    let answer = asked.answer(&shared, Transport::Udp).await;
+async fn forward_udp(shared: Rc<Shared>, request: ForwardedQuery, socket: Rc<UdpSocket>, from: SocketAddr) {
+    let answer = request.answer(&shared, Transport::Udp).await;
     send(&socket, &answer.unwrap_or_default(), from);
 }
 
-async fn streams(shared: Rc<Shared>, who: Rc<Who>, listener: Rc<TcpListener>) {
+async fn serve_tcp(shared: Rc<Shared>, state: Rc<ClientState>, listener: Rc<TcpListener>) {
     let mut open = JoinSet::new();
     loop {
         let accepted = tokio::select! {
@@ -261,23 +261,23 @@ async fn streams(shared: Rc<Shared>, who: Rc<Who>, listener: Rc<TcpListener>) {
         match accepted {
             Ok((stream, _)) => {
                 let permit = Arc::clone(&shared.streams).try_acquire_owned().ok();
-                // Otherwise it is closed at once.
+                // Over the limit, the connection is closed immediately.
                 if open.len() < RESERVED_STREAMS || (permit.is_some() && open.len() < MAX_STREAMS.into()) {
-                    let conversation = conversation(Rc::clone(&shared), Rc::clone(&who), stream);
+                    let connection = serve_connection(Rc::clone(&shared), Rc::clone(&state), stream);
                     open.spawn_local(async move {
-                        conversation.await;
+                        connection.await;
                         drop(permit);
                     });
                 }
             }
-            // It does not listen any more.
+            // The socket is no longer listening.
             Err(error) if error.kind() == io::ErrorKind::InvalidInput => {
-                tracing::warn!(%error, "a container's streams cannot be accepted");
+                tracing::warn!(%error, "a container's DNS listener was closed");
                 return;
             }
             Err(error) => {
-                tracing::debug!(%error, "a container's stream cannot be accepted");
-                tokio::time::sleep(PAUSE).await;
+                tracing::debug!(%error, "cannot accept a DNS connection");
+                tokio::time::sleep(ACCEPT_BACKOFF).await;
             }
         }
     }
@@ -285,38 +285,38 @@ async fn streams(shared: Rc<Shared>, who: Rc<Who>, listener: Rc<TcpListener>) {
 }
 
 /// Serves one TCP connection. Forwarded queries run concurrently and are answered in any order (RFC 7766).
-async fn conversation(shared: Rc<Shared>, who: Rc<Who>, stream: TcpStream) {
+async fn serve_connection(shared: Rc<Shared>, state: Rc<ClientState>, stream: TcpStream) {
     let (mut reader, writer) = stream.into_split();
     let writer = Rc::new(Mutex::new(writer));
     let mut forwarded = JoinSet::new();
     loop {
-        let question = tokio::select! {
+        let query = tokio::select! {
             biased;
             read = timeout(STREAM_IDLE, read(&mut reader)) => read,
             () = shared.stopped() => break,
         };
-        let Ok(Ok(question)) = question else { break };
+        let Ok(Ok(query)) = query else { break };
         while forwarded.try_join_next().is_some() {}
         // The lock is fair, so a client that reads no answers cannot queue up more of them.
         drop(writer.lock().await);
-        let answer = match shared.answer(&who, &question, Transport::Tcp) {
+        let answer = match shared.answer(&state, &query, Transport::Tcp) {
             Outcome::Answer(answer) => Some(answer),
             Outcome::Ignore => None,
-            Outcome::Forward => match shared.forwarder.permit(&who.under_way) {
+            Outcome::Forward => match shared.forwarder.permit(&state.in_flight) {
                 Some(permit) => {
-                    let servers = who.told.borrow().servers.clone();
-                    let asked = Passed {
-                        question,
+                    let servers = state.config.borrow().servers.clone();
+                    let request = ForwardedQuery {
+                        query,
                         servers,
                         permit,
                     };
                     let (shared, writer) = (Rc::clone(&shared), Rc::clone(&writer));
                     forwarded.spawn_local(async move {
-                        write(&writer, asked.answer(&shared, Transport::Tcp).await).await
+                        write(&writer, request.answer(&shared, Transport::Tcp).await).await
                     });
                     continue;
                 }
-                None => failed(&question),
+                None => servfail(&query),
             },
         };
         if write(&writer, answer).await.is_none() {
@@ -337,10 +337,10 @@ async fn write(writer: &Mutex<OwnedWriteHalf>, answer: Option<Vec<u8>>) -> Optio
 
 async fn read(stream: &mut OwnedReadHalf) -> io::Result<Vec<u8>> {
     let length = usize::from(stream.read_u16().await?);
-    if length > QUESTION_MOST {
+    if length > MAX_QUERY_LEN {
         return Err(io::ErrorKind::InvalidData.into());
     }
-    let mut question = vec![0; length];
-    stream.read_exact(&mut question).await?;
-    Ok(question)
+    let mut query = vec![0; length];
+    stream.read_exact(&mut query).await?;
+    Ok(query)
 }

@@ -1,7 +1,7 @@
 //! Forwards queries to upstream resolvers, unchanged except for a random id and source port.
 //!
-//! Queries in flight are bounded for each container and in total, so a resolver that does not answer delays only the
-//! containers that use it. `race` decides which resolver is asked when.
+//! Queries in flight are limited per container and in total, so an unresponsive resolver delays only the
+//! containers that use it. `race` decides when to query each resolver.
 
 mod race;
 
@@ -21,33 +21,33 @@ use tokio::task::JoinSet;
 use tokio::time::{timeout, timeout_at};
 
 use self::race::{Lag, Race, Step};
-use super::answer::{Transport, answers};
-use super::resolvers::{HostResolvers, MOST as MAX_RESOLVERS, PORT};
+use super::answer::{Transport, is_response_to};
+use super::resolvers::{HostResolvers, MAX_SERVERS as MAX_RESOLVERS, PORT};
 
 /// Queries in flight for one container: 1,024 parallel lookups of both address families, each retried once by libc.
 const MAX_QUERIES_PER_CONTAINER: usize = 4096;
-/// Queries in flight on the node. Each holds a few KiB, and a socket for each resolver that it has asked.
+/// Queries in flight on the node. Each holds a few KiB, and one socket per resolver that it was sent to.
 const MAX_QUERIES: usize = 8192;
-/// Until a datagram is sent again.
+/// Retransmission interval for UDP queries.
 const RETRANSMIT: Duration = Duration::from_millis(1500);
-/// How long a resolver's lag is remembered, unless it answers earlier.
+/// How long a resolver's lag is remembered, unless it responds earlier.
 const LAG_MEMORY: Duration = Duration::from_secs(30);
-/// Resolvers whose lag is remembered: more than any host has.
+/// Maximum number of resolvers whose lag is remembered: more than any host has.
 const MAX_LAGGING: usize = 64;
-/// Longer than any datagram.
-const ANSWER_MOST: usize = 65_535;
+/// Large enough for any datagram.
+const MAX_RESPONSE_LEN: usize = 65_535;
 
-/// Passes questions on.
+/// Forwards queries upstream.
 #[derive(Debug)]
 pub(super) struct Forwarder {
     host: HostResolvers,
     all: Arc<Semaphore>,
-    /// Resolvers that lagged, and since when.
+    /// Resolvers that lagged, and when.
     lagging: RefCell<BTreeMap<SocketAddr, (Lag, Instant)>>,
     scratch: RefCell<Box<[u8]>>,
 }
 
-/// The right to have one question under way.
+/// A permit for one query in flight.
 #[derive(Debug)]
 pub(super) struct Permit {
     _own: OwnedSemaphorePermit,
@@ -57,26 +57,27 @@ pub(super) struct Permit {
 impl Forwarder {
     pub(super) fn new(resolv_conf: &Path) -> Self {
         Self {
-            host: HostResolvers::of(resolv_conf),
+            host: HostResolvers::new(resolv_conf),
             all: Arc::new(Semaphore::new(MAX_QUERIES)),
             lagging: RefCell::default(),
-            scratch: RefCell::new(vec![0; ANSWER_MOST].into()),
+            scratch: RefCell::new(vec![0; MAX_RESPONSE_LEN].into()),
         }
     }
 
-    /// For one more question of an asker; none if too many are under way.
-    pub(super) fn permit(&self, asker: &Arc<Semaphore>) -> Option<Permit> {
+    /// Acquires a permit from the client's limit and the global one. Returns `None` if either is exhausted.
+    pub(super) fn permit(&self, client_limit: &Arc<Semaphore>) -> Option<Permit> {
         Some(Permit {
-            _own: Arc::clone(asker).try_acquire_owned().ok()?,
+            _own: Arc::clone(client_limit).try_acquire_owned().ok()?,
             _all: Arc::clone(&self.all).try_acquire_owned().ok()?,
         })
     }
 
-    /// Returns the answer of these resolvers, or else of the host's, or `None` if none answers in time.
-    pub(super) async fn ask(
+    /// Sends a query to `own`, or to the host's resolvers if that is empty. Returns `None` if none responds
+    /// in time.
+    pub(super) async fn forward(
         self: &Rc<Self>,
         own: &[IpAddr],
-        question: &[u8],
+        query: &[u8],
         transport: Transport,
     ) -> Option<Vec<u8>> {
         let servers = self.servers(own);
@@ -86,9 +87,9 @@ impl Forwarder {
         let answer = loop {
             match race.next(Instant::now()) {
                 Step::Ask(index) => {
-                    let (forwarder, server, question) = (Rc::clone(self), servers[index], question.to_vec());
+                    let (forwarder, server, query) = (Rc::clone(self), servers[index], query.to_vec());
                     attempts.spawn_local(async move {
-                        (index, forwarder.attempt(server, &question, transport).await)
+                        (index, forwarder.attempt(server, &query, transport).await)
                     });
                 }
                 Step::Wait(until) => match timeout_at(until.into(), attempts.join_next()).await {
@@ -107,7 +108,7 @@ impl Forwarder {
 
     fn servers(&self, own: &[IpAddr]) -> Vec<SocketAddr> {
         if own.is_empty() {
-            return self.host.now(Instant::now()).to_vec();
+            return self.host.current(Instant::now()).to_vec();
         }
         let own = own.iter().take(MAX_RESOLVERS);
         own.map(|address| SocketAddr::new(*address, PORT)).collect()
@@ -129,37 +130,37 @@ impl Forwarder {
         lagging.insert(server, (lag, Instant::now()));
     }
 
-    /// Asks one resolver and waits for its answer without a limit. Returns `None` if it cannot be reached.
-    async fn attempt(&self, server: SocketAddr, question: &[u8], transport: Transport) -> Option<Vec<u8>> {
+    /// Queries one resolver, without a timeout. Returns `None` if it is unreachable.
+    async fn attempt(&self, server: SocketAddr, query: &[u8], transport: Transport) -> Option<Vec<u8>> {
         let answer = match transport {
-            Transport::Udp => self.datagram(server, question).await,
-            Transport::Tcp => stream(server, question).await,
+            Transport::Udp => self.query_udp(server, query).await,
+            Transport::Tcp => query_tcp(server, query).await,
         };
         match &answer {
             Ok(_) => drop(self.lagging.borrow_mut().remove(&server)),
-            Err(error) => tracing::debug!(%server, %error, "a resolver cannot be reached"),
+            Err(error) => tracing::debug!(%server, %error, "resolver is unreachable"),
         }
         answer.ok()
     }
 
-    async fn datagram(&self, server: SocketAddr, question: &[u8]) -> io::Result<Vec<u8>> {
+    async fn query_udp(&self, server: SocketAddr, query: &[u8]) -> io::Result<Vec<u8>> {
         let any = match server {
             SocketAddr::V4(_) => SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0)),
             SocketAddr::V6(_) => SocketAddr::from((Ipv6Addr::UNSPECIFIED, 0)),
         };
         let socket = UdpSocket::bind(any).await?;
         socket.connect(server).await?;
-        let (number, renumbered) = renumber(question)?;
+        let (id, renumbered) = randomize_id(query)?;
         loop {
-            // With the same socket and id, a late answer to an earlier datagram still counts.
+            // Reuse the socket and id, so that a late response to an earlier datagram still counts.
             socket.send(&renumbered).await?;
-            if let Ok(answer) = timeout(RETRANSMIT, self.receive(&socket, question, number)).await {
+            if let Ok(answer) = timeout(RETRANSMIT, self.receive(&socket, query, id)).await {
                 return answer;
             }
         }
     }
 
-    async fn receive(&self, socket: &UdpSocket, question: &[u8], number: u16) -> io::Result<Vec<u8>> {
+    async fn receive(&self, socket: &UdpSocket, query: &[u8], id: u16) -> io::Result<Vec<u8>> {
         loop {
             if socket
                 .ready(Interest::READABLE | Interest::ERROR)
@@ -172,10 +173,10 @@ impl Forwarder {
             }
             let mut scratch = self.scratch.borrow_mut();
             match socket.try_recv(&mut scratch) {
-                Ok(length) if answers(&scratch[..length], question, number) => {
-                    return numbered_as(question, scratch[..length].to_vec());
+                Ok(length) if is_response_to(&scratch[..length], query, id) => {
+                    return restore_id(query, scratch[..length].to_vec());
                 }
-                // Somebody guesses.
+                // Ignore mismatched responses, which may be spoofed.
                 Ok(_) => {}
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
                 Err(error) => return Err(error),
@@ -184,9 +185,9 @@ impl Forwarder {
     }
 }
 
-async fn stream(server: SocketAddr, question: &[u8]) -> io::Result<Vec<u8>> {
+async fn query_tcp(server: SocketAddr, query: &[u8]) -> io::Result<Vec<u8>> {
     let mut stream = TcpStream::connect(server).await?;
-    let (number, renumbered) = renumber(question)?;
+    let (id, renumbered) = randomize_id(query)?;
     let length = u16::try_from(renumbered.len()).map_err(io::Error::other)?;
     let mut message = length.to_be_bytes().to_vec();
     message.extend_from_slice(&renumbered);
@@ -194,36 +195,36 @@ async fn stream(server: SocketAddr, question: &[u8]) -> io::Result<Vec<u8>> {
     let length = stream.read_u16().await?;
     let mut answer = vec![0; usize::from(length)];
     stream.read_exact(&mut answer).await?;
-    if answers(&answer, question, number) {
-        return numbered_as(question, answer);
+    if is_response_to(&answer, query, id) {
+        return restore_id(query, answer);
     }
     Err(io::ErrorKind::InvalidData.into())
 }
 
-/// A question under a number that nobody can guess from the asker's.
-fn renumber(question: &[u8]) -> io::Result<(u16, Vec<u8>)> {
-    let mut number = [0; 2];
-    rustix::rand::getrandom(&mut number, rustix::rand::GetRandomFlags::empty())?;
-    let renumbered = numbered(question, number)?;
-    Ok((u16::from_be_bytes(number), renumbered))
+/// Returns a random id and a copy of the query with that id.
+fn randomize_id(query: &[u8]) -> io::Result<(u16, Vec<u8>)> {
+    let mut id = [0; 2];
+    rustix::rand::getrandom(&mut id, rustix::rand::GetRandomFlags::empty())?;
+    let renumbered = with_id(query, id)?;
+    Ok((u16::from_be_bytes(id), renumbered))
 }
 
-fn numbered_as(question: &[u8], answer: Vec<u8>) -> io::Result<Vec<u8>> {
-    let number = question.first_chunk::<2>().ok_or(io::ErrorKind::InvalidInput)?;
-    numbered(&answer, *number)
+fn restore_id(query: &[u8], answer: Vec<u8>) -> io::Result<Vec<u8>> {
+    let id = query.first_chunk::<2>().ok_or(io::ErrorKind::InvalidInput)?;
+    with_id(&answer, *id)
 }
 
-fn numbered(message: &[u8], number: [u8; 2]) -> io::Result<Vec<u8>> {
+fn with_id(message: &[u8], id: [u8; 2]) -> io::Result<Vec<u8>> {
     let mut bytes = message.to_vec();
-    let place = bytes.first_chunk_mut::<2>().ok_or(io::ErrorKind::InvalidInput)?;
-    *place = number;
+    let field = bytes.first_chunk_mut::<2>().ok_or(io::ErrorKind::InvalidInput)?;
+    *field = id;
     Ok(bytes)
 }
 
-/// Bounds for one asker.
-pub(super) fn bounds() -> Arc<Semaphore> {
+/// Creates the limit on queries in flight for one client.
+pub(super) fn new_client_limit() -> Arc<Semaphore> {
     Arc::new(Semaphore::new(MAX_QUERIES_PER_CONTAINER))
 }
 
-/// What all askers share.
+/// The forwarder shared by all clients.
 pub(super) type SharedForwarder = Rc<Forwarder>;

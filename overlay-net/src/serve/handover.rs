@@ -1,7 +1,8 @@
-//! All sockets from one process to its successor, so that no question and no connection is refused in between.
+//! Passes all sockets from a process to its successor, so that no query or connection is refused during an
+//! upgrade.
 //!
-//! The predecessor stops reading and sends; what waits in a socket is read by the successor, once it has been told
-//! the tables. Each message is a frame like any other, with descriptors along with its first byte.
+//! The predecessor stops reading and sends the sockets. The successor reads what is queued in them once it
+//! has the tables. Each message is a normal frame, with descriptors attached to its first byte.
 
 use std::io::{self, IoSlice, IoSliceMut, Read as _, Write as _};
 use std::mem::MaybeUninit;
@@ -19,38 +20,40 @@ use rustix::net::{
 use serde::{Deserialize, Serialize};
 
 use crate::desired::{EndpointId, PortKey};
-use crate::message::{Asker, FRAME_MOST, Frames, frame};
-use crate::sys::unread;
+use crate::message::{DnsClient, FrameDecoder, MAX_FRAME_LEN, encode_frame};
+use crate::sys::unread_bytes;
 
-/// Of messages with nothing but control socket, endpoints and ports, which every successor knows.
+/// The version of messages without devices, which every successor understands.
 const VERSION: u32 = 2;
-/// Of messages with a device. A successor that does not know them ends, and another one starts without.
+/// The version of messages with a device. A successor that does not understand it exits, and a fresh process
+/// is started instead.
 const VERSION_WITH_DEVICES: u32 = 3;
-/// The kernel takes 253 descriptors at once.
-const AT_ONCE: usize = 64;
-/// What a predecessor had said to its network and nobody read: of which ports could not be had, at most once a second.
-const UNREAD_MOST: usize = 100;
-/// Neither side has anything else to do meanwhile.
-const PATIENCE: Duration = Duration::from_secs(5);
-/// The kernel does not tell when all was read.
-const STEP: Duration = Duration::from_millis(1);
+/// Maximum number of descriptors per message. The kernel's limit is 253.
+const MAX_DESCRIPTORS: usize = 64;
+/// Maximum number of unread replies to skip before the handover. These are `Reply::Taken` messages, sent at
+/// most once a second.
+const MAX_STALE_REPLIES: usize = 100;
+/// Timeout for each side. Neither does anything else during the handover.
+const HANDOVER_TIMEOUT: Duration = Duration::from_secs(5);
+/// The kernel sends no event when the peer has read everything, so it is polled.
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
-/// What a group of descriptors is.
+/// Describes a group of descriptors.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Item {
-    /// The socket that updates come by: one.
+    /// The control socket.
     Control,
-    /// An endpoint's: for datagrams, for streams.
-    Endpoint(EndpointId, Asker),
-    /// Of a published port: one or two.
+    /// An endpoint's UDP and TCP sockets.
+    Endpoint(EndpointId, DnsClient),
+    /// The one or two sockets of a published port.
     Port(PortKey, usize),
     /// A WireGuard device.
     Device {
-        /// Of its link.
+        /// The link name.
         name: String,
-        /// Where it is configured.
+        /// The path of the configuration socket.
         socket: PathBuf,
-        /// Its keys and sessions.
+        /// The serialized keys and sessions.
         state: Vec<u8>,
         descriptors: usize,
     },
@@ -76,17 +79,17 @@ impl Item {
     }
 }
 
-/// Sends everything.
-pub(super) fn give(to: &UnixStream, all: Vec<(Item, Vec<BorrowedFd<'_>>)>) -> io::Result<()> {
+/// Sends all items with their descriptors.
+pub(super) fn send_all(to: &UnixStream, all: Vec<(Item, Vec<BorrowedFd<'_>>)>) -> io::Result<()> {
     to.set_nonblocking(false)?;
-    to.set_write_timeout(Some(PATIENCE))?;
+    to.set_write_timeout(Some(HANDOVER_TIMEOUT))?;
     let mut rest = all.as_slice();
     loop {
         let mut fit = 0;
         let mut count = 0;
         for (item, _) in rest {
             count += item.descriptors();
-            if count > AT_ONCE {
+            if count > MAX_DESCRIPTORS {
                 break;
             }
             fit += 1;
@@ -99,7 +102,7 @@ pub(super) fn give(to: &UnixStream, all: Vec<(Item, Vec<BorrowedFd<'_>>)>) -> io
             last: later.is_empty(),
         };
         let descriptors: Vec<_> = now.iter().flat_map(|(_, fds)| fds.iter().copied()).collect();
-        send(to, &frame(&message)?, &descriptors)?;
+        send(to, &encode_frame(&message)?, &descriptors)?;
         rest = later;
         if rest.is_empty() {
             return Ok(());
@@ -107,28 +110,28 @@ pub(super) fn give(to: &UnixStream, all: Vec<(Item, Vec<BorrowedFd<'_>>)>) -> io
     }
 }
 
-/// Waits until what was sent was read; fails if the other end is gone before that: then nobody has it but who sent it. One
-/// that only takes its time has it.
-pub(super) fn until_read(to: &UnixStream) -> io::Result<()> {
-    let step = Timespec::try_from(STEP).map_err(io::Error::other)?;
+/// Waits until the peer has read everything. Fails if the peer exits first, in which case only the sender has
+/// the sockets. A timeout counts as success.
+pub(super) fn wait_until_read(to: &UnixStream) -> io::Result<()> {
+    let step = Timespec::try_from(POLL_INTERVAL).map_err(io::Error::other)?;
     let start = Instant::now();
-    while start.elapsed() < PATIENCE && unread(to)? > 0 {
+    while start.elapsed() < HANDOVER_TIMEOUT && unread_bytes(to)? > 0 {
         let mut other_end = [PollFd::new(to, PollFlags::empty())];
-        // Interrupted or not: what counts is asked again.
+        // The result is irrelevant, because the loop checks the condition again.
         let _gone = poll(&mut other_end, Some(&step));
     }
-    // What whoever ended had not read was thrown away, and that is noted here before it is.
+    // If the peer exited with unread data, the kernel sets the socket error before it discards that data.
     Ok(socket_error(to)??)
 }
 
-/// Receives everything. What was said before and not read is passed over: it comes without descriptors, of which the
-/// first message here always has some.
-pub(super) fn take(from: &UnixStream) -> io::Result<Vec<(Item, Vec<OwnedFd>)>> {
+/// Receives all items. Skips unread replies, which have no descriptors; the first handover message always has
+/// some.
+pub(super) fn receive_all(from: &UnixStream) -> io::Result<Vec<(Item, Vec<OwnedFd>)>> {
     from.set_nonblocking(false)?;
-    from.set_read_timeout(Some(PATIENCE))?;
+    from.set_read_timeout(Some(HANDOVER_TIMEOUT))?;
     let mut all = Vec::new();
     let mut received = receive(from)?;
-    for _ in 0..UNREAD_MOST {
+    for _ in 0..MAX_STALE_REPLIES {
         if !received.1.is_empty() {
             break;
         }
@@ -139,7 +142,7 @@ pub(super) fn take(from: &UnixStream) -> io::Result<Vec<(Item, Vec<OwnedFd>)>> {
         let message: Message = frames.take()?.ok_or(io::ErrorKind::UnexpectedEof)?;
         if !(VERSION..=VERSION_WITH_DEVICES).contains(&message.version) {
             return Err(io::Error::other(format!(
-                "handed over in version {}, expected {VERSION} or {VERSION_WITH_DEVICES}",
+                "expected handover version {VERSION} or {VERSION_WITH_DEVICES}, found {}",
                 message.version
             )));
         }
@@ -159,7 +162,7 @@ pub(super) fn take(from: &UnixStream) -> io::Result<Vec<(Item, Vec<OwnedFd>)>> {
 }
 
 fn send(to: &UnixStream, bytes: &[u8], descriptors: &[BorrowedFd<'_>]) -> io::Result<()> {
-    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(AT_ONCE))];
+    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(MAX_DESCRIPTORS))];
     let mut control = SendAncillaryBuffer::new(&mut space);
     if !descriptors.is_empty() {
         control.push(SendAncillaryMessage::ScmRights(descriptors));
@@ -174,9 +177,9 @@ fn send(to: &UnixStream, bytes: &[u8], descriptors: &[BorrowedFd<'_>]) -> io::Re
     rest.write_all(&bytes[sent..])
 }
 
-/// One frame, not yet understood.
-fn receive(from: &UnixStream) -> io::Result<(Frames, Vec<OwnedFd>)> {
-    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(AT_ONCE))];
+/// Receives one frame without decoding it.
+fn receive(from: &UnixStream) -> io::Result<(FrameDecoder, Vec<OwnedFd>)> {
+    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(MAX_DESCRIPTORS))];
     let mut control = RecvAncillaryBuffer::new(&mut space);
     let mut header = [0; 4];
     let mut parts = [IoSliceMut::new(&mut header)];
@@ -190,10 +193,10 @@ fn receive(from: &UnixStream) -> io::Result<(Frames, Vec<OwnedFd>)> {
     let mut rest = from;
     rest.read_exact(&mut header[received.bytes..])?;
     let length = usize::try_from(u32::from_le_bytes(header)).unwrap_or(usize::MAX);
-    if received.bytes == 0 || length > FRAME_MOST {
+    if received.bytes == 0 || length > MAX_FRAME_LEN {
         return Err(io::ErrorKind::UnexpectedEof.into());
     }
-    let mut frames = Frames::default();
+    let mut frames = FrameDecoder::default();
     frames.input().extend_from_slice(&header);
     frames.input().resize(header.len() + length, 0);
     rest.read_exact(&mut frames.input()[header.len()..])?;
@@ -202,16 +205,16 @@ fn receive(from: &UnixStream) -> io::Result<(Frames, Vec<OwnedFd>)> {
 
 #[cfg(test)]
 mod tests {
-    use super::{Item, UNREAD_MOST, give, take, until_read};
+    use super::{Item, MAX_STALE_REPLIES, receive_all, send_all, wait_until_read};
     use crate::desired::{PortKey, Protocol};
-    use crate::message::{Reply, frame};
+    use crate::message::{Reply, encode_frame};
     use std::io::{self, Read as _, Write as _};
     use std::os::fd::AsFd as _;
     use std::os::unix::fs::MetadataExt as _;
     use std::os::unix::net::UnixStream;
 
     #[test]
-    fn all_descriptors_arrive_with_what_they_are() {
+    fn transfers_descriptors_with_their_items() {
         let (here, there) = UnixStream::pair().unwrap();
         let files: Vec<_> = (0..200).map(|_| tempfile::tempfile().unwrap()).collect();
         let key = |port| PortKey {
@@ -220,13 +223,13 @@ mod tests {
             port,
         };
         let mut items = vec![(Item::Control, vec![files[0].as_fd()])];
-        for (place, pair) in files[1..].chunks(2).enumerate() {
-            let port = u16::try_from(place).unwrap();
+        for (index, pair) in files[1..].chunks(2).enumerate() {
+            let port = u16::try_from(index).unwrap();
             let fds: Vec<_> = pair.iter().map(|file| file.as_fd()).collect();
             items.push((Item::Port(key(port), fds.len()), fds));
         }
-        give(&here, items).unwrap();
-        let taken = take(&there).unwrap();
+        send_all(&here, items).unwrap();
+        let taken = receive_all(&there).unwrap();
         assert_eq!(taken[0].0, Item::Control);
         assert_eq!(taken[100].0, Item::Port(key(99), 1));
         let inode = |file: std::fs::File| file.metadata().unwrap().ino();
@@ -240,26 +243,26 @@ mod tests {
     }
 
     #[test]
-    fn it_is_known_whether_all_was_read() {
+    fn detects_whether_peer_read_everything() {
         let file = tempfile::tempfile().unwrap();
         let given = || vec![(Item::Control, vec![file.as_fd()])];
         let (here, there) = UnixStream::pair().unwrap();
-        give(&here, given()).unwrap();
-        let taken = std::thread::spawn(move || take(&there).map(|taken| (taken.len(), there)));
-        until_read(&here).unwrap();
+        send_all(&here, given()).unwrap();
+        let taken = std::thread::spawn(move || receive_all(&there).map(|taken| (taken.len(), there)));
+        wait_until_read(&here).unwrap();
         assert_eq!(taken.join().unwrap().unwrap().0, 1);
         let (here, mut there) = UnixStream::pair().unwrap();
-        give(&here, given()).unwrap();
+        send_all(&here, given()).unwrap();
         there.read_exact(&mut [0; 1]).unwrap();
         drop(there);
         assert_eq!(
-            until_read(&here).unwrap_err().kind(),
+            wait_until_read(&here).unwrap_err().kind(),
             io::ErrorKind::ConnectionReset
         );
     }
 
     #[test]
-    fn less_than_was_said_is_an_error() {
+    fn missing_descriptors_are_an_error() {
         let (here, there) = UnixStream::pair().unwrap();
         let file = tempfile::tempfile().unwrap();
         let key = PortKey {
@@ -268,14 +271,14 @@ mod tests {
             port: 80,
         };
         let port = (Item::Port(key, 2), vec![file.as_fd()]);
-        give(&here, vec![(Item::Control, vec![file.as_fd()]), port]).unwrap();
-        assert!(take(&there).is_err());
+        send_all(&here, vec![(Item::Control, vec![file.as_fd()]), port]).unwrap();
+        assert!(receive_all(&there).is_err());
         drop(here);
-        assert!(take(&there).is_err());
+        assert!(receive_all(&there).is_err());
     }
 
     #[test]
-    fn what_was_said_before_is_passed_over() {
+    fn skips_stale_replies() {
         let long = |port| {
             let key = PortKey {
                 protocol: Protocol::Tcp,
@@ -287,20 +290,23 @@ mod tests {
         for before in [vec![Vec::new()], vec![Vec::new(), (0..40).map(long).collect()]] {
             let (mut here, there) = UnixStream::pair().unwrap();
             for taken in &before {
-                here.write_all(&frame(&Reply::Taken(taken.clone())).unwrap())
+                here.write_all(&encode_frame(&Reply::Taken(taken.clone())).unwrap())
                     .unwrap();
             }
             let file = tempfile::tempfile().unwrap();
-            give(&here, vec![(Item::Control, vec![file.as_fd()])]).unwrap();
-            let taken = take(&there).unwrap();
+            send_all(&here, vec![(Item::Control, vec![file.as_fd()])]).unwrap();
+            let taken = receive_all(&there).unwrap();
             assert_eq!((taken.len(), &taken[0].0), (1, &Item::Control), "{before:?}");
         }
-        // Not for ever.
+        // The number of skipped replies is limited.
         let (mut here, there) = UnixStream::pair().unwrap();
-        for _ in 0..UNREAD_MOST + 2 {
-            here.write_all(&frame(&Reply::Taken(Vec::new())).unwrap())
+        for _ in 0..MAX_STALE_REPLIES + 2 {
+            here.write_all(&encode_frame(&Reply::Taken(Vec::new())).unwrap())
                 .unwrap();
         }
-        assert_eq!(take(&there).unwrap_err().kind(), io::ErrorKind::InvalidData);
+        assert_eq!(
+            receive_all(&there).unwrap_err().kind(),
+            io::ErrorKind::InvalidData
+        );
     }
 }

@@ -1,7 +1,7 @@
-//! The names of the node's networks, as they were last told. Pure: fed with updates, asked by answers.
+//! The DNS records of the node's networks. Pure: changed by updates and read by queries.
 //!
-//! A name belongs to a network: endpoints outside of it do not see it. Addresses that several groups of one network have
-//! under the same name are joined; of several networks the first one that knows a name answers, as in Docker.
+//! A name is visible only to members of its network. Records of the same name in one network are merged.
+//! Across networks, the first one that has the name answers, as in Docker.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -10,25 +10,25 @@ use crate::address::Prefix;
 use crate::desired::{GroupId, Name, NetworkId};
 use crate::message::{GroupNames, Update};
 
-/// All names.
+/// The DNS records of all networks.
 #[derive(Debug, Default)]
 pub struct Names {
     pools: Vec<Prefix>,
-    /// Whether networks are internal.
+    /// Whether each network is internal.
     networks: BTreeMap<NetworkId, bool>,
     groups: BTreeMap<GroupId, (NetworkId, Vec<Name>)>,
-    within: BTreeMap<NetworkId, Within>,
+    by_network: BTreeMap<NetworkId, NetworkRecords>,
 }
 
-/// The names of one network.
+/// The records of one network.
 #[derive(Debug, Default)]
-struct Within {
+struct NetworkRecords {
     addresses: BTreeMap<Name, BTreeMap<GroupId, Box<[IpAddr]>>>,
     names: BTreeMap<IpAddr, BTreeSet<Name>>,
 }
 
 impl Names {
-    /// Takes a part of a change.
+    /// Applies one part of an update.
     pub fn apply(&mut self, update: &Update) {
         if update.fresh {
             *self = Self::default();
@@ -56,12 +56,12 @@ impl Names {
         if group.records.is_empty() {
             return;
         }
-        let within = self.within.entry(group.network.clone()).or_default();
+        let records = self.by_network.entry(group.network.clone()).or_default();
         for (name, addresses) in &group.records {
-            let by_group = within.addresses.entry(name.clone()).or_default();
+            let by_group = records.addresses.entry(name.clone()).or_default();
             by_group.insert(id.clone(), addresses.as_slice().into());
             for address in addresses {
-                within.names.entry(*address).or_default().insert(name.clone());
+                records.names.entry(*address).or_default().insert(name.clone());
             }
         }
     }
@@ -70,72 +70,76 @@ impl Names {
         let Some((network, names)) = self.groups.remove(id) else {
             return;
         };
-        let Some(within) = self.within.get_mut(&network) else {
+        let Some(records) = self.by_network.get_mut(&network) else {
             return;
         };
         for name in names {
-            within.remove(&name, id);
+            records.remove(&name, id);
         }
-        if within.addresses.is_empty() {
-            self.within.remove(&network);
+        if records.addresses.is_empty() {
+            self.by_network.remove(&network);
         }
     }
 
-    /// These addresses are no one's any more. Their names stay, if without any address.
-    pub fn forget(&mut self, gone: &BTreeSet<IpAddr>) {
-        for within in self.within.values_mut() {
-            for addresses in within.addresses.values_mut().flat_map(BTreeMap::values_mut) {
+    /// Removes these addresses from all records. Names are kept even if they have no address left.
+    pub fn remove_addresses(&mut self, gone: &BTreeSet<IpAddr>) {
+        for records in self.by_network.values_mut() {
+            for addresses in records.addresses.values_mut().flat_map(BTreeMap::values_mut) {
                 if addresses.iter().any(|address| gone.contains(address)) {
-                    let left = addresses.iter().filter(|address| !gone.contains(*address));
-                    *addresses = left.copied().collect();
+                    let remaining = addresses.iter().filter(|address| !gone.contains(*address));
+                    *addresses = remaining.copied().collect();
                 }
             }
-            within.names.retain(|address, _| !gone.contains(address));
+            records.names.retain(|address, _| !gone.contains(address));
         }
     }
 
-    /// The addresses of a name in the first of these networks that knows it. `None` if no network does, which is
-    /// different from a name without addresses.
+    /// Returns the addresses of a name in the first of these networks that has it. `None` means that no
+    /// network does, which differs from a name without addresses.
     pub fn addresses<'a>(
         &self,
         networks: impl IntoIterator<Item = &'a NetworkId>,
         name: &str,
     ) -> Option<BTreeSet<IpAddr>> {
-        // The first `web` decides about `3.web`: a task of another `web` further on is none of its tasks.
-        let service = numbered(name).filter(|service| !service.contains('.'));
-        let knows = |within: &&Within| {
+        // The first network with `web` also decides `3.web`, so that tasks of a different `web` in a later
+        // network do not match.
+        let service = task_service(name).filter(|service| !service.contains('.'));
+        let knows = |records: &&NetworkRecords| {
             let mut names = [Some(name), service].into_iter().flatten();
-            names.any(|name| within.addresses.contains_key(name))
+            names.any(|name| records.addresses.contains_key(name))
         };
-        let mut networks = networks.into_iter().filter_map(|id| self.within.get(id));
+        let mut networks = networks.into_iter().filter_map(|id| self.by_network.get(id));
         let by_group = networks.find(knows)?.addresses.get(name)?;
         Some(by_group.values().flatten().copied().collect())
     }
 
-    /// Whether a name has the form of a numbered task's (`9.web`, `web-9.web`) of a service that members of these networks
-    /// know. Names under a service's are the cluster's in these forms alone: a service may be called like a domain of the
-    /// world, whose hosts are not to vanish. For the same reason nothing is said of what is under an alias with dots.
+    /// Returns whether a name has the form of a task name (`9.web`, `web-9.web`) of a service in these
+    /// networks.
+    ///
+    /// Only these forms below a service name belong to the cluster. A service may be named like a public
+    /// domain, whose hosts must still resolve. For the same reason, nothing below an alias with dots is
+    /// claimed.
     pub fn is_slot<'a>(&self, networks: impl IntoIterator<Item = &'a NetworkId>, name: &str) -> bool {
-        numbered(name)
+        task_service(name)
             .is_some_and(|service| !service.contains('.') && self.addresses(networks, service).is_some())
     }
 
-    /// The name of an address for a member of these networks: of all that it has, the one that means it most closely,
-    /// which is the one with the fewest other addresses, of those a slot's, and of those the longest.
-    pub fn name_of<'a>(
+    /// Returns the most specific name of an address in these networks: the one with the fewest addresses,
+    /// then a task name, then the longest.
+    pub fn reverse_lookup<'a>(
         &self,
         networks: impl IntoIterator<Item = &'a NetworkId>,
         address: IpAddr,
     ) -> Option<Name> {
         let known = networks
             .into_iter()
-            .filter_map(|network| self.within.get(network));
-        let all = known.flat_map(|within| {
-            let names = within.names.get(&address).into_iter().flatten();
-            names.map(|name| (within.count(name), name))
+            .filter_map(|network| self.by_network.get(network));
+        let all = known.flat_map(|records| {
+            let names = records.names.get(&address).into_iter().flatten();
+            names.map(|name| (records.count(name), name))
         });
         let closest = all.min_by(|(one, a), (two, b)| {
-            let slot = |name: &Name| numbered(name.as_str()).is_some();
+            let slot = |name: &Name| task_service(name.as_str()).is_some();
             let slots = slot(b).cmp(&slot(a));
             let longer = b.as_str().len().cmp(&a.as_str().len());
             one.cmp(two).then(slots).then(longer).then_with(|| a.cmp(b))
@@ -143,20 +147,20 @@ impl Names {
         closest.map(|(_, name)| name.clone())
     }
 
-    /// Whether an address is one of the cluster's, known or not.
+    /// Returns whether an address is in one of the cluster's subnets, whether or not it is in use.
     pub fn is_ours(&self, address: IpAddr) -> bool {
         self.pools.iter().any(|pool| pool.contains(address))
     }
 
-    /// Whether members of these networks may ask the world outside.
-    pub fn leads_out<'a>(&self, networks: impl IntoIterator<Item = &'a NetworkId>) -> bool {
+    /// Returns whether members of these networks may have their queries forwarded.
+    pub fn allows_forwarding<'a>(&self, networks: impl IntoIterator<Item = &'a NetworkId>) -> bool {
         let mut known = networks.into_iter().map(|network| self.networks.get(network));
         known.any(|internal| internal == Some(&false))
     }
 }
 
-/// The service of a numbered task's name: `web` of `3.web` and `web-3.web`.
-fn numbered(name: &str) -> Option<&str> {
+/// Returns the service in a task name: `web` for `3.web` and `web-3.web`.
+fn task_service(name: &str) -> Option<&str> {
     let (task, service) = name.split_once('.')?;
     let behind = task.strip_prefix(service).and_then(|rest| rest.strip_prefix('-'));
     let slot = behind.unwrap_or(task);
@@ -164,7 +168,7 @@ fn numbered(name: &str) -> Option<&str> {
     number.then_some(service)
 }
 
-impl Within {
+impl NetworkRecords {
     fn count(&self, name: &Name) -> usize {
         let groups = self.addresses.get(name).into_iter().flat_map(BTreeMap::values);
         groups.map(|addresses| addresses.len()).sum()
@@ -175,11 +179,11 @@ impl Within {
             return;
         };
         let gone = groups.remove(group).unwrap_or_default();
-        let left: BTreeSet<IpAddr> = groups.values().flatten().copied().collect();
+        let remaining: BTreeSet<IpAddr> = groups.values().flatten().copied().collect();
         if groups.is_empty() {
             self.addresses.remove(name);
         }
-        for address in gone.iter().filter(|address| !left.contains(*address)) {
+        for address in gone.iter().filter(|address| !remaining.contains(*address)) {
             if let Some(names) = self.names.get_mut(address) {
                 names.remove(name);
                 if names.is_empty() {
@@ -210,7 +214,7 @@ mod tests {
         }
     }
 
-    fn of(names: &Names, networks: &[&str], name: &str) -> Option<String> {
+    fn resolve(names: &Names, networks: &[&str], name: &str) -> Option<String> {
         let networks: Vec<NetworkId> = networks.iter().map(|n| n.parse().unwrap()).collect();
         let found = names.addresses(&networks, name)?;
         Some(
@@ -223,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn names_are_joined_within_networks_and_hidden_between_them() {
+    fn merges_within_networks_and_isolates_between_them() {
         let mut names = Names::default();
         let put = |id: &str, group| Update {
             groups: vec![(id.parse().unwrap(), group)],
@@ -247,25 +251,28 @@ mod tests {
             (&[], "web", None),
         ] {
             assert_eq!(
-                of(&names, networks, name).as_deref(),
+                resolve(&names, networks, name).as_deref(),
                 expect,
                 "{networks:?} {name}"
             );
         }
         let gone = ["10.0.0.2", "10.0.1.1"].map(|address| address.parse().unwrap());
-        names.forget(&gone.into());
-        assert_eq!(of(&names, &["blue", "red"], "web").as_deref(), Some("10.0.0.1"));
-        assert_eq!(of(&names, &["red"], "web").as_deref(), Some(""));
+        names.remove_addresses(&gone.into());
+        assert_eq!(
+            resolve(&names, &["blue", "red"], "web").as_deref(),
+            Some("10.0.0.1")
+        );
+        assert_eq!(resolve(&names, &["red"], "web").as_deref(), Some(""));
         let red = ["red".parse().unwrap()];
-        assert_eq!(names.name_of(&red, gone[1]), None);
+        assert_eq!(names.reverse_lookup(&red, gone[1]), None);
         names.apply(&put("b", Some(group("blue", &[("web", &["10.0.0.2"])]))));
         names.apply(&put("a", None));
-        assert_eq!(of(&names, &["blue"], "web").as_deref(), Some("10.0.0.2"));
-        assert_eq!(of(&names, &["blue"], "empty"), None);
+        assert_eq!(resolve(&names, &["blue"], "web").as_deref(), Some("10.0.0.2"));
+        assert_eq!(resolve(&names, &["blue"], "empty"), None);
     }
 
     #[test]
-    fn the_first_network_that_knows_a_service_decides_about_its_tasks() {
+    fn first_network_with_service_decides_task_names() {
         let mut names = Names::default();
         let put = |network: &str, records: &[(&str, &[&str])]| Update {
             groups: vec![(network.parse().unwrap(), Some(group(network, records)))],
@@ -279,7 +286,7 @@ mod tests {
         ];
         names.apply(&put("blue", blue));
         names.apply(&put("red", red));
-        let found = |networks: &[&str], name: &str| of(&names, networks, name);
+        let found = |networks: &[&str], name: &str| resolve(&names, networks, name);
         assert_eq!(found(&["blue", "red"], "1.web").as_deref(), Some("10.0.0.1"));
         assert_eq!(found(&["blue", "red"], "2.web"), None);
         assert_eq!(found(&["red", "blue"], "2.web").as_deref(), Some("10.0.1.2"));
@@ -287,7 +294,7 @@ mod tests {
     }
 
     #[test]
-    fn an_address_has_its_closest_name() {
+    fn reverse_lookup_prefers_most_specific_name() {
         let mut names = Names::default();
         let records: &[(&str, &[&str])] = &[
             ("tasks.web", &["10.0.0.2", "10.0.0.3"]),
@@ -304,7 +311,7 @@ mod tests {
         });
         let name = |network: &str, address: &str| {
             let network: NetworkId = network.parse().unwrap();
-            let found = names.name_of([&network], address.parse().unwrap());
+            let found = names.reverse_lookup([&network], address.parse().unwrap());
             found.map(|name| name.to_string()).unwrap_or_default()
         };
         assert_eq!(name("blue", "10.0.0.2"), "web-2.web");
@@ -315,7 +322,7 @@ mod tests {
     }
 
     proptest! {
-        /// However it came about, the table is what the groups in it say.
+        /// The table depends only on the current groups, not on the order of updates.
         #[test]
         fn updates_leave_nothing_behind(
             steps in proptest::collection::vec((0..4_u8, proptest::option::of((0..2_u8, proptest::collection::vec((0..3_u8, 0..4_u8), 0..4)))), 0..30),

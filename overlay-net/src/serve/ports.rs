@@ -1,7 +1,8 @@
-//! Published ports: held in the host's namespace, and served where the kernel does not lead further.
+//! Binds published ports in the host's namespace and proxies the connections that the kernel does not
+//! forward.
 //!
-//! The kernel gives a new connection to a published port to a backend before any process sees it, but for those over
-//! the loopback device. A port that another process has is tried again until it is free.
+//! DNAT handles connections to a published port before any process sees them, except over the loopback
+//! device. A port that another process has bound is retried until it is free.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,75 +15,77 @@ use rustix::net::Shutdown;
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
 
-use super::hold::{hold, reason};
+use super::bind::{bind_port, describe_error};
 use super::{tcp_proxy, udp_proxy};
 use crate::desired::{PortKey, Protocol};
-use crate::message::Serving;
+use crate::message::PortBackends;
 
-/// Connections and exchanges in all: each holds two descriptors and some 20 KiB.
-const ALL_MOST: usize = 4096;
-/// Who has a port is found out anew with every so manieth attempt: all processes are looked through for it.
-const ATTEMPTS_A_REASON: u32 = 30;
+/// Maximum number of proxied TCP connections and UDP flows in total. Each needs two descriptors and about 20
+/// KiB.
+const MAX_FLOWS: usize = 4096;
+/// Number of retries between lookups of a port's owner, which scan all processes.
+const OWNER_LOOKUP_PERIOD: u32 = 30;
 
 /// All published ports.
 #[derive(Debug)]
 pub(super) struct Ports {
     wanted: BTreeMap<PortKey, Rc<Backends>>,
-    held: BTreeMap<PortKey, Held>,
+    bound: BTreeMap<PortKey, BoundPort>,
     taken: BTreeMap<PortKey, String>,
     attempts: u32,
-    /// Taken over from a predecessor, until it is known whether they are wanted.
+    /// Sockets received from a predecessor, until an update claims or drops them.
     adopted: BTreeMap<PortKey, Vec<OwnedFd>>,
     limits: Limits,
 }
 
-/// What all proxied connections share.
+/// The limit and stop signal shared by all proxies.
 #[derive(Debug, Clone)]
 pub(super) struct Limits {
     pub(super) all: std::sync::Arc<Semaphore>,
     pub(super) stop: watch::Receiver<bool>,
 }
 
-/// A port that is held.
+/// A bound port and its proxy tasks.
 #[derive(Debug)]
-struct Held {
+struct BoundPort {
     sockets: Vec<OwnedFd>,
     tasks: JoinSet<()>,
 }
 
-/// Who serves a port, each in turn.
+/// A port's backends, in round-robin order.
 #[derive(Debug, Default)]
 pub(super) struct Backends {
-    told: RefCell<Serving>,
+    current: RefCell<PortBackends>,
     turn: Cell<usize>,
 }
 
 impl Backends {
-    /// All of them, beginning with another one each time; those of the asker's family first.
-    pub(super) fn in_turn(&self, asker: SocketAddr) -> Vec<SocketAddr> {
-        let mut all = self.told.borrow().backends.clone();
+    /// Returns all active backends, starting with the next in round-robin order. Those of the client's family
+    /// come first.
+    pub(super) fn round_robin(&self, client: SocketAddr) -> Vec<SocketAddr> {
+        let mut all = self.current.borrow().backends.clone();
         if !all.is_empty() {
             let turn = self.turn.get() % all.len();
             self.turn.set(turn + 1);
             all.rotate_left(turn);
         }
-        all.sort_by_key(|backend| backend.is_ipv4() != asker.ip().to_canonical().is_ipv4());
+        all.sort_by_key(|backend| backend.is_ipv4() != client.ip().to_canonical().is_ipv4());
         all
     }
 
-    /// Whether it still serves, if only who came before.
-    pub(super) fn keeps(&self, backend: SocketAddr) -> bool {
-        let told = self.told.borrow();
-        told.backends.contains(&backend) || told.draining.contains(&backend)
+    /// Returns whether a backend is active or draining.
+    pub(super) fn contains(&self, backend: SocketAddr) -> bool {
+        let current = self.current.borrow();
+        current.backends.contains(&backend) || current.draining.contains(&backend)
     }
 }
 
 impl Ports {
     pub(super) fn new(stop: watch::Receiver<bool>) -> Self {
-        let all = std::sync::Arc::new(Semaphore::new(ALL_MOST));
+        let all = std::sync::Arc::new(Semaphore::new(MAX_FLOWS));
         Self {
             wanted: BTreeMap::new(),
-            held: BTreeMap::new(),
+            bound: BTreeMap::new(),
             taken: BTreeMap::new(),
             attempts: 0,
             adopted: BTreeMap::new(),
@@ -90,14 +93,15 @@ impl Ports {
         }
     }
 
-    /// Sockets of a predecessor.
+    /// Stores sockets received from a predecessor.
     pub(super) fn adopt(&mut self, key: PortKey, sockets: Vec<OwnedFd>) {
         self.adopted.insert(key, sockets);
     }
 
-    /// A change: ports and their backends, or none; all that is not in it goes if it is the whole.
-    pub(super) fn apply(&mut self, changes: Vec<(PortKey, Option<Serving>)>, whole: bool) {
-        if whole {
+    /// Applies an update, in which `None` removes a port. If `full` is set, ports that are not listed are
+    /// removed too.
+    pub(super) fn apply(&mut self, changes: Vec<(PortKey, Option<PortBackends>)>, full: bool) {
+        if full {
             let keep: BTreeSet<PortKey> = changes.iter().map(|(key, _)| *key).collect();
             let gone: Vec<_> = self
                 .wanted
@@ -108,97 +112,102 @@ impl Ports {
             gone.iter().for_each(|key| self.remove(key));
             self.adopted.retain(|key, _| keep.contains(key));
         }
-        // What goes makes room for what comes.
-        let (come, go): (Vec<_>, Vec<_>) = changes.into_iter().partition(|(_, value)| value.is_some());
-        go.iter().for_each(|(key, _)| self.remove(key));
-        for (key, serving) in come {
+        // Remove first, so that the new ports can be bound.
+        let (added, removed): (Vec<_>, Vec<_>) = changes.into_iter().partition(|(_, value)| value.is_some());
+        removed.iter().for_each(|(key, _)| self.remove(key));
+        for (key, serving) in added {
             let known = self.wanted.entry(key).or_default();
-            known.told.replace(serving.unwrap_or_default());
-            if !self.held.contains_key(&key) {
-                self.try_to_hold(key);
+            known.current.replace(serving.unwrap_or_default());
+            if !self.bound.contains_key(&key) {
+                self.try_bind(key);
             }
         }
     }
 
-    /// Nobody is led to these addresses any more.
-    pub(super) fn forget(&self, gone: &BTreeSet<IpAddr>) {
+    /// Removes the backends with these addresses.
+    pub(super) fn remove_backends(&self, gone: &BTreeSet<IpAddr>) {
         for backends in self.wanted.values() {
-            let told = &mut *backends.told.borrow_mut();
-            for some in [&mut told.backends, &mut told.draining] {
+            let current = &mut *backends.current.borrow_mut();
+            for some in [&mut current.backends, &mut current.draining] {
                 some.retain(|backend| !gone.contains(&backend.ip()));
             }
         }
     }
 
-    /// Tries again to have those that are taken; whether that changed anything.
+    /// Retries the ports that could not be bound. Returns whether their list changed.
     pub(super) fn retry(&mut self) -> bool {
         let keys: Vec<PortKey> = self.taken.keys().copied().collect();
         let before = self.taken.clone();
         self.attempts = self.attempts.wrapping_add(1);
-        keys.into_iter().for_each(|key| self.try_to_hold(key));
+        keys.into_iter().for_each(|key| self.try_bind(key));
         before != self.taken
     }
 
-    /// Those that could not be had, and why.
+    /// Returns the ports that could not be bound, with the reason.
     pub(super) fn taken(&self) -> &BTreeMap<PortKey, String> {
         &self.taken
     }
 
-    /// All sockets that are held.
+    /// Returns all bound sockets.
     pub(super) fn descriptors(&self) -> impl Iterator<Item = (PortKey, Vec<BorrowedFd<'_>>)> {
-        self.held.iter().map(|(key, held)| {
-            let sockets = held.sockets.iter().map(|socket| socket.as_fd());
+        self.bound.iter().map(|(key, bound)| {
+            let sockets = bound.sockets.iter().map(|socket| socket.as_fd());
             (*key, sockets.collect())
         })
     }
 
-    /// Lets go of all ports, which are a successor's to hold or not; what is under way goes on in these tasks, once all
-    /// are told to stop.
-    pub(super) fn let_go(self) -> Vec<JoinSet<()>> {
-        self.held.into_values().map(|held| held.tasks).collect()
+    /// Releases all ports to the successor and returns the tasks, which finish their work in progress after
+    /// the stop signal.
+    pub(super) fn into_tasks(self) -> Vec<JoinSet<()>> {
+        self.bound.into_values().map(|bound| bound.tasks).collect()
     }
 
     fn remove(&mut self, key: &PortKey) {
         self.wanted.remove(key);
-        if let Some(held) = self.held.remove(key) {
-            // At once: its tasks have the sockets as well, and end a little later, and so may a predecessor. Those for
-            // datagrams are not connected and cannot be told.
-            for socket in &held.sockets {
+        if let Some(bound) = self.bound.remove(key) {
+            // Shut down now, because the tasks and possibly a predecessor hold duplicates for a little
+            // longer. This fails for UDP sockets, which are not connected.
+            for socket in &bound.sockets {
                 let _not_connected = rustix::net::shutdown(socket, Shutdown::Both);
             }
         }
         self.taken.remove(key);
     }
 
-    fn try_to_hold(&mut self, key: PortKey) {
+    fn try_bind(&mut self, key: PortKey) {
         let sockets = match self.adopted.remove(&key) {
             Some(adopted) => Ok(adopted),
-            None => hold(&key),
+            None => bind_port(&key),
         };
         let backends = self.wanted.get(&key).cloned().unwrap_or_default();
         match sockets.and_then(|sockets| serve(&key, sockets, &backends, &self.limits)) {
-            Ok(held) => {
+            Ok(bound) => {
                 if self.taken.remove(&key).is_some() {
-                    tracing::info!(port = %key, "a port that was taken is had");
+                    tracing::info!(port = %key, "bound a port that was in use");
                 }
-                self.held.insert(key, held);
+                self.bound.insert(key, bound);
             }
             Err(error) => {
                 let known = self.taken.get(&key);
-                if known.is_some() && !self.attempts.is_multiple_of(ATTEMPTS_A_REASON) {
+                if known.is_some() && !self.attempts.is_multiple_of(OWNER_LOOKUP_PERIOD) {
                     return;
                 }
-                let why = reason(&key, &error);
-                if known != Some(&why) {
-                    tracing::warn!(port = %key, why, "a published port cannot be had");
+                let description = describe_error(&key, &error);
+                if known != Some(&description) {
+                    tracing::warn!(port = %key, description, "cannot bind a published port");
                 }
-                self.taken.insert(key, why);
+                self.taken.insert(key, description);
             }
         }
     }
 }
 
-fn serve(key: &PortKey, sockets: Vec<OwnedFd>, backends: &Rc<Backends>, limits: &Limits) -> io::Result<Held> {
+fn serve(
+    key: &PortKey,
+    sockets: Vec<OwnedFd>,
+    backends: &Rc<Backends>,
+    limits: &Limits,
+) -> io::Result<BoundPort> {
     let mut tasks = JoinSet::new();
     for socket in &sockets {
         let socket = socket.try_clone()?;
@@ -212,9 +221,9 @@ fn serve(key: &PortKey, sockets: Vec<OwnedFd>, backends: &Rc<Backends>, limits: 
                 let socket = tokio::net::UdpSocket::from_std(UdpSocket::from(socket))?;
                 tasks.spawn_local(udp_proxy::run(socket, backends, limits.clone()));
             }
-            // Held, so that no other process has it.
+            // Only bound, to keep other processes from using it.
             Protocol::Sctp => {}
         }
     }
-    Ok(Held { sockets, tasks })
+    Ok(BoundPort { sockets, tasks })
 }

@@ -1,7 +1,6 @@
-//! Whom to ask outside: the host's resolvers as its resolv.conf has them now.
+//! The host's upstream resolvers, from its current resolv.conf.
 //!
-//! Looked at again when a question is to be passed on, and not more often than a few times a second: a file that
-//! nobody asks for needs no watching.
+//! The file is checked when a query is forwarded, at most a few times a second, so it needs no watcher.
 
 use std::cell::RefCell;
 use std::fs::{self, File};
@@ -12,32 +11,32 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-/// The port of DNS.
+/// The DNS port.
 pub(super) const PORT: u16 = 53;
-/// As many as libc asks.
-pub(super) const MOST: usize = 3;
-/// No such file is longer; what is beyond is not read.
-const FILE_MOST: u64 = 64 << 10;
-/// How old what is known may be.
-const AGE: Duration = Duration::from_millis(250);
+/// Maximum number of resolvers, as in libc.
+pub(super) const MAX_SERVERS: usize = 3;
+/// Maximum number of bytes read from the file.
+const MAX_FILE_LEN: u64 = 64 << 10;
+/// Minimum interval between checks of the file.
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The host's resolvers.
 #[derive(Debug)]
 pub(super) struct HostResolvers {
     path: PathBuf,
-    known: RefCell<Known>,
+    cache: RefCell<Cache>,
 }
 
 #[derive(Debug, Default)]
-struct Known {
-    looked: Option<Instant>,
-    /// What the file was like when it was read.
-    mark: Option<Mark>,
+struct Cache {
+    checked_at: Option<Instant>,
+    /// The file's metadata when it was read.
+    stamp: Option<FileStamp>,
     servers: Rc<[SocketAddr]>,
 }
 
 #[derive(Debug, PartialEq, Eq)]
-struct Mark {
+struct FileStamp {
     device: u64,
     inode: u64,
     size: u64,
@@ -45,34 +44,34 @@ struct Mark {
 }
 
 impl HostResolvers {
-    pub(super) fn of(path: &Path) -> Self {
+    pub(super) fn new(path: &Path) -> Self {
         Self {
             path: path.to_owned(),
-            known: RefCell::default(),
+            cache: RefCell::default(),
         }
     }
 
-    /// Those that there are now; none if the host has none.
-    pub(super) fn now(&self, now: Instant) -> Rc<[SocketAddr]> {
-        let mut known = self.known.borrow_mut();
-        if known
-            .looked
-            .is_none_or(|then| now.saturating_duration_since(then) >= AGE)
+    /// Returns the current resolvers, which may be none.
+    pub(super) fn current(&self, now: Instant) -> Rc<[SocketAddr]> {
+        let mut cache = self.cache.borrow_mut();
+        if cache
+            .checked_at
+            .is_none_or(|then| now.saturating_duration_since(then) >= CHECK_INTERVAL)
         {
-            known.looked = Some(now);
-            let mark = mark(&self.path);
-            if mark.is_none() || mark != known.mark {
-                known.servers = read(&self.path).into();
-                known.mark = mark;
+            cache.checked_at = Some(now);
+            let stamp = stamp(&self.path);
+            if stamp.is_none() || stamp != cache.stamp {
+                cache.servers = read(&self.path).into();
+                cache.stamp = stamp;
             }
         }
-        Rc::clone(&known.servers)
+        Rc::clone(&cache.servers)
     }
 }
 
-fn mark(path: &Path) -> Option<Mark> {
+fn stamp(path: &Path) -> Option<FileStamp> {
     let metadata = fs::metadata(path).ok()?;
-    Some(Mark {
+    Some(FileStamp {
         device: metadata.dev(),
         inode: metadata.ino(),
         size: metadata.size(),
@@ -82,14 +81,14 @@ fn mark(path: &Path) -> Option<Mark> {
 
 fn read(path: &Path) -> Vec<SocketAddr> {
     let mut text = Vec::new();
-    let read = File::open(path).and_then(|file| file.take(FILE_MOST).read_to_end(&mut text));
+    let read = File::open(path).and_then(|file| file.take(MAX_FILE_LEN).read_to_end(&mut text));
     if let Err(error) = read {
-        tracing::warn!(%error, path = %path.display(), "the host's resolvers cannot be read");
+        tracing::warn!(%error, path = %path.display(), "cannot read the host's resolv.conf");
     }
     parse(&String::from_utf8_lossy(&text))
 }
 
-/// The servers that a resolv.conf names.
+/// Parses the `nameserver` lines of a resolv.conf.
 fn parse(text: &str) -> Vec<SocketAddr> {
     let mut servers = Vec::new();
     for line in text.lines() {
@@ -97,8 +96,8 @@ fn parse(text: &str) -> Vec<SocketAddr> {
         if words.next() != Some("nameserver") {
             continue;
         }
-        if let Some(server) = words.next().and_then(server)
-            && servers.len() < MOST
+        if let Some(server) = words.next().and_then(parse_server)
+            && servers.len() < MAX_SERVERS
         {
             servers.push(server);
         }
@@ -106,8 +105,8 @@ fn parse(text: &str) -> Vec<SocketAddr> {
     servers
 }
 
-/// An address, of IPv6 with the link that it is on, if it is only on one.
-fn server(text: &str) -> Option<SocketAddr> {
+/// Parses an address, with an optional IPv6 zone.
+fn parse_server(text: &str) -> Option<SocketAddr> {
     let Some((address, link)) = text.split_once('%') else {
         return Some(SocketAddr::new(text.parse::<IpAddr>().ok()?, PORT));
     };
@@ -123,12 +122,12 @@ fn server(text: &str) -> Option<SocketAddr> {
 
 #[cfg(test)]
 mod tests {
-    use super::{AGE, HostResolvers, parse};
+    use super::{CHECK_INTERVAL, HostResolvers, parse};
     use proptest::prelude::*;
     use std::time::Instant;
 
     #[test]
-    fn servers_are_found_among_the_rest() {
+    fn parses_nameserver_lines() {
         for (text, expect) in [
             ("", ""),
             ("# nameserver 192.0.2.1\nsearch a b\noptions ndots:5\n", ""),
@@ -154,18 +153,18 @@ mod tests {
 
     #[test]
     fn a_changed_file_is_read_again() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("resolv.conf");
-        let resolvers = HostResolvers::of(&path);
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("resolv.conf");
+        let resolvers = HostResolvers::new(&path);
         let start = Instant::now();
-        assert!(resolvers.now(start).is_empty());
+        assert!(resolvers.current(start).is_empty());
         std::fs::write(&path, "nameserver 192.0.2.1\n").unwrap();
-        assert!(resolvers.now(start).is_empty(), "not looked at again so soon");
-        assert_eq!(resolvers.now(start + AGE).len(), 1);
+        assert!(resolvers.current(start).is_empty(), "the cache is still fresh");
+        assert_eq!(resolvers.current(start + CHECK_INTERVAL).len(), 1);
         std::fs::write(&path, "nameserver 192.0.2.1\nnameserver 192.0.2.2\n").unwrap();
-        assert_eq!(resolvers.now(start + AGE * 2).len(), 2);
+        assert_eq!(resolvers.current(start + CHECK_INTERVAL * 2).len(), 2);
         std::fs::remove_file(&path).unwrap();
-        assert!(resolvers.now(start + AGE * 3).is_empty());
+        assert!(resolvers.current(start + CHECK_INTERVAL * 3).is_empty());
     }
 
     proptest! {

@@ -1,7 +1,7 @@
-//! Connections to a published port over the loopback device, each carried to a backend and back.
+//! Proxies TCP connections from the loopback device to a published port's backends.
 //!
-//! The two directions are independent: an end of one is passed on as such, and what was sent before a failure of the
-//! other still arrives. What a side does not take is not read from the other.
+//! The two directions are independent: a half-close is passed on, and data sent before the other direction
+//! fails still arrives. A slow receiver applies backpressure.
 
 use std::io;
 use std::net::SocketAddr;
@@ -21,18 +21,18 @@ use tokio::time::timeout;
 
 use super::ports::{Backends, Limits};
 
-/// Connections of one port at once.
-const PORT_MOST: usize = 1024;
-/// Bytes on their way in one direction of one connection.
+/// Maximum number of concurrent connections per port.
+const MAX_CONNECTIONS: usize = 1024;
+/// Buffer size per direction and connection.
 const BUFFER: usize = 16 << 10;
-/// A backend on this machine answers at once, one elsewhere after the second attempt of its kernel.
-const CONNECT: Duration = Duration::from_secs(3);
-/// A side whose machine is gone is noticed after some two minutes.
+/// A local backend responds immediately. This allows one SYN retransmission for a remote one.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+/// Idle time, interval and count. Detects a dead peer after about two minutes.
 const KEEPALIVE: (Duration, Duration, u32) = (Duration::from_secs(60), Duration::from_secs(15), 4);
-/// After a failure to accept: this process has too much open.
-const PAUSE: Duration = Duration::from_millis(100);
+/// Delay after a failed accept, which means that descriptors are exhausted.
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
-/// Accepts until told to stop, and then sees the connections that there are to their end.
+/// Accepts connections until the stop signal, then waits for the open ones to finish.
 pub(super) async fn run(listener: TcpListener, backends: Rc<Backends>, limits: Limits) {
     let mut open = JoinSet::new();
     let mut stop = limits.stop.clone();
@@ -46,16 +46,16 @@ pub(super) async fn run(listener: TcpListener, backends: Rc<Backends>, limits: L
         match accepted {
             Ok((client, from)) => {
                 let permit = Arc::clone(&limits.all).try_acquire_owned().ok();
-                match permit.filter(|_| open.len() < PORT_MOST) {
+                match permit.filter(|_| open.len() < MAX_CONNECTIONS) {
                     Some(permit) => {
-                        open.spawn_local(carry(client, from, Rc::clone(&backends), permit));
+                        open.spawn_local(proxy_connection(client, from, Rc::clone(&backends), permit));
                     }
                     None => reset(&client),
                 }
             }
             Err(error) => {
-                tracing::debug!(%error, "a connection cannot be accepted");
-                tokio::time::sleep(PAUSE).await;
+                tracing::debug!(%error, "cannot accept a connection");
+                tokio::time::sleep(ACCEPT_BACKOFF).await;
             }
         }
     }
@@ -63,11 +63,16 @@ pub(super) async fn run(listener: TcpListener, backends: Rc<Backends>, limits: L
     while open.join_next().await.is_some() {}
 }
 
-async fn carry(client: TcpStream, from: SocketAddr, backends: Rc<Backends>, permit: OwnedSemaphorePermit) {
+async fn proxy_connection(
+    client: TcpStream,
+    from: SocketAddr,
+    backends: Rc<Backends>,
+    permit: OwnedSemaphorePermit,
+) {
     match connect(&backends, from).await {
         Some(backend) => {
-            if let Err(error) = both_ways(client, backend).await {
-                tracing::debug!(%error, "a proxied connection broke");
+            if let Err(error) = relay(client, backend).await {
+                tracing::debug!(%error, "proxied connection failed");
             }
         }
         None => reset(&client),
@@ -75,19 +80,19 @@ async fn carry(client: TcpStream, from: SocketAddr, backends: Rc<Backends>, perm
     drop(permit);
 }
 
-/// The first backend that takes it.
+/// Connects to the first backend that accepts.
 async fn connect(backends: &Backends, from: SocketAddr) -> Option<TcpStream> {
-    for backend in backends.in_turn(from) {
-        match timeout(CONNECT, TcpStream::connect(backend)).await {
+    for backend in backends.round_robin(from) {
+        match timeout(CONNECT_TIMEOUT, TcpStream::connect(backend)).await {
             Ok(Ok(stream)) => return Some(stream),
-            Ok(Err(error)) => tracing::debug!(%backend, %error, "a backend does not take a connection"),
-            Err(_elapsed) => tracing::debug!(%backend, "a backend does not answer"),
+            Ok(Err(error)) => tracing::debug!(%backend, %error, "cannot connect to a backend"),
+            Err(_elapsed) => tracing::debug!(%backend, "timed out connecting to a backend"),
         }
     }
     None
 }
 
-async fn both_ways(mut client: TcpStream, mut backend: TcpStream) -> io::Result<()> {
+async fn relay(mut client: TcpStream, mut backend: TcpStream) -> io::Result<()> {
     for side in [&client, &backend] {
         let (idle, interval, count) = KEEPALIVE;
         set_tcp_nodelay(side, true)?;
@@ -98,40 +103,40 @@ async fn both_ways(mut client: TcpStream, mut backend: TcpStream) -> io::Result<
     }
     let result = exchange(&mut client, &mut backend).await;
     if result.is_err() {
-        // Neither side is to take what it has for all there was.
+        // Reset both sides, so that neither mistakes truncated data for a clean end.
         reset(&client);
         reset(&backend);
     }
     result.map_err(|broken| match broken {
-        Broken::From(error) | Broken::To(error) => error,
+        CopyError::From(error) | CopyError::To(error) => error,
     })
 }
 
-async fn exchange(client: &mut TcpStream, backend: &mut TcpStream) -> Result<(), Broken> {
+async fn exchange(client: &mut TcpStream, backend: &mut TcpStream) -> Result<(), CopyError> {
     let (client_read, client_write) = client.split();
     let (backend_read, backend_write) = backend.split();
     let up = pump(client_read, backend_write);
     let down = pump(backend_read, client_write);
     tokio::pin!(up, down);
     tokio::select! {
-        ended = &mut up => rest(ended, down).await,
-        ended = &mut down => rest(ended, up).await,
+        ended = &mut up => finish_other(ended, down).await,
+        ended = &mut down => finish_other(ended, up).await,
     }
 }
 
-/// Which end of a direction broke.
-enum Broken {
+/// The side on which a copy failed.
+enum CopyError {
     From(io::Error),
     To(io::Error),
 }
 
-/// What becomes of the other direction when one has ended: it goes on, unless the side that it leads to is gone.
-async fn rest(
-    ended: Result<(), Broken>,
-    other: impl Future<Output = Result<(), Broken>>,
-) -> Result<(), Broken> {
+/// Waits for the other direction after one has ended, unless the other's destination has failed.
+async fn finish_other(
+    ended: Result<(), CopyError>,
+    other: impl Future<Output = Result<(), CopyError>>,
+) -> Result<(), CopyError> {
     match ended {
-        Err(Broken::From(error)) => Err(Broken::From(error)),
+        Err(CopyError::From(error)) => Err(CopyError::From(error)),
         ended => {
             let other = other.await;
             ended.and(other)
@@ -139,20 +144,20 @@ async fn rest(
     }
 }
 
-/// Carries one direction to its end, and passes that on.
-async fn pump(mut from: ReadHalf<'_>, mut to: WriteHalf<'_>) -> Result<(), Broken> {
+/// Copies one direction until end of stream, then shuts down the writer.
+async fn pump(mut from: ReadHalf<'_>, mut to: WriteHalf<'_>) -> Result<(), CopyError> {
     let mut buffer = vec![0; BUFFER];
     loop {
-        match from.read(&mut buffer).await.map_err(Broken::From)? {
-            0 => return to.shutdown().await.map_err(Broken::To),
-            length => to.write_all(&buffer[..length]).await.map_err(Broken::To)?,
+        match from.read(&mut buffer).await.map_err(CopyError::From)? {
+            0 => return to.shutdown().await.map_err(CopyError::To),
+            length => to.write_all(&buffer[..length]).await.map_err(CopyError::To)?,
         }
     }
 }
 
-/// When it is dropped, the other end hears that it broke and did not end.
+/// Makes the socket send a reset instead of a FIN when it is dropped.
 fn reset(side: &TcpStream) {
     if let Err(error) = side.set_zero_linger() {
-        tracing::debug!(%error, "a connection ends as if all was well");
+        tracing::debug!(%error, "cannot reset a connection; closing it normally");
     }
 }

@@ -1,7 +1,7 @@
-//! Datagrams to a published port over the loopback device: each asker has a backend for as long as they exchange any,
-//! also while it is draining.
+//! Proxies UDP from the loopback device to a published port's backends.
 //!
-//! A datagram that finds no room is lost, as on any network.
+//! A client keeps its backend while the flow is active, even if that backend is draining. Datagrams that
+//! cannot be queued are dropped, as on any network.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -15,145 +15,141 @@ use tokio::sync::OwnedSemaphorePermit;
 use tokio::task::{Id, JoinSet};
 use tokio::time::timeout;
 
-use super::hold::any_for;
+use super::bind::wildcard_for;
 use super::ports::{Backends, Limits};
 
-/// Askers of one port at once.
-const PORT_MOST: usize = 512;
-/// An exchange is over when neither side has said anything for so long: as long as the kernel remembers one.
-const IDLE: Duration = Duration::from_secs(120);
-/// After it could not be read.
-const PAUSE: Duration = Duration::from_millis(100);
-/// Longer than any datagram.
-const LONGEST: usize = 65_535;
+/// Maximum number of concurrent clients per port.
+const MAX_CLIENTS: usize = 512;
+/// A flow expires when its backend has sent nothing for this long, which matches conntrack's timeout.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
+/// Delay after a receive error.
+const ERROR_BACKOFF: Duration = Duration::from_millis(100);
+/// Large enough for any datagram.
+const MAX_DATAGRAM_LEN: usize = 65_535;
 
-/// What is known of an asker.
-struct Exchange {
+/// One client's flow to a backend.
+struct Flow {
     backend: SocketAddr,
     socket: Rc<UdpSocket>,
     task: Id,
 }
 
-/// All exchanges of a port.
-struct Exchanges {
+/// All flows of a port.
+struct Flows {
     own: Rc<UdpSocket>,
     backends: Rc<Backends>,
     limits: Limits,
-    known: BTreeMap<SocketAddr, Exchange>,
+    by_client: BTreeMap<SocketAddr, Flow>,
     tasks: JoinSet<SocketAddr>,
 }
 
-/// Carries datagrams until told to stop.
+/// Proxies datagrams until the stop signal.
 pub(super) async fn run(socket: UdpSocket, backends: Rc<Backends>, limits: Limits) {
     let mut stop = limits.stop.clone();
-    let mut exchanges = Exchanges {
+    let mut flows = Flows {
         own: Rc::new(socket),
         backends,
         limits,
-        known: BTreeMap::new(),
+        by_client: BTreeMap::new(),
         tasks: JoinSet::new(),
     };
-    let mut buffer = vec![0; LONGEST];
+    let mut buffer = vec![0; MAX_DATAGRAM_LEN];
     loop {
-        let own = Rc::clone(&exchanges.own);
+        let own = Rc::clone(&flows.own);
         let received = tokio::select! {
             biased;
             _ = stop.wait_for(|stop| *stop) => break,
-            Some(ended) = exchanges.tasks.join_next_with_id(), if !exchanges.tasks.is_empty() => {
-                if let Ok((task, asker)) = ended {
-                    exchanges.ended(task, asker);
+            Some(ended) = flows.tasks.join_next_with_id(), if !flows.tasks.is_empty() => {
+                if let Ok((task, client)) = ended {
+                    flows.remove_expired(task, client);
                 }
                 continue;
             }
             received = own.recv_from(&mut buffer) => received,
         };
         match received {
-            Ok((length, asker)) => {
-                if let Err(error) = exchanges.carry(&buffer[..length], asker).await {
-                    tracing::debug!(%error, "a datagram is lost");
+            Ok((length, client)) => {
+                if let Err(error) = flows.forward(&buffer[..length], client).await {
+                    tracing::debug!(%error, "dropped a client's datagram");
                 }
             }
             Err(error) => {
-                tracing::debug!(%error, "a datagram cannot be received");
-                tokio::time::sleep(PAUSE).await;
+                tracing::debug!(%error, "cannot receive a datagram");
+                tokio::time::sleep(ERROR_BACKOFF).await;
             }
         }
     }
-    // Who asks from now on asks a successor; what was asked before is answered here, where it is waited for.
-    while exchanges.tasks.join_next().await.is_some() {}
+    // New datagrams go to the successor. Replies to earlier ones still arrive here and must be relayed.
+    while flows.tasks.join_next().await.is_some() {}
 }
 
-impl Exchanges {
-    async fn carry(&mut self, datagram: &[u8], asker: SocketAddr) -> io::Result<()> {
-        let known = self.known.get(&asker);
-        let Some(exchange) = known.filter(|exchange| self.backends.keeps(exchange.backend)) else {
-            let socket = self.begin(asker).await?;
+impl Flows {
+    async fn forward(&mut self, datagram: &[u8], client: SocketAddr) -> io::Result<()> {
+        let known = self.by_client.get(&client);
+        let Some(flow) = known.filter(|flow| self.backends.contains(flow.backend)) else {
+            let socket = self.open_flow(client).await?;
             return socket.send(datagram).await.map(|_length| ());
         };
-        match exchange.socket.try_send(datagram) {
+        match flow.socket.try_send(datagram) {
             Ok(_) => Ok(()),
-            // The backend refused the one before this one; the next may be welcome.
+            // The error belongs to an earlier datagram, so try this one again.
             Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => {
-                exchange.socket.try_send(datagram).map(|_length| ())
+                flow.socket.try_send(datagram).map(|_length| ())
             }
             Err(error) => Err(error),
         }
     }
 
-    async fn begin(&mut self, asker: SocketAddr) -> io::Result<Rc<UdpSocket>> {
-        let full = || io::Error::other("too many askers");
-        if self.known.len() >= PORT_MOST {
+    async fn open_flow(&mut self, client: SocketAddr) -> io::Result<Rc<UdpSocket>> {
+        let full = || io::Error::other("too many clients");
+        if self.by_client.len() >= MAX_CLIENTS {
             return Err(full());
         }
         let permit = Arc::clone(&self.limits.all)
             .try_acquire_owned()
             .map_err(|_none| full())?;
-        let backends = self.backends.in_turn(asker);
+        let backends = self.backends.round_robin(client);
         let backend = *backends.first().ok_or(io::ErrorKind::ConnectionRefused)?;
-        let socket = UdpSocket::bind(any_for(backend)).await?;
+        let socket = UdpSocket::bind(wildcard_for(backend)).await?;
         socket.connect(backend).await?;
         let socket = Rc::new(socket);
-        let answers = answers(Rc::clone(&socket), Rc::clone(&self.own), asker, permit);
-        let task = self.tasks.spawn_local(answers).id();
-        let exchange = Exchange {
+        let relay = relay_replies(Rc::clone(&socket), Rc::clone(&self.own), client, permit);
+        let task = self.tasks.spawn_local(relay).id();
+        let flow = Flow {
             backend,
             socket: Rc::clone(&socket),
             task,
         };
-        self.known.insert(asker, exchange);
+        self.by_client.insert(client, flow);
         Ok(socket)
     }
 
-    /// Another exchange of the same asker may have begun meanwhile.
-    fn ended(&mut self, task: Id, asker: SocketAddr) {
-        if self
-            .known
-            .get(&asker)
-            .is_some_and(|exchange| exchange.task == task)
-        {
-            self.known.remove(&asker);
+    /// Removes an expired flow, unless the client has started a new one.
+    fn remove_expired(&mut self, task: Id, client: SocketAddr) {
+        if self.by_client.get(&client).is_some_and(|flow| flow.task == task) {
+            self.by_client.remove(&client);
         }
     }
 }
 
-/// Carries what a backend says to who asked it, until neither says anything.
-async fn answers(
+/// Relays a backend's datagrams to the client until the flow is idle.
+async fn relay_replies(
     backend: Rc<UdpSocket>,
     own: Rc<UdpSocket>,
-    asker: SocketAddr,
+    client: SocketAddr,
     permit: OwnedSemaphorePermit,
 ) -> SocketAddr {
-    let mut buffer = vec![0; LONGEST];
-    while let Ok(received) = timeout(IDLE, backend.recv(&mut buffer)).await {
+    let mut buffer = vec![0; MAX_DATAGRAM_LEN];
+    while let Ok(received) = timeout(IDLE_TIMEOUT, backend.recv(&mut buffer)).await {
         let sent = match received {
-            Ok(length) => own.send_to(&buffer[..length], asker).await.map(|_length| ()),
+            Ok(length) => own.send_to(&buffer[..length], client).await.map(|_length| ()),
             Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => Ok(()),
             Err(error) => Err(error),
         };
         if let Err(error) = sent {
-            tracing::debug!(%error, "a backend's datagram is lost");
+            tracing::debug!(%error, "dropped a backend's datagram");
         }
     }
     drop(permit);
-    asker
+    client
 }

@@ -1,7 +1,7 @@
-//! WireGuard devices for kernels that have none: each has its link in the router's namespace and its datagrams in the
-//! host's, and is configured by a socket of its own.
+//! Runs userspace WireGuard devices for kernels without WireGuard. Each has its link in the router's
+//! namespace, its UDP socket in the host's, and its own configuration socket.
 //!
-//! They go to a successor with their sessions, so that connections through them go on.
+//! Devices are handed to a successor with their sessions, so connections survive an upgrade.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -12,29 +12,29 @@ use std::path::{Path, PathBuf};
 
 use shoal_wireguard::{Device, Handover, Options, tun};
 
-use super::chain;
+use super::error_chain;
 use super::handover::Item;
 use crate::namespace::Namespace;
 
-/// Each has a thread. More than this many do not make a node's network faster.
-const THREADS_MOST: usize = 8;
+/// Maximum number of queues, each with its own thread. More do not make a node's network faster.
+const MAX_THREADS: usize = 8;
 
 /// Running devices by the names of their links.
 #[derive(Debug, Default)]
 pub(super) struct Devices {
     running: BTreeMap<String, (PathBuf, Device)>,
-    /// Those that shall be there.
+    /// The devices that should exist, with their configuration sockets.
     desired: BTreeMap<String, PathBuf>,
 }
 
-/// Devices that were stopped to be given to a successor.
+/// Devices that were stopped for a handover.
 #[derive(Debug, Default)]
-pub(super) struct Stopped(Vec<(String, PathBuf, Handover)>);
+pub(super) struct StoppedDevices(Vec<(String, PathBuf, Handover)>);
 
 impl Devices {
-    /// Takes changes; whoever is not named is ended if they are all there shall be.
-    pub(super) fn apply(&mut self, router: &Path, changes: Vec<(String, Option<PathBuf>)>, whole: bool) {
-        if whole {
+    /// Applies an update. If `full` is set, devices that are not listed are stopped.
+    pub(super) fn apply(&mut self, router: &Path, changes: Vec<(String, Option<PathBuf>)>, full: bool) {
+        if full {
             self.desired.clear();
         }
         for (name, socket) in changes {
@@ -49,7 +49,7 @@ impl Devices {
         self.restore(router);
     }
 
-    /// Opens those that are not there: new ones, and those whose link somebody deleted.
+    /// Opens missing devices: new ones, and those whose link was deleted.
     pub(super) fn restore(&mut self, router: &Path) {
         for (name, socket) in &self.desired {
             if self
@@ -59,7 +59,7 @@ impl Devices {
             {
                 continue;
             }
-            // Its name must be free before there is another.
+            // Free the link name before reopening.
             self.running.remove(name);
             match open(router, name, socket) {
                 Ok(device) => {
@@ -69,30 +69,30 @@ impl Devices {
                 Err(error) => {
                     tracing::warn!(
                         name,
-                        error = chain(&error),
-                        "a WireGuard device cannot be opened; trying again"
+                        error = error_chain(&error),
+                        "cannot open a WireGuard device; retrying"
                     );
                 }
             }
         }
     }
 
-    /// Goes on with one that a predecessor gave.
+    /// Resumes a device received from a predecessor.
     pub(super) fn adopt(&mut self, name: String, socket: PathBuf, state: Vec<u8>, descriptors: Vec<OwnedFd>) {
         match Device::resume(Handover { state, descriptors }) {
             Ok(device) => drop(self.running.insert(name, (socket, device))),
             Err(error) => {
                 tracing::error!(
                     name,
-                    error = chain(&error),
-                    "a WireGuard device has to begin anew"
+                    error = error_chain(&error),
+                    "cannot resume a WireGuard device; recreating it"
                 );
             }
         }
     }
 
-    /// Stops all of them. Packets wait in the kernel until the successor goes on, or this process does.
-    pub(super) fn stop(&mut self) -> Stopped {
+    /// Stops all devices. Packets queue in the kernel until the successor or this process resumes them.
+    pub(super) fn stop(&mut self) -> StoppedDevices {
         let mut stopped = Vec::new();
         for (name, (socket, device)) in std::mem::take(&mut self.running) {
             match device.hand_over() {
@@ -100,25 +100,25 @@ impl Devices {
                 Err(error) => {
                     tracing::error!(
                         name,
-                        error = chain(&error),
-                        "a WireGuard device cannot be handed over"
+                        error = error_chain(&error),
+                        "cannot hand over a WireGuard device"
                     );
                 }
             }
         }
-        Stopped(stopped)
+        StoppedDevices(stopped)
     }
 
-    /// Goes on with those that nobody took.
-    pub(super) fn resume(&mut self, stopped: Stopped) {
+    /// Resumes the devices after a failed handover.
+    pub(super) fn resume(&mut self, stopped: StoppedDevices) {
         for (name, socket, Handover { state, descriptors }) in stopped.0 {
             self.adopt(name, socket, state, descriptors);
         }
     }
 }
 
-impl Stopped {
-    /// What a successor is given.
+impl StoppedDevices {
+    /// Returns the items to send to the successor.
     pub(super) fn items(&self) -> impl Iterator<Item = (Item, Vec<BorrowedFd<'_>>)> {
         self.0.iter().map(|(name, socket, handover)| {
             let item = Item::Device {
@@ -132,9 +132,9 @@ impl Stopped {
     }
 }
 
-/// Makes the link in the router's namespace. Everything else stays in this one.
+/// Creates a device with its link in the router's namespace and everything else in the current one.
 fn open(router: &Path, name: &str, socket: &Path) -> io::Result<Device> {
-    let threads = std::thread::available_parallelism().map_or(1, |count| count.get().min(THREADS_MOST));
+    let threads = std::thread::available_parallelism().map_or(1, |count| count.get().min(MAX_THREADS));
     let router = Namespace::open(router).map_err(io::Error::other)?;
     let tun = router
         .enter(|| tun::open(name, threads))

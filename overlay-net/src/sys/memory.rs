@@ -1,15 +1,15 @@
-//! What the allocator of a process keeps of memory that is free.
+//! Limits the free memory that the allocator retains.
 //!
-//! A daemon starts many containers at once and then does nothing for hours. Only glibc's allocator needs to be told; others
-//! are left as they are.
+//! A daemon starts many containers at once and then idles for hours. Only glibc's allocator needs this
+//! tuning.
 
-#![expect(unsafe_code, reason = "no safe wrapper has glibc's function")]
+#![expect(unsafe_code, reason = "mallopt has no safe wrapper")]
 
-/// Lets all threads take memory from two heaps. By default there are eight for each processor, and each keeps what its
-/// busiest moment took. To be called before there are threads.
-pub fn share_heaps() {
+/// Limits glibc to two malloc arenas. The default is eight per CPU, and each retains its peak size. Call this
+/// before starting threads.
+pub fn limit_arenas() {
     #[cfg(target_env = "gnu")]
-    // SAFETY: it sets a number, under the allocator's own lock. A refusal leaves everything as it was.
+    // SAFETY: `mallopt` only sets a parameter, under the allocator's lock. A failure changes nothing.
     unsafe {
         libc::mallopt(libc::M_ARENA_MAX, 2)
     };

@@ -1,6 +1,6 @@
-//! A device, whoever runs it: changes become settings in small portions, and what it says becomes its state.
+//! A WireGuard device of either implementation: sends changes in small batches and reads its state.
 //!
-//! Called by the engine's thread. Knows where peers were said to be, since a device says where they were heard last.
+//! Remembers the configured endpoints, because a device reports the address that it last received from.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -8,82 +8,84 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::{Duration, SystemTime};
 
 use super::{
-    DeviceState, End, Handshakes, KeyError, Keys, Kind, PeerChange, PeerState, PublicKey, kernel, uapi,
+    DeviceState, Handshakes, KeyError, Keys, Kind, MeshConfig, PeerChange, PeerState, PublicKey, kernel, uapi,
 };
 use crate::namespace::{Namespace, NamespaceError};
 
-/// Addresses in one message: `wireguard-control` refuses a peer that exceeds 8 KiB, some 200 IPv6 addresses.
-const PORTION: usize = 60;
+/// Maximum number of addresses per message. `wireguard-control` rejects a peer that exceeds 8 KiB, about 200
+/// IPv6 addresses.
+const BATCH_SIZE: usize = 60;
 
 /// WireGuard's `REJECT_AFTER_TIME`: a peer whose last handshake is older has no session.
 const SESSION_LIFE: Duration = Duration::from_secs(180);
 
-/// Has addresses for a moment that are nobody's any more. No node has this key, and nobody knows its other half.
+/// A temporary peer that takes over allowed IPs before it is deleted. No node has this key, and its private
+/// key is unknown.
 const SPARE: PublicKey = PublicKey(*b"shoal: the peer of no addresses.");
 
-/// The device could not be set or read.
+/// An error from configuring or reading the device.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum DeviceError {
-    #[error("WireGuard of the kernel")]
+    #[error("kernel WireGuard")]
     Kernel(#[source] io::Error),
     #[error(transparent)]
     Namespace(#[from] NamespaceError),
-    #[error("WireGuard of shoal-net")]
+    #[error("userspace WireGuard in shoal-net")]
     Userspace(#[source] io::Error),
 }
 
-/// What is said of one peer in one message.
+/// The changes to one peer in one message.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Setting {
+pub(super) struct PeerUpdate {
     pub(super) key: PublicKey,
     pub(super) remove: bool,
     pub(super) endpoint: Option<SocketAddr>,
-    /// Further ones.
+    /// Allowed IPs to add.
     pub(super) addresses: Vec<IpAddr>,
 }
 
-/// What a device says of itself.
+/// The state that a device reports.
 #[derive(Debug, Default)]
-pub(super) struct Found {
+pub(super) struct DeviceInfo {
     pub(super) key: Option<PublicKey>,
     pub(super) port: u16,
-    pub(super) peers: BTreeMap<PublicKey, FoundPeer>,
+    pub(super) peers: BTreeMap<PublicKey, PeerDump>,
 }
 
 #[derive(Debug, Default)]
-pub(super) struct FoundPeer {
+pub(super) struct PeerDump {
     pub(super) endpoint: Option<SocketAddr>,
     pub(super) addresses: BTreeSet<IpAddr>,
     pub(super) handshake: Option<SystemTime>,
 }
 
-/// The node's device.
+/// A handle to the node's device.
 #[derive(Debug)]
 pub(crate) struct Device {
-    end: End,
+    config: MeshConfig,
     own: PublicKey,
     kind: Kind,
     /// The namespace of the device's link.
     router: Namespace,
-    /// Where peers were said to be.
-    told: BTreeMap<PublicKey, SocketAddr>,
+    /// The configured endpoints of the peers.
+    endpoints: BTreeMap<PublicKey, SocketAddr>,
     /// Peers that an earlier process configured and that have a session. They may have roamed, and keep their endpoints.
     inherited: BTreeSet<PublicKey>,
 }
 
 impl Device {
-    /// Finds out whose WireGuard it is.
-    pub(crate) fn new(end: End, router: Namespace) -> Self {
+    /// Detects which WireGuard implementation to use.
+    pub(crate) fn new(config: MeshConfig, router: Namespace) -> Self {
         let kind = match kernel::is_available() {
             true => Kind::Kernel,
             false => Kind::Userspace,
         };
         Self {
-            own: end.keys.own().public(),
-            end,
+            own: config.keys.own().public(),
+            config,
             kind,
             router,
-            told: BTreeMap::new(),
+            endpoints: BTreeMap::new(),
             inherited: BTreeSet::new(),
         }
     }
@@ -96,50 +98,50 @@ impl Device {
         self.own
     }
 
-    /// The node's keys on its disk.
+    /// Returns the node's stored keys.
     pub(crate) fn keys(&mut self) -> &mut Keys {
-        &mut self.end.keys
+        &mut self.config.keys
     }
 
-    /// The key that the node is about to use.
+    /// Returns the key that the node is about to rotate to.
     pub(crate) fn next_key(&self) -> Option<PublicKey> {
-        self.end.keys.next()
+        self.config.keys.next()
     }
 
-    /// Has the next key be the node's own. The device gets it when it is told to listen.
+    /// Makes the next key the current one. The device receives it with the next [`PeerChange::Listen`].
     pub(crate) fn use_next_key(&mut self) -> Result<(), KeyError> {
-        self.end.keys.use_next()?;
-        self.own = self.end.keys.own().public();
+        self.config.keys.use_next()?;
+        self.own = self.config.keys.own().public();
         Ok(())
     }
 
-    /// What the device has, and when its peers were heard.
+    /// Returns the device's state and its peers' latest handshakes.
     pub(crate) fn state(&mut self) -> Result<(DeviceState, Handshakes), DeviceError> {
-        let mut found = match self.kind {
+        let mut info = match self.kind {
             Kind::Kernel => self.router.enter(kernel::get)?.map_err(DeviceError::Kernel)?,
-            Kind::Userspace => uapi::get(&self.end.socket).map_err(DeviceError::Userspace)?,
+            Kind::Userspace => uapi::get(&self.config.socket).map_err(DeviceError::Userspace)?,
         };
-        found.peers.remove(&SPARE);
+        info.peers.remove(&SPARE);
         let mut handshakes = Handshakes::new();
         let mut state = DeviceState {
-            port: (found.key == Some(self.own)).then_some(found.port),
+            port: (info.key == Some(self.own)).then_some(info.port),
             peers: BTreeMap::new(),
         };
         self.inherited.clear();
-        for (key, peer) in found.peers {
+        for (key, peer) in info.peers {
             let age = peer.handshake.and_then(|at| at.elapsed().ok());
-            if !self.told.contains_key(&key) && age.is_some_and(|age| age < SESSION_LIFE) {
+            if !self.endpoints.contains_key(&key) && age.is_some_and(|age| age < SESSION_LIFE) {
                 self.inherited.insert(key);
             }
             handshakes.extend(peer.handshake.map(|at| (key, at)));
-            let endpoint = self.told.get(&key).copied().or(peer.endpoint);
+            let endpoint = self.endpoints.get(&key).copied().or(peer.endpoint);
             let addresses = peer.addresses;
             state.peers.insert(key, PeerState { endpoint, addresses });
         }
         Ok((state, handshakes))
     }
 
-    /// Carries out changes, in their order.
+    /// Applies changes in order.
     pub(crate) fn change(&mut self, changes: &[PeerChange]) -> Result<(), DeviceError> {
         let listens = changes.iter().rev().find_map(|change| match change {
             PeerChange::Listen(port) => Some(*port),
@@ -148,37 +150,37 @@ impl Device {
         if let Some(port) = listens {
             self.set(Some(port), &[])?;
         }
-        for mut portion in portions(changes) {
-            for setting in &mut portion {
+        for mut batch in to_batches(changes) {
+            for setting in &mut batch {
                 setting.endpoint.take_if(|_| self.inherited.remove(&setting.key));
             }
-            self.set(None, &portion)?;
+            self.set(None, &batch)?;
         }
         for change in changes {
             match change {
-                PeerChange::Add(key, endpoint) => drop(self.told.insert(*key, *endpoint)),
-                PeerChange::Remove(key) => drop(self.told.remove(key)),
+                PeerChange::Add(key, endpoint) => drop(self.endpoints.insert(*key, *endpoint)),
+                PeerChange::Remove(key) => drop(self.endpoints.remove(key)),
                 PeerChange::Listen(_) | PeerChange::Allow(..) | PeerChange::Withdraw(_) => {}
             }
         }
         Ok(())
     }
 
-    fn set(&self, port: Option<u16>, peers: &[Setting]) -> Result<(), DeviceError> {
-        let own = port.map(|port| (self.end.keys.own(), port));
+    fn set(&self, port: Option<u16>, peers: &[PeerUpdate]) -> Result<(), DeviceError> {
+        let own = port.map(|port| (self.config.keys.own(), port));
         match self.kind {
             Kind::Kernel => self
                 .router
                 .enter(|| kernel::set(own, peers))?
                 .map_err(DeviceError::Kernel),
-            Kind::Userspace => uapi::set(&self.end.socket, own, peers).map_err(DeviceError::Userspace),
+            Kind::Userspace => uapi::set(&self.config.socket, own, peers).map_err(DeviceError::Userspace),
         }
     }
 }
 
-/// The messages that carry out changes.
-fn portions(changes: &[PeerChange]) -> Vec<Vec<Setting>> {
-    let mut portions: Vec<Vec<Setting>> = vec![Vec::new()];
+/// Splits changes into messages.
+fn to_batches(changes: &[PeerChange]) -> Vec<Vec<PeerUpdate>> {
+    let mut batches: Vec<Vec<PeerUpdate>> = vec![Vec::new()];
     let mut addresses = 0;
     for change in changes {
         let (key, remove, endpoint, address) = match change {
@@ -189,18 +191,18 @@ fn portions(changes: &[PeerChange]) -> Vec<Vec<Setting>> {
             PeerChange::Remove(key) => (*key, true, None, None),
         };
         addresses += 1;
-        if addresses > PORTION {
+        if addresses > BATCH_SIZE {
             addresses = 1;
-            portions.push(Vec::new());
+            batches.push(Vec::new());
         }
-        let Some(portion) = portions.last_mut() else {
+        let Some(batch) = batches.last_mut() else {
             continue;
         };
-        match portion.last_mut() {
+        match batch.last_mut() {
             Some(last) if last.key == key && !last.remove && address.is_some() => {
                 last.addresses.extend(address);
             }
-            _ => portion.push(Setting {
+            _ => batch.push(PeerUpdate {
                 key,
                 remove,
                 endpoint,
@@ -208,10 +210,10 @@ fn portions(changes: &[PeerChange]) -> Vec<Vec<Setting>> {
             }),
         }
     }
-    // The spare peer takes with it what it was given.
-    for portion in &mut portions {
-        if portion.iter().any(|setting| setting.key == SPARE) {
-            portion.push(Setting {
+    // Deleting the temporary peer removes its allowed IPs.
+    for batch in &mut batches {
+        if batch.iter().any(|setting| setting.key == SPARE) {
+            batch.push(PeerUpdate {
                 key: SPARE,
                 remove: true,
                 endpoint: None,
@@ -219,13 +221,13 @@ fn portions(changes: &[PeerChange]) -> Vec<Vec<Setting>> {
             });
         }
     }
-    portions.retain(|portion| !portion.is_empty());
-    portions
+    batches.retain(|batch| !batch.is_empty());
+    batches
 }
 
 #[cfg(test)]
 mod tests {
-    use super::{PORTION, PeerChange, PublicKey, SPARE, portions};
+    use super::{BATCH_SIZE, PeerChange, PublicKey, SPARE, to_batches};
     use std::net::{IpAddr, Ipv4Addr};
 
     fn address(number: u32) -> IpAddr {
@@ -233,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn addresses_go_in_small_portions_and_leave_by_the_spare_peer() {
+    fn batches_addresses_and_withdraws_through_spare_peer() {
         let peer = PublicKey([1; 32]);
         let mut changes = vec![
             PeerChange::Listen(7),
@@ -241,17 +243,17 @@ mod tests {
         ];
         changes.extend((0..200).map(|number| PeerChange::Allow(peer, address(number))));
         changes.push(PeerChange::Withdraw(address(7)));
-        let portions = portions(&changes);
-        let sizes = portions.iter().map(|portion| {
-            let addresses = portion.iter().map(|setting| setting.addresses.len());
+        let batches = to_batches(&changes);
+        let sizes = batches.iter().map(|batch| {
+            let addresses = batch.iter().map(|setting| setting.addresses.len());
             addresses.sum::<usize>()
         });
         let sizes: Vec<_> = sizes.collect();
-        assert!(sizes.iter().all(|size| *size <= PORTION), "{sizes:?}");
+        assert!(sizes.iter().all(|size| *size <= BATCH_SIZE), "{sizes:?}");
         assert_eq!(sizes.iter().sum::<usize>(), 201);
-        assert!(portions[0][0].endpoint.is_some() && portions[1][0].endpoint.is_none());
-        let [.., given, gone] = &portions.last().unwrap()[..] else {
-            panic!("{portions:?}");
+        assert!(batches[0][0].endpoint.is_some() && batches[1][0].endpoint.is_none());
+        let [.., given, gone] = &batches.last().unwrap()[..] else {
+            panic!("{batches:?}");
         };
         assert_eq!((given.key, &given.addresses[..]), (SPARE, &[address(7)][..]));
         assert!(gone.key == SPARE && gone.remove);

@@ -10,14 +10,14 @@ use std::time::SystemTime;
 use rustix::io::Errno;
 use wireguard_control::{Backend, Device, DeviceUpdate, InterfaceName, Key, PeerConfigBuilder, PeerInfo};
 
-use super::device::{Found, Setting};
+use super::device::{DeviceInfo, PeerUpdate};
 use super::{PrivateKey, PublicKey};
 use crate::address::Prefix;
 use crate::plan::mesh::MESH_LINK;
 
 /// Returns whether the kernel has WireGuard. The query loads its module if there is one.
 pub(super) fn is_available() -> bool {
-    // Only WireGuard itself reports that the link is missing or of another kind.
+    // Only WireGuard itself reports that the link is missing or of another type.
     let is_about_link = |error: io::Error| {
         matches!(
             Errno::from_io_error(&error),
@@ -28,21 +28,21 @@ pub(super) fn is_available() -> bool {
 }
 
 /// Reads the mesh's device.
-pub(super) fn get() -> io::Result<Found> {
+pub(super) fn get() -> io::Result<DeviceInfo> {
     let device = Device::get(&link()?, Backend::Kernel)?;
-    let mut found = Found {
+    let mut info = DeviceInfo {
         key: device.public_key.map(|key| PublicKey(key.0)),
         port: device.listen_port.unwrap_or_default(),
-        ..Found::default()
+        ..DeviceInfo::default()
     };
     for part in &device.peers {
-        add_peer(&mut found, Part::from(part));
+        add_peer(&mut info, PeerFragment::from(part));
     }
-    Ok(found)
+    Ok(info)
 }
 
 /// Sets the private key and port, if given, and changes peers in order.
-pub(super) fn set(own: Option<(&PrivateKey, u16)>, peers: &[Setting]) -> io::Result<()> {
+pub(super) fn set(own: Option<(&PrivateKey, u16)>, peers: &[PeerUpdate]) -> io::Result<()> {
     let mut update = DeviceUpdate::new();
     if let Some((key, port)) = own {
         update = update.set_private_key(Key(*key.bytes())).set_listen_port(port);
@@ -55,7 +55,7 @@ fn link() -> io::Result<InterfaceName> {
     Ok(MESH_LINK.parse()?)
 }
 
-fn peer_config(setting: &Setting) -> PeerConfigBuilder {
+fn peer_config(setting: &PeerUpdate) -> PeerConfigBuilder {
     let mut peer = PeerConfigBuilder::new(&Key(setting.key.0));
     if setting.remove {
         peer = peer.remove();
@@ -69,15 +69,15 @@ fn peer_config(setting: &Setting) -> PeerConfigBuilder {
     setting.addresses.iter().fold(peer, allow)
 }
 
-/// What one netlink message has of a peer. The crate lists a peer once for each message that it spans.
-struct Part {
+/// The part of a peer in one netlink message. The crate lists a peer once for each message that it spans.
+struct PeerFragment {
     key: PublicKey,
     endpoint: Option<SocketAddr>,
     handshake: Option<SystemTime>,
     ranges: Vec<Prefix>,
 }
 
-impl From<&PeerInfo> for Part {
+impl From<&PeerInfo> for PeerFragment {
     fn from(PeerInfo { config, stats }: &PeerInfo) -> Self {
         let ranges = config.allowed_ips.iter();
         Self {
@@ -91,8 +91,8 @@ impl From<&PeerInfo> for Part {
     }
 }
 
-fn add_peer(found: &mut Found, part: Part) {
-    let peer = found.peers.entry(part.key).or_default();
+fn add_peer(info: &mut DeviceInfo, part: PeerFragment) {
+    let peer = info.peers.entry(part.key).or_default();
     peer.endpoint = peer.endpoint.or(part.endpoint);
     // The kernel reports the epoch before the first handshake.
     let handshake = part.handshake.filter(|at| *at > SystemTime::UNIX_EPOCH);
@@ -107,11 +107,11 @@ fn add_peer(found: &mut Found, part: Part) {
 
 #[cfg(test)]
 mod tests {
-    use super::{Found, Part, PublicKey, add_peer};
+    use super::{DeviceInfo, PeerFragment, PublicKey, add_peer};
     use std::time::{Duration, SystemTime};
 
-    fn part(key: u8, ranges: &[&str]) -> Part {
-        Part {
+    fn part(key: u8, ranges: &[&str]) -> PeerFragment {
+        PeerFragment {
             key: PublicKey([key; 32]),
             endpoint: None,
             handshake: None,
@@ -120,20 +120,20 @@ mod tests {
     }
 
     #[test]
-    fn a_peer_in_several_messages_is_joined() {
+    fn merges_peer_split_across_messages() {
         let endpoint = "[2001:db8::3]:51877".parse().ok();
         let handshake = Some(SystemTime::UNIX_EPOCH + Duration::from_secs(7));
-        let mut found = Found::default();
-        let first = Part {
+        let mut info = DeviceInfo::default();
+        let first = PeerFragment {
             endpoint,
             handshake,
             ..part(3, &["10.0.0.2/32", "fd00::2/128"])
         };
-        add_peer(&mut found, first);
-        add_peer(&mut found, part(3, &["10.0.0.3/32", "10.1.0.0/16"]));
-        let peer = &found.peers[&PublicKey([3; 32])];
+        add_peer(&mut info, first);
+        add_peer(&mut info, part(3, &["10.0.0.3/32", "10.1.0.0/16"]));
+        let peer = &info.peers[&PublicKey([3; 32])];
         assert_eq!(
-            (found.peers.len(), peer.endpoint, peer.handshake),
+            (info.peers.len(), peer.endpoint, peer.handshake),
             (1, endpoint, handshake)
         );
         let addresses: Vec<_> = peer.addresses.iter().map(ToString::to_string).collect();
@@ -142,15 +142,15 @@ mod tests {
 
     #[test]
     fn the_epoch_is_no_handshake() {
-        let mut found = Found::default();
+        let mut info = DeviceInfo::default();
         let handshake = Some(SystemTime::UNIX_EPOCH);
         add_peer(
-            &mut found,
-            Part {
+            &mut info,
+            PeerFragment {
                 handshake,
                 ..part(4, &[])
             },
         );
-        assert_eq!(found.peers[&PublicKey([4; 32])].handshake, None);
+        assert_eq!(info.peers[&PublicKey([4; 32])].handshake, None);
     }
 }

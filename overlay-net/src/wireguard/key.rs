@@ -1,6 +1,7 @@
-//! Keys of nodes: Curve25519, in the forms that WireGuard gives them.
+//! Curve25519 node keys in WireGuard's formats.
 //!
-//! The private one is made on the node, kept in a file that only its user reads, and never leaves it.
+//! The private key is generated on the node, stored in a file that only its user can read, and never leaves
+//! the node.
 
 use std::fmt;
 use std::fs::{self, File, OpenOptions};
@@ -14,35 +15,35 @@ use x25519_dalek::StaticSecret;
 #[derive(Clone)]
 pub struct PrivateKey(StaticSecret);
 
-/// A node's public key, by which the others know it.
+/// A node's public key.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct PublicKey(pub [u8; 32]);
 
-/// The node's key could not be read or made.
+/// An error from reading or creating the node's key.
 #[derive(Debug, thiserror::Error)]
 pub enum KeyError {
-    /// A call failed.
+    /// An I/O error.
     #[error("the key of this node, {path}")]
     File {
         /// The file.
         path: PathBuf,
-        /// Why.
+        /// The cause.
         #[source]
         source: io::Error,
     },
-    /// The file holds something else.
-    #[error("{path} holds {found} bytes, expected the 32 of a key; remove it to have a new one made")]
+    /// The file has the wrong length.
+    #[error("{path} has {found} bytes, expected a 32-byte key; remove the file to generate a new key")]
     Length {
         /// The file.
         path: PathBuf,
-        /// How many there are, up to 33.
+        /// The file's length, counted up to 33.
         found: usize,
     },
 }
 
 impl PrivateKey {
-    /// The key in a file; a new one if there is no such file.
-    pub fn keep(path: &Path) -> Result<Self, KeyError> {
+    /// Loads the key from a file, or generates and stores one if the file is missing.
+    pub fn load_or_create(path: &Path) -> Result<Self, KeyError> {
         let failed = |source| KeyError::File {
             path: path.to_owned(),
             source,
@@ -58,7 +59,7 @@ impl PrivateKey {
         }
     }
 
-    /// A new one.
+    /// Generates a key.
     pub fn random() -> io::Result<Self> {
         let mut bytes = [0; 32];
         let length = rustix::rand::getrandom(&mut bytes, rustix::rand::GetRandomFlags::empty())?;
@@ -68,7 +69,7 @@ impl PrivateKey {
         Ok(Self(bytes.into()))
     }
 
-    /// What others may know of it.
+    /// Returns the public key.
     pub fn public(&self) -> PublicKey {
         PublicKey(x25519_dalek::PublicKey::from(&self.0).to_bytes())
     }
@@ -81,12 +82,12 @@ impl PrivateKey {
         Self(bytes.into())
     }
 
-    /// The key in a file, if there is a whole one.
-    pub(super) fn find(path: &Path) -> Option<Self> {
+    /// Loads the key from a file, if that contains a valid one.
+    pub(super) fn load(path: &Path) -> Option<Self> {
         read(path, &File::open(path).ok()?).ok()
     }
 
-    /// Whole or not at all: a node that loses its power meanwhile has no half of a key.
+    /// Writes the key atomically, so that a power loss cannot leave a partial file.
     pub(super) fn write(&self, path: &Path) -> io::Result<()> {
         let new = path.with_extension("new");
         match fs::remove_file(&new) {
@@ -101,8 +102,7 @@ impl PrivateKey {
         file.write_all(self.bytes())?;
         file.sync_all()?;
         fs::rename(&new, path)?;
-        path.parent()
-            .map_or(Ok(()), |folder| File::open(folder)?.sync_all())
+        path.parent().map_or(Ok(()), |dir| File::open(dir)?.sync_all())
     }
 }
 
@@ -133,12 +133,12 @@ impl fmt::Debug for PublicKey {
     }
 }
 
-/// As UAPI has keys.
+/// Encodes a key as hex, as UAPI requires.
 pub(super) fn hex(key: &[u8; 32]) -> String {
     key.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// And back.
+/// Decodes a key from hex.
 pub(super) fn from_hex(text: &str) -> Option<[u8; 32]> {
     let text = text.as_bytes();
     let mut key = [0; 32];
@@ -146,7 +146,7 @@ pub(super) fn from_hex(text: &str) -> Option<[u8; 32]> {
         return None;
     }
     for (byte, digits) in key.iter_mut().zip(text.chunks_exact(2)) {
-        let digit = |place: usize| char::from(*digits.get(place)?).to_digit(16);
+        let digit = |index: usize| char::from(*digits.get(index)?).to_digit(16);
         *byte = u8::try_from(digit(0)? << 4 | digit(1)?).ok()?;
     }
     Some(key)
@@ -159,7 +159,7 @@ mod tests {
 
     /// RFC 7748, section 6.1.
     #[test]
-    fn a_public_key_is_the_standards() {
+    fn public_key_matches_rfc_vector() {
         let private = from_hex("5dab087e624a8a4b79e17f8b83800ee66f3bb1292618b6fd1c2f8b27ff88e0eb");
         let public = PrivateKey::from_bytes(private.unwrap()).public();
         let expect = "de9edb7d7b7dc1b4d35b61c2ece435373f8343c85b78674dadfc7e146f882b4f";
@@ -168,17 +168,17 @@ mod tests {
     }
 
     #[test]
-    fn a_key_is_made_once_and_read_by_its_user_alone() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("wireguard.key");
-        let key = PrivateKey::keep(&path).unwrap();
-        assert_eq!(PrivateKey::keep(&path).unwrap().public(), key.public());
+    fn creates_key_once_with_private_mode() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("wireguard.key");
+        let key = PrivateKey::load_or_create(&path).unwrap();
+        assert_eq!(PrivateKey::load_or_create(&path).unwrap().public(), key.public());
         let mode = std::fs::metadata(&path).unwrap().permissions().mode();
         assert_eq!(mode & 0o777, 0o600);
         assert!(!format!("{key:?}").contains(&hex(key.bytes())));
         for wrong in [&b"short"[..], &[7; 33]] {
             std::fs::write(&path, wrong).unwrap();
-            let refused = PrivateKey::keep(&path).unwrap_err();
+            let refused = PrivateKey::load_or_create(&path).unwrap_err();
             assert!(matches!(refused, KeyError::Length { .. }), "{refused}");
         }
     }

@@ -1,6 +1,7 @@
-//! The keys of a node on its disk: the one in use and, while that is being replaced, the next one.
+//! A node's keys on disk: the current one and, during a rotation, the next one.
 //!
-//! The engine replaces them. Other nodes hear of the next key before it is used, so that connections go on.
+//! The engine rotates them. Other nodes learn the next key before it is used, so connections are not
+//! interrupted.
 
 use std::fs::{self, File};
 use std::io;
@@ -9,15 +10,16 @@ use std::time::{Duration, SystemTime};
 
 use super::{KeyError, PrivateKey, PublicKey};
 
-/// A key is replaced after this long.
-const LIFE: Duration = Duration::from_secs(24 * 3600);
-/// A clock that is set back by less does no harm: other nodes take a handshake that is later than the last one.
-const SET_BACK: Duration = Duration::from_secs(4);
+/// Age at which a key is rotated.
+const KEY_LIFETIME: Duration = Duration::from_secs(24 * 3600);
+/// A clock set back by less is harmless, because peers accept any handshake with a later timestamp than the
+/// last.
+const CLOCK_TOLERANCE: Duration = Duration::from_secs(4);
 
 /// A node's keys.
 #[derive(Debug, Clone)]
 pub struct Keys {
-    /// The file of the one in use. Others stand beside it.
+    /// The file of the current key. Related files have the same name with other extensions.
     path: PathBuf,
     own: PrivateKey,
     next: Option<PrivateKey>,
@@ -25,32 +27,32 @@ pub struct Keys {
 }
 
 impl Keys {
-    /// Reads the key from a file, or makes one if there is no such file.
+    /// Loads the keys, generating the current one if its file is missing.
     pub fn open(path: &Path) -> Result<Self, KeyError> {
         let last_use = modified(&path.with_extension("clock"));
-        let clock_set_back = last_use.is_some_and(|last| last > SystemTime::now() + SET_BACK);
+        let clock_set_back = last_use.is_some_and(|last| last > SystemTime::now() + CLOCK_TOLERANCE);
         if clock_set_back {
-            tracing::warn!("the clock of this host was set back; its networks get a new key");
+            tracing::warn!("the system clock was set back; rotating the WireGuard key");
         }
         Ok(Self {
-            own: PrivateKey::keep(path)?,
-            next: PrivateKey::find(&path.with_extension("next")),
+            own: PrivateKey::load_or_create(path)?,
+            next: PrivateKey::load(&path.with_extension("next")),
             path: path.to_owned(),
             clock_set_back,
         })
     }
 
-    /// The one in use.
+    /// Returns the current key.
     pub fn own(&self) -> &PrivateKey {
         &self.own
     }
 
-    /// What others may know of the next one, if there is one.
+    /// Returns the next public key, if a rotation is in progress.
     pub fn next(&self) -> Option<PublicKey> {
         self.next.as_ref().map(PrivateKey::public)
     }
 
-    /// Makes the next key, unless there is one.
+    /// Generates and stores the next key, unless one exists.
     pub(crate) fn prepare(&mut self) -> Result<PublicKey, KeyError> {
         if let Some(next) = self.next() {
             return Ok(next);
@@ -66,7 +68,7 @@ impl Keys {
         Ok(public)
     }
 
-    /// The next key becomes the one in use; without one nothing changes.
+    /// Makes the next key the current one. Does nothing if there is no next key.
     pub(crate) fn use_next(&mut self) -> Result<(), KeyError> {
         let Some(next) = self.next.clone() else {
             return Ok(());
@@ -78,23 +80,27 @@ impl Keys {
         Ok(())
     }
 
-    /// Whether the key in use has been there for long enough. One that seems to be from the future has been, too.
+    /// Returns whether the key is due for rotation: it is too old, is dated in the future, or the clock was
+    /// set back.
     pub(crate) fn is_old(&self, now: SystemTime) -> bool {
         let since = modified(&self.path);
         self.clock_set_back
             || since.is_some_and(|since| {
-                since > now + SET_BACK || now.duration_since(since).is_ok_and(|age| age >= LIFE)
+                since > now + CLOCK_TOLERANCE
+                    || now.duration_since(since).is_ok_and(|age| age >= KEY_LIFETIME)
             })
     }
 
-    /// Whether the clock was set back since the key was last used. Peers then take this node's handshakes for replays, so the key
-    /// is replaced soon. It stays in use until a manager has announced the next one: handshakes that peers begin still work.
+    /// Returns whether the clock was set back since the key was last used.
+    ///
+    /// Peers then reject this node's handshakes as replays, so the key is rotated soon. It stays in use until
+    /// a manager has announced the next one, because handshakes that peers initiate still work.
     pub(crate) fn clock_was_set_back(&self) -> bool {
         self.clock_set_back
     }
 
-    /// Notes that the key was in use at this time.
-    pub(crate) fn note_use(&self, now: SystemTime) {
+    /// Records that the key was in use at `now`.
+    pub(crate) fn record_use(&self, now: SystemTime) {
         let path = self.path.with_extension("clock");
         let file = File::options()
             .write(true)
@@ -103,7 +109,7 @@ impl Keys {
             .open(path);
         let noted = file.and_then(|file| file.set_modified(now));
         if let Err(error) = noted {
-            tracing::debug!(%error, "cannot note when the key of this node was used");
+            tracing::debug!(%error, "cannot record when the WireGuard key was used");
         }
     }
 }
@@ -121,13 +127,13 @@ fn failed(path: &Path, source: io::Error) -> KeyError {
 
 #[cfg(test)]
 mod tests {
-    use super::{Keys, LIFE};
+    use super::{KEY_LIFETIME, Keys};
     use std::time::{Duration, SystemTime};
 
     #[test]
-    fn the_next_key_outlives_the_process_until_it_is_used() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("wireguard.key");
+    fn next_key_persists_until_used() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("wireguard.key");
         let mut keys = Keys::open(&path).unwrap();
         let first = keys.own().public();
         let next = keys.prepare().unwrap();
@@ -140,21 +146,21 @@ mod tests {
         let last = Keys::open(&path).unwrap();
         assert_eq!((last.own().public(), last.next()), (next, None));
         let now = SystemTime::now();
-        assert!(!last.is_old(now) && last.is_old(now + LIFE));
-        assert!(last.is_old(now - LIFE), "the clock was wrong when it was made");
+        assert!(!last.is_old(now) && last.is_old(now + KEY_LIFETIME));
+        assert!(last.is_old(now - KEY_LIFETIME), "the key is dated in the future");
     }
 
     #[test]
-    fn a_clock_that_was_set_back_keeps_the_key_until_it_is_replaced() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("wireguard.key");
+    fn clock_set_back_keeps_key_until_rotation() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("wireguard.key");
         let keys = Keys::open(&path).unwrap();
         let now = SystemTime::now();
-        keys.note_use(now);
+        keys.record_use(now);
         let same = Keys::open(&path).unwrap().own().public();
         assert_eq!(same, keys.own().public());
-        // As if that had been tomorrow.
-        keys.note_use(now + Duration::from_secs(86_400));
+        // Pretend that the last use was tomorrow.
+        keys.record_use(now + Duration::from_secs(86_400));
         let mut behind = Keys::open(&path).unwrap();
         assert_eq!(behind.own().public(), same);
         assert!(behind.is_old(now));

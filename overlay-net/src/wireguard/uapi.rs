@@ -1,7 +1,7 @@
-//! WireGuard's protocol for settings: lines of text on a socket, one question a connection.
+//! A client for WireGuard's text configuration protocol (UAPI), with one request per connection.
 //!
-//! Written and read by `device`. Whoever answers may be another version, or broken: every answer is bounded in time and
-//! length, and lines that are not understood are passed over.
+//! The device may be another version or broken, so responses are limited in time and length, and unknown
+//! lines are ignored.
 
 use std::io::{self, Read as _, Write as _};
 use std::net::{IpAddr, SocketAddr};
@@ -9,26 +9,26 @@ use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
-use super::device::{Found, Setting};
+use super::device::{DeviceInfo, PeerUpdate};
 use super::key::{from_hex, hex};
 use super::{PrivateKey, PublicKey};
 
-/// The engine waits meanwhile, and an answer takes less than a millisecond.
-const PATIENCE: Duration = Duration::from_secs(1);
-/// Twice what a device with 100 peers and 100 addresses for each has to say.
-const LONGEST: u64 = 2 << 20;
+/// Read and write timeout. It blocks the engine; a response normally takes under a millisecond.
+const IO_TIMEOUT: Duration = Duration::from_secs(1);
+/// Maximum response length: twice that of a device with 100 peers of 100 addresses each.
+const MAX_RESPONSE_LEN: u64 = 2 << 20;
 
-/// Tells a device.
-pub(super) fn set(socket: &Path, own: Option<(&PrivateKey, u16)>, peers: &[Setting]) -> io::Result<()> {
-    ask(socket, &request(own, peers)).map(drop)
+/// Configures a device.
+pub(super) fn set(socket: &Path, own: Option<(&PrivateKey, u16)>, peers: &[PeerUpdate]) -> io::Result<()> {
+    call(socket, &request(own, peers)).map(drop)
 }
 
-/// Asks a device.
-pub(super) fn get(socket: &Path) -> io::Result<Found> {
-    Ok(read(&ask(socket, "get=1\n\n")?))
+/// Reads a device's state.
+pub(super) fn get(socket: &Path) -> io::Result<DeviceInfo> {
+    Ok(parse_response(&call(socket, "get=1\n\n")?))
 }
 
-fn request(own: Option<(&PrivateKey, u16)>, peers: &[Setting]) -> String {
+fn request(own: Option<(&PrivateKey, u16)>, peers: &[PeerUpdate]) -> String {
     let mut text = "set=1\n".to_owned();
     if let Some((key, port)) = own {
         text += &format!("private_key={}\nlisten_port={port}\n", hex(key.bytes()));
@@ -49,53 +49,53 @@ fn request(own: Option<(&PrivateKey, u16)>, peers: &[Setting]) -> String {
     text + "\n"
 }
 
-/// The answer, if it says that all went well. It ends with an empty line.
-fn ask(socket: &Path, question: &str) -> io::Result<String> {
+/// Sends a request and returns the response if it reports success. A response ends with an empty line.
+fn call(socket: &Path, request_text: &str) -> io::Result<String> {
     let mut stream = UnixStream::connect(socket)?;
-    stream.set_read_timeout(Some(PATIENCE))?;
-    stream.set_write_timeout(Some(PATIENCE))?;
-    stream.write_all(question.as_bytes())?;
-    let mut answer = Vec::new();
+    stream.set_read_timeout(Some(IO_TIMEOUT))?;
+    stream.set_write_timeout(Some(IO_TIMEOUT))?;
+    stream.write_all(request_text.as_bytes())?;
+    let mut response = Vec::new();
     let mut part = [0; 4096];
-    while !answer.ends_with(b"\n\n") {
+    while !response.ends_with(b"\n\n") {
         let length = stream.read(&mut part)?;
-        answer.extend_from_slice(part.get(..length).unwrap_or_default());
-        if length == 0 || answer.len() as u64 > LONGEST {
-            return Err(io::Error::other("the device in userspace gave no whole answer"));
+        response.extend_from_slice(part.get(..length).unwrap_or_default());
+        if length == 0 || response.len() as u64 > MAX_RESPONSE_LEN {
+            return Err(io::Error::other("incomplete response from the userspace device"));
         }
     }
-    let answer = String::from_utf8(answer).map_err(io::Error::other)?;
-    let errno = answer.lines().find_map(|line| line.strip_prefix("errno="));
+    let response = String::from_utf8(response).map_err(io::Error::other)?;
+    let errno = response.lines().find_map(|line| line.strip_prefix("errno="));
     match errno.and_then(|errno| errno.parse::<i32>().ok()) {
-        Some(0) => Ok(answer),
+        Some(0) => Ok(response),
         Some(errno) => Err(io::Error::from_raw_os_error(errno.saturating_abs())),
         None => Err(io::Error::other(
-            "the device in userspace does not say whether it did it",
+            "the response of the userspace device has no errno",
         )),
     }
 }
 
-fn read(answer: &str) -> Found {
-    let mut found = Found::default();
+fn parse_response(response: &str) -> DeviceInfo {
+    let mut info = DeviceInfo::default();
     let mut peer = None;
-    for (name, value) in answer.lines().filter_map(|line| line.split_once('=')) {
+    for (name, value) in response.lines().filter_map(|line| line.split_once('=')) {
         match name {
             "private_key" => {
-                found.key = from_hex(value).map(|key| PrivateKey::from_bytes(key).public());
+                info.key = from_hex(value).map(|key| PrivateKey::from_bytes(key).public());
             }
-            "listen_port" => found.port = value.parse().unwrap_or_default(),
+            "listen_port" => info.port = value.parse().unwrap_or_default(),
             "public_key" => {
                 peer = from_hex(value).map(PublicKey);
-                found.peers.extend(peer.map(|key| (key, Default::default())));
+                info.peers.extend(peer.map(|key| (key, Default::default())));
             }
             _ => {
-                let peer = peer.and_then(|key| found.peers.get_mut(&key));
+                let peer = peer.and_then(|key| info.peers.get_mut(&key));
                 let Some(peer) = peer else {
                     continue;
                 };
                 match name {
                     "endpoint" => peer.endpoint = value.parse::<SocketAddr>().ok(),
-                    "allowed_ip" => peer.addresses.extend(host(value)),
+                    "allowed_ip" => peer.addresses.extend(parse_host(value)),
                     "last_handshake_time_sec" => {
                         let seconds = value.parse().ok().filter(|seconds| *seconds > 0);
                         peer.handshake = seconds.and_then(|seconds| {
@@ -107,11 +107,11 @@ fn read(answer: &str) -> Found {
             }
         }
     }
-    found
+    info
 }
 
-/// The one address of a range; none of a wider one, which is not ours.
-fn host(range: &str) -> Option<IpAddr> {
+/// Parses a /32 or /128 range. Wider ranges are not ours.
+fn parse_host(range: &str) -> Option<IpAddr> {
     let (address, length) = range.split_once('/')?;
     let address: IpAddr = address.parse().ok()?;
     let whole = if address.is_ipv4() { "32" } else { "128" };
@@ -120,14 +120,14 @@ fn host(range: &str) -> Option<IpAddr> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::device::Setting;
-    use super::{PrivateKey, PublicKey, hex, read, request};
+    use super::super::device::PeerUpdate;
+    use super::{PrivateKey, PublicKey, hex, parse_response, request};
     use proptest::prelude::*;
 
     #[test]
-    fn settings_are_said_in_the_protocols_words() {
+    fn encodes_set_request() {
         let key = PrivateKey::from_bytes([7; 32]);
-        let peer = |remove| Setting {
+        let peer = |remove| PeerUpdate {
             key: PublicKey([0xab; 32]),
             remove,
             endpoint: (!remove).then(|| "[2001:db8::3]:51877".parse().unwrap()),
@@ -147,9 +147,9 @@ mod tests {
     }
 
     #[test]
-    fn what_a_device_says_is_read() {
+    fn parses_get_response() {
         let key = PrivateKey::from_bytes([7; 32]);
-        let answer = format!(
+        let response = format!(
             "private_key={}\nlisten_port=7\nfwmark=0\npublic_key={}\nendpoint=192.0.2.3:9\n\
              last_handshake_time_sec=12\nlast_handshake_time_nsec=5\nallowed_ip=10.0.0.2/32\nallowed_ip=10.0.0.0/8\n\
              public_key={}\nlast_handshake_time_sec=0\nerrno=0\n\n",
@@ -157,19 +157,19 @@ mod tests {
             "01".repeat(32),
             "02".repeat(32)
         );
-        let found = read(&answer);
-        assert_eq!((found.key, found.port), (Some(key.public()), 7));
-        let peer = &found.peers[&PublicKey([1; 32])];
+        let info = parse_response(&response);
+        assert_eq!((info.key, info.port), (Some(key.public()), 7));
+        let peer = &info.peers[&PublicKey([1; 32])];
         assert_eq!(peer.endpoint, Some("192.0.2.3:9".parse().unwrap()));
         assert_eq!(peer.addresses, ["10.0.0.2".parse().unwrap()].into());
-        assert!(peer.handshake.is_some() && found.peers[&PublicKey([2; 32])].handshake.is_none());
+        assert!(peer.handshake.is_some() && info.peers[&PublicKey([2; 32])].handshake.is_none());
     }
 
     proptest! {
         #[test]
         fn any_text_is_an_answer(text in "((public_key|endpoint|allowed_ip|last_handshake_time_sec|x)=[ -~]{0,70}\n){0,9}") {
-            let found = read(&text);
-            prop_assert!(found.peers.len() <= 9);
+            let info = parse_response(&text);
+            prop_assert!(info.peers.len() <= 9);
         }
     }
 }

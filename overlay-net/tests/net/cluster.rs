@@ -1,7 +1,7 @@
-//! Several hosts that are nodes of one cluster: each has a network of its own and a link to the machine outside, which
-//! passes on what they send to each other.
+//! A test cluster: each node is a network namespace with a link to an outside machine, which routes between
+//! them.
 //!
-//! Their own addresses towards containers are the same, as they are on nodes with the same data directory.
+//! All nodes use the same host addresses towards containers, as nodes with the same data directory do.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -18,9 +18,9 @@ use shoal_overlay_net::{Net, NetConfig};
 use tokio::runtime::Runtime;
 use tokio::task::LocalSet;
 
-use crate::world::{Container, DEADLINE, address_in, end, isolate, tables, unused_tag, uplink};
+use crate::world::{Container, DEADLINE, address_in, clean_up, isolate, tables, unused_tag, uplink};
 
-/// Addresses of each host, and of the machine outside on the link to it.
+/// For each node, its addresses and those of the outside machine on its link.
 const LINKS: [[[&str; 2]; 2]; 3] = [
     [["192.0.2.2", "2001:db8::2"], ["192.0.2.9", "2001:db8::9"]],
     [
@@ -32,7 +32,7 @@ const LINKS: [[[&str; 2]; 2]; 3] = [
 pub(crate) const TUNNEL_PORT: u16 = 7789;
 pub(crate) const MESH_PORT: u16 = 7790;
 
-/// The nodes, and what all of them know.
+/// The nodes and their shared tables.
 pub(crate) struct Cluster {
     pub(crate) nodes: Vec<Node>,
     pub(crate) outside: Namespace,
@@ -41,27 +41,27 @@ pub(crate) struct Cluster {
     keys: bool,
 }
 
-/// One host.
+/// One node.
 pub(crate) struct Node {
     pub(crate) net: Net,
     pub(crate) host: Namespace,
-    /// Its own addresses.
+    /// The node's IPv4 and IPv6 address.
     pub(crate) addresses: [IpAddr; 2],
-    /// The one by which the others know it.
+    /// The advertised address.
     pub(crate) underlay: IpAddr,
-    /// What lives there.
-    pub(crate) places: BTreeSet<IpAddr>,
+    /// The addresses of the node's containers.
+    pub(crate) container_addresses: BTreeSet<IpAddr>,
     pub(crate) tunnel: Option<Tunnel>,
-    /// The key that the others are told instead of its own.
+    /// A key to give the other nodes instead of the real one.
     pub(crate) listed_key: Option<PublicKey>,
     config: NetConfig,
-    /// Its threads are in the host's network.
+    /// A runtime whose threads are in the node's namespace.
     runtime: Runtime,
     directory: Rc<tempfile::TempDir>,
 }
 
-/// Runs a test with so many nodes, which speak to each other over IPv4 or IPv6.
-pub(crate) fn in_a_cluster<F: Future<Output = ()>>(
+/// Runs a test with `nodes` nodes that communicate over IPv4 (`family` 0) or IPv6 (1).
+pub(crate) fn with_cluster<F: Future<Output = ()>>(
     nodes: usize,
     family: usize,
     test: impl FnOnce(Cluster) -> F,
@@ -107,22 +107,24 @@ pub(crate) fn in_a_cluster<F: Future<Output = ()>>(
             cluster.join(family).await;
             tokio::time::timeout(DEADLINE * 6, test(cluster))
                 .await
-                .expect("the test takes too long");
+                .expect("the test timed out");
         });
     };
     let result = std::panic::catch_unwind(AssertUnwindSafe(run));
-    let folders: Vec<_> = ends
+    let dirs: Vec<_> = ends
         .into_iter()
-        .map(|(host, config, folder)| {
-            inside(&host).block_on(shoal_overlay_net::purge(config)).unwrap();
-            folder
+        .map(|(host, config, dir)| {
+            runtime_in(&host)
+                .block_on(shoal_overlay_net::purge(config))
+                .unwrap();
+            dir
         })
         .collect();
-    end(result, folders);
+    clean_up(result, dirs);
 }
 
-/// A runtime whose threads are in a namespace.
-fn inside(namespace: &Namespace) -> Runtime {
+/// Creates a runtime whose threads are in a namespace.
+fn runtime_in(namespace: &Namespace) -> Runtime {
     let namespace = namespace.clone();
     tokio::runtime::Builder::new_multi_thread()
         .worker_threads(1)
@@ -139,7 +141,7 @@ impl Node {
         config: NetConfig,
         addresses: [&str; 2],
     ) -> Self {
-        let runtime = inside(&host);
+        let runtime = runtime_in(&host);
         let desired = Desired {
             tables: Arc::new(tables()),
             ..Desired::default()
@@ -152,7 +154,7 @@ impl Node {
             host,
             addresses,
             underlay: addresses[0],
-            places: BTreeSet::new(),
+            container_addresses: BTreeSet::new(),
             tunnel: None,
             listed_key: None,
             config,
@@ -176,14 +178,14 @@ impl Drop for Cluster {
                 ..
             } = node;
             drop((net, directory));
-            // It may not be waited for within another one.
+            // A runtime cannot block on shutdown inside another runtime.
             runtime.shutdown_background();
         }
     }
 }
 
 impl Cluster {
-    /// Every node hears of all others.
+    /// Configures the tunnel between all nodes.
     async fn join(&mut self, family: usize) {
         for node in &mut self.nodes {
             node.underlay = node.addresses[family];
@@ -196,13 +198,13 @@ impl Cluster {
         self.change(|_| {}).await;
     }
 
-    /// From here on the nodes have their encrypted mesh.
-    pub(crate) async fn meet_in_the_mesh(&mut self) {
+    /// Enables the encrypted mesh.
+    pub(crate) async fn enable_mesh(&mut self) {
         self.keys = true;
         self.change(|_| {}).await;
     }
 
-    /// Changes what all nodes know, and puts it in force on each.
+    /// Changes the shared tables and applies them on every node.
     pub(crate) async fn change(&mut self, change: impl FnOnce(&mut Tables)) {
         change(&mut self.tables);
         self.tables.revision.index += 1;
@@ -217,10 +219,10 @@ impl Cluster {
                 .filter(|(other, _)| *other != number);
             for (_, other) in others {
                 let is_sealed = |address: &&IpAddr| sealed.iter().any(|subnet| subnet.contains(**address));
-                let (within, plain): (Vec<_>, Vec<_>) = other.places.iter().partition(is_sealed);
-                let there = |places: Vec<&IpAddr>| Arc::new(places.into_iter().copied().collect());
+                let (within, plain): (Vec<_>, Vec<_>) = other.container_addresses.iter().partition(is_sealed);
+                let there = |addresses: Vec<&IpAddr>| Arc::new(addresses.into_iter().copied().collect());
                 tables.others.nodes.insert(other.underlay, there(plain));
-                tables.others.sealed.insert(other.underlay, there(within));
+                tables.others.encrypted.insert(other.underlay, there(within));
                 if self.keys {
                     let status = node.net.status();
                     let next_key = status.borrow().mesh.as_ref().and_then(|mesh| mesh.next_key);
@@ -243,18 +245,18 @@ impl Cluster {
         }
     }
 
-    /// A container on a node, whose address all others know before it has it.
+    /// Creates a container on a node. The other nodes learn its address before it is attached.
     pub(crate) async fn container(&mut self, node: usize, host: u8, networks: &[&str]) -> Container {
         let container = Container::new(self.nodes[node].directory.path(), host, networks);
         let addresses = container.addresses.iter().flat_map(|both| both.iter());
-        self.nodes[node].places.extend(addresses);
+        self.nodes[node].container_addresses.extend(addresses);
         self.change(|_| {}).await;
         let attached = self.nodes[node].net.attach(container.endpoint.clone());
         attached.await.unwrap();
         container
     }
 
-    /// A group of backends in a network, under a VIP.
+    /// Adds a group of backends with a VIP.
     pub(crate) async fn group(&mut self, network: &str, vip: u8, backends: &[&Container]) {
         let group = Group {
             network: network.parse().unwrap(),
@@ -268,7 +270,7 @@ impl Cluster {
             .await;
     }
 
-    /// A port that every node publishes.
+    /// Publishes a port on every node.
     pub(crate) async fn publish(&mut self, key: PortKey, vip: u8, backends: &[&Container], port: u16) {
         let backends = backends.iter().flat_map(|c| c.addresses[0].iter());
         let published = Published {

@@ -1,4 +1,4 @@
-//! Asking for names, and resolvers outside that answer.
+//! DNS test helpers: a client, and mock upstream resolvers.
 
 use std::cell::Cell;
 use std::io;
@@ -16,11 +16,11 @@ use tokio::net::{TcpListener, TcpSocket, TcpStream, UdpSocket};
 
 use crate::world::DEADLINE;
 
-/// Where containers ask.
+/// The resolver address that containers use.
 pub(crate) const NAMESERVER: SocketAddr =
     SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::new(127, 0, 0, 11)), 53);
 
-/// A question as a program's libc sends it.
+/// Encodes a query as libc would.
 pub(crate) fn question(name: &str, kind: RecordType) -> Vec<u8> {
     let mut message = Message::new(4711, MessageType::Query, OpCode::Query);
     message.metadata.recursion_desired = true;
@@ -31,8 +31,8 @@ pub(crate) fn question(name: &str, kind: RecordType) -> Vec<u8> {
     message.to_vec().unwrap()
 }
 
-/// The code and the data of an answer, in words; `cut` when it is asked to come back in a stream.
-pub(crate) fn words(answer: &[u8]) -> String {
+/// Formats a response's code and records, or returns `cut` if it is truncated.
+pub(crate) fn describe(answer: &[u8]) -> String {
     let message = Message::from_vec(answer).unwrap();
     assert_eq!(message.metadata.id, 4711);
     if message.metadata.truncation {
@@ -50,7 +50,7 @@ pub(crate) fn words(answer: &[u8]) -> String {
     words.join(" ")
 }
 
-/// Asks by a datagram.
+/// Resolves a name over UDP.
 pub(crate) async fn lookup(from: &Namespace, name: &str, kind: RecordType) -> String {
     let socket = socket(from);
     socket.send_to(&question(name, kind), NAMESERVER).await.unwrap();
@@ -60,14 +60,14 @@ pub(crate) async fn lookup(from: &Namespace, name: &str, kind: RecordType) -> St
         .unwrap_or_else(|_elapsed| panic!("no answer for {name}"))
         .unwrap();
     assert_eq!(by, NAMESERVER);
-    words(&answer[..length])
+    describe(&answer[..length])
 }
 
-pub(crate) async fn a(from: &Namespace, name: &str) -> String {
+pub(crate) async fn lookup_a(from: &Namespace, name: &str) -> String {
     lookup(from, name, RecordType::A).await
 }
 
-/// A socket for questions.
+/// Opens a UDP socket in a namespace.
 pub(crate) fn socket(from: &Namespace) -> UdpSocket {
     let socket = from
         .enter(|| std::net::UdpSocket::bind("0.0.0.0:0"))
@@ -77,12 +77,12 @@ pub(crate) fn socket(from: &Namespace) -> UdpSocket {
     UdpSocket::from_std(socket).unwrap()
 }
 
-/// Asks in a stream.
-pub(crate) async fn lookup_in_stream(from: &Namespace, name: &str, kind: RecordType) -> io::Result<String> {
+/// Resolves a name over TCP.
+pub(crate) async fn lookup_tcp(from: &Namespace, name: &str, kind: RecordType) -> io::Result<String> {
     let socket = from.enter(TcpSocket::new_v4).unwrap()?;
     let mut stream = socket.connect(NAMESERVER).await?;
     let answer = tokio::time::timeout(DEADLINE, exchange(&mut stream, &question(name, kind))).await??;
-    Ok(words(&answer))
+    Ok(describe(&answer))
 }
 
 async fn exchange(stream: &mut TcpStream, question: &[u8]) -> io::Result<Vec<u8>> {
@@ -102,30 +102,30 @@ pub(crate) async fn read_message(stream: &mut TcpStream) -> io::Result<Vec<u8>> 
     Ok(answer)
 }
 
-/// A resolver outside: what it was asked, and one address for all names.
+/// A mock upstream resolver that counts queries and returns one address for all names.
 #[derive(Clone, Default)]
 pub(crate) struct Resolver {
-    pub(crate) asked: Rc<Cell<usize>>,
+    pub(crate) queries: Rc<Cell<usize>>,
 }
 
 impl Resolver {
-    /// One that answers with this address; in datagrams, cut if `long`.
-    pub(crate) fn at(place: &Namespace, address: Ipv4Addr, answer: Ipv4Addr, long: bool) -> Self {
+    /// Starts a resolver that returns `answer`. If `long` is set, its UDP responses are truncated.
+    pub(crate) fn start(namespace: &Namespace, address: Ipv4Addr, answer: Ipv4Addr, long: bool) -> Self {
         let resolver = Self::default();
-        let (udp, tcp) = listen(place, address);
-        let asked = Rc::clone(&resolver.asked);
+        let (udp, tcp) = listen(namespace, address);
+        let queries = Rc::clone(&resolver.queries);
         tokio::task::spawn_local(async move {
             let mut question = [0; 4096];
             while let Ok((length, from)) = udp.recv_from(&mut question).await {
-                asked.set(asked.get() + 1);
+                queries.set(queries.get() + 1);
                 let reply = reply(&question[..length], answer, long);
-                let _asker_may_be_gone = udp.send_to(&reply, from).await;
+                let _sent = udp.send_to(&reply, from).await;
             }
         });
-        let asked = Rc::clone(&resolver.asked);
+        let queries = Rc::clone(&resolver.queries);
         tokio::task::spawn_local(async move {
             while let Ok((mut stream, _)) = tcp.accept().await {
-                asked.set(asked.get() + 1);
+                queries.set(queries.get() + 1);
                 let mut question = vec![0; usize::from(stream.read_u16().await.unwrap())];
                 stream.read_exact(&mut question).await.unwrap();
                 let reply = reply(&question, answer, false);
@@ -139,9 +139,10 @@ impl Resolver {
         resolver
     }
 
-    /// Starts one that answers only once it has received `count` queries by UDP, or that many by TCP.
-    pub(crate) fn batching(place: &Namespace, address: Ipv4Addr, answer: Ipv4Addr, count: usize) {
-        let (udp, tcp) = listen(place, address);
+    /// Starts a resolver that responds only once it has received `count` queries over UDP, or that many over
+    /// TCP.
+    pub(crate) fn batching(namespace: &Namespace, address: Ipv4Addr, answer: Ipv4Addr, count: usize) {
+        let (udp, tcp) = listen(namespace, address);
         rustix::net::sockopt::set_socket_recv_buffer_size_force(&udp, 4 << 20).unwrap();
         rustix::net::listen(&tcp, 1024).unwrap();
         tokio::task::spawn_local(async move {
@@ -168,18 +169,24 @@ impl Resolver {
         });
     }
 
-    /// One that takes questions and never says anything.
-    pub(crate) fn silent(place: &Namespace, address: Ipv4Addr) -> std::net::UdpSocket {
-        place
+    /// Binds a resolver that never responds.
+    pub(crate) fn silent(namespace: &Namespace, address: Ipv4Addr) -> std::net::UdpSocket {
+        namespace
             .enter(|| std::net::UdpSocket::bind((address, 53)).unwrap())
             .unwrap()
     }
 }
 
-fn listen(place: &Namespace, address: Ipv4Addr) -> (UdpSocket, TcpListener) {
+fn listen(namespace: &Namespace, address: Ipv4Addr) -> (UdpSocket, TcpListener) {
     let at = SocketAddr::from((address, 53));
-    let udp = place.enter(|| std::net::UdpSocket::bind(at)).unwrap().unwrap();
-    let tcp = place.enter(|| std::net::TcpListener::bind(at)).unwrap().unwrap();
+    let udp = namespace
+        .enter(|| std::net::UdpSocket::bind(at))
+        .unwrap()
+        .unwrap();
+    let tcp = namespace
+        .enter(|| std::net::TcpListener::bind(at))
+        .unwrap()
+        .unwrap();
     udp.set_nonblocking(true).unwrap();
     tcp.set_nonblocking(true).unwrap();
     (
@@ -199,9 +206,9 @@ fn reply(question: &[u8], answer: Ipv4Addr, cut: bool) -> Vec<u8> {
     reply.to_vec().unwrap()
 }
 
-/// Puts a file of the test's own in the place of the host's resolv.conf, for this host alone.
-pub(crate) fn resolv_conf(folder: &Path, text: &str) {
-    let file = folder.join("resolv.conf");
+/// Bind-mounts a file over `/etc/resolv.conf` in the test's mount namespace.
+pub(crate) fn resolv_conf(dir: &Path, text: &str) {
+    let file = dir.join("resolv.conf");
     let mounted = file.exists();
     std::fs::write(&file, text).unwrap();
     if !mounted {

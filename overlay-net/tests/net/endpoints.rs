@@ -1,20 +1,20 @@
-//! Who reaches whom: members of a network, others, the host, the world; and nobody under another's address.
+//! Reachability between containers, the host and the outside, and source address validation.
 //!
-//! Every pair is tried over both families.
+//! Each case is tested with IPv4 and IPv6.
 
 use std::net::IpAddr;
 
 use shoal_overlay_net::rtnl::{LinkAddress, Request, RouteSocket};
 
-use crate::world::{ANSWER, HOST, OUTSIDE, ask, ask_udp, in_a_host, serve, until};
+use crate::world::{HOST, OUTSIDE, RESPONSE_TIMEOUT, request_tcp, request_udp, serve, until, with_host};
 
 fn ip(text: &str) -> IpAddr {
     text.parse().unwrap()
 }
 
 #[test]
-fn members_of_a_network_reach_each_other_and_nobody_else() {
-    in_a_host(|world| async move {
+fn networks_are_isolated() {
+    with_host(|world| async move {
         let (one, two) = (
             world.container(11, &["blue"]).await,
             world.container(12, &["blue"]).await,
@@ -29,8 +29,8 @@ fn members_of_a_network_reach_each_other_and_nobody_else() {
         }
         for (to, from) in [(two.v4(), one.v4()), (two.v6(), one.v6())] {
             let expect = format!("here {from}");
-            assert_eq!(ask(&one.namespace, to, 80).await.unwrap(), expect);
-            assert_eq!(ask_udp(&one.namespace, to, 80).await.unwrap(), expect);
+            assert_eq!(request_tcp(&one.namespace, to, 80).await.unwrap(), expect);
+            assert_eq!(request_udp(&one.namespace, to, 80).await.unwrap(), expect);
         }
         for (from, to) in [
             (&one, &other),
@@ -39,7 +39,7 @@ fn members_of_a_network_reach_each_other_and_nobody_else() {
             (&apart, &together),
         ] {
             for address in [to.v4(), to.v6()] {
-                let refused = ask(&from.namespace, address, 80).await.unwrap_err();
+                let refused = request_tcp(&from.namespace, address, 80).await.unwrap_err();
                 assert_eq!(
                     refused.kind(),
                     std::io::ErrorKind::ConnectionRefused,
@@ -52,8 +52,8 @@ fn members_of_a_network_reach_each_other_and_nobody_else() {
 }
 
 #[test]
-fn a_container_of_two_networks_reaches_both() {
-    in_a_host(|world| async move {
+fn container_in_two_networks_reaches_both() {
+    with_host(|world| async move {
         let both = world.container(11, &["blue", "red"]).await;
         let (blue, red) = (
             world.container(12, &["blue"]).await,
@@ -69,25 +69,25 @@ fn a_container_of_two_networks_reaches_both() {
                     .find(|a| a.is_ipv4() == address.is_ipv4())
                     .unwrap();
                 assert_eq!(
-                    ask(&both.namespace, address, 80).await.unwrap(),
+                    request_tcp(&both.namespace, address, 80).await.unwrap(),
                     format!("{name} {from}")
                 );
                 assert!(
-                    ask(&server.namespace, from, 80)
+                    request_tcp(&server.namespace, from, 80)
                         .await
                         .unwrap()
                         .starts_with("both ")
                 );
             }
         }
-        // Being in both does not join them.
-        ask(&blue.namespace, red.v4(), 80).await.unwrap_err();
+        // A shared container does not connect the two networks.
+        request_tcp(&blue.namespace, red.v4(), 80).await.unwrap_err();
     });
 }
 
 #[test]
-fn the_host_reaches_containers_and_they_the_world() {
-    in_a_host(|world| async move {
+fn host_reaches_containers_and_containers_have_egress() {
+    with_host(|world| async move {
         let (open, closed) = (
             world.container(11, &["blue"]).await,
             world.container(12, &["inner"]).await,
@@ -98,52 +98,58 @@ fn the_host_reaches_containers_and_they_the_world() {
         for (number, address) in [open.v4(), open.v6()].into_iter().enumerate() {
             let host = ["169.254.200.1", "fd00:1::1"][number];
             assert_eq!(
-                ask(&world.host, address, 80).await.unwrap(),
+                request_tcp(&world.host, address, 80).await.unwrap(),
                 format!("open {host}")
             );
-            // Going out, a container has the host's address.
+            // Egress is masqueraded with the host's address.
             let outside = ip(OUTSIDE[number]);
             assert_eq!(
-                ask(&open.namespace, outside, 80).await.unwrap(),
+                request_tcp(&open.namespace, outside, 80).await.unwrap(),
                 format!("outside {}", HOST[number])
             );
-            ask(&closed.namespace, outside, 80).await.unwrap_err();
-            // The host's own ports are its own, and nothing comes in that was not asked for.
-            ask(&open.namespace, ip(HOST[number]), 80).await.unwrap_err();
-            ask(&closed.namespace, ip(HOST[number]), 80).await.unwrap_err();
+            request_tcp(&closed.namespace, outside, 80).await.unwrap_err();
+            // Containers cannot reach the host's own ports.
+            request_tcp(&open.namespace, ip(HOST[number]), 80)
+                .await
+                .unwrap_err();
+            request_tcp(&closed.namespace, ip(HOST[number]), 80)
+                .await
+                .unwrap_err();
         }
     });
 }
 
 #[test]
-fn ports_of_the_host_are_opened_by_name() {
-    in_a_host(|mut world| async move {
+fn opened_host_ports_are_reachable() {
+    with_host(|mut world| async move {
         let container = world.container(11, &["blue"]).await;
         serve(&world.host, 8053, "host");
-        ask(&container.namespace, ip(HOST[0]), 8053).await.unwrap_err();
+        request_tcp(&container.namespace, ip(HOST[0]), 8053)
+            .await
+            .unwrap_err();
         world
             .change(|tables| {
                 tables.node.open_host_ports = [(shoal_overlay_net::desired::Protocol::Tcp, 8053)].into();
             })
             .await;
         assert!(
-            ask(&container.namespace, ip(HOST[0]), 8053)
+            request_tcp(&container.namespace, ip(HOST[0]), 8053)
                 .await
                 .unwrap()
                 .starts_with("host ")
         );
-        ask_udp(&container.namespace, ip(HOST[0]), 8053)
+        request_udp(&container.namespace, ip(HOST[0]), 8053)
             .await
             .unwrap_err();
     });
 }
 
 #[test]
-fn nothing_gets_in_by_the_hosts_routes() {
-    in_a_host(|world| async move {
+fn outside_cannot_route_to_containers() {
+    with_host(|world| async move {
         let container = world.container(11, &["blue"]).await;
         container.serve(80, "here");
-        // A neighbour that sends to a container's address by way of this host.
+        // A neighbour routes the container's address through this host.
         let via = shoal_overlay_net::rtnl::Via::Gateway(2, ip(HOST[0]));
         let to = "10.128.0.0/12".parse().unwrap();
         let route = Request::<()>::SetRoute(shoal_overlay_net::rtnl::Route {
@@ -156,14 +162,14 @@ fn nothing_gets_in_by_the_hosts_routes() {
             .enter(|| RouteSocket::open().unwrap().send(&[route], |()| -1))
             .unwrap();
         assert!(failures.unwrap().is_empty());
-        ask(&world.outside, container.v4(), 80).await.unwrap_err();
-        ask_udp(&world.outside, container.v4(), 80).await.unwrap_err();
+        request_tcp(&world.outside, container.v4(), 80).await.unwrap_err();
+        request_udp(&world.outside, container.v4(), 80).await.unwrap_err();
     });
 }
 
 #[test]
-fn a_link_sends_only_from_its_own_address() {
-    in_a_host(|world| async move {
+fn drops_spoofed_source_addresses() {
+    with_host(|world| async move {
         let (good, bad) = (
             world.container(11, &["blue"]).await,
             world.container(12, &["blue"]).await,
@@ -185,17 +191,17 @@ fn a_link_sends_only_from_its_own_address() {
                 .unwrap();
             assert!(taken.unwrap().is_empty());
             let bind = |address: IpAddr, port| std::net::UdpSocket::bind((address, port)).unwrap();
-            let heard = server.namespace.enter(|| bind(to, 90)).unwrap();
+            let receiver = server.namespace.enter(|| bind(to, 90)).unwrap();
             for source in [stolen, own] {
                 let socket = bad.namespace.enter(|| bind(source, 0)).unwrap();
                 socket.send_to(source.to_string().as_bytes(), (to, 90)).unwrap();
             }
-            // What was sent first under the other's address would be here first.
-            heard.set_read_timeout(Some(ANSWER)).unwrap();
-            let mut said = [0; 100];
-            let (length, from) = heard.recv_from(&mut said).unwrap();
+            // The spoofed datagram was sent first, so it would arrive first.
+            receiver.set_read_timeout(Some(RESPONSE_TIMEOUT)).unwrap();
+            let mut buffer = [0; 100];
+            let (length, from) = receiver.recv_from(&mut buffer).unwrap();
             assert_eq!(
-                (from.ip(), String::from_utf8_lossy(&said[..length]).into_owned()),
+                (from.ip(), String::from_utf8_lossy(&buffer[..length]).into_owned()),
                 (own, own.to_string())
             );
         }
@@ -203,8 +209,8 @@ fn a_link_sends_only_from_its_own_address() {
 }
 
 #[test]
-fn links_go_with_their_namespace_and_nothing_stays() {
-    in_a_host(|world| async move {
+fn detach_leaves_no_links_or_routes() {
+    with_host(|world| async move {
         let links = || {
             world
                 .router()
@@ -224,7 +230,7 @@ fn links_go_with_their_namespace_and_nothing_stays() {
         let before = (links(), routes());
         let container = world.container(11, &["blue", "red"]).await;
         assert_eq!(links(), before.0 + 2);
-        // Again: nothing changes.
+        // Attaching again changes nothing.
         world.net().attach(container.endpoint.clone()).await.unwrap();
         assert_eq!(links(), before.0 + 2);
         let id = container.endpoint.id.clone();
@@ -236,8 +242,8 @@ fn links_go_with_their_namespace_and_nothing_stays() {
 }
 
 #[test]
-fn a_namespace_that_is_gone_is_said() {
-    in_a_host(|world| async move {
+fn reports_missing_namespace() {
+    with_host(|world| async move {
         let container = world.unattached(11, &["blue"]);
         let endpoint = container.endpoint.clone();
         drop(container);
@@ -246,53 +252,53 @@ fn a_namespace_that_is_gone_is_said() {
         let container = world.container(12, &["blue"]).await;
         let id = container.endpoint.id.clone();
         drop(container);
-        until("it is said to be lost", || async {
+        until("the endpoint is reported as lost", || async {
             world.net().status().borrow().lost.contains_key(&id)
         })
         .await;
     });
 }
 
-/// Sets a setting in a container, as its runtime does before it is attached.
-fn set(container: &crate::world::Container, path: &str, value: &str) {
+/// Sets a sysctl in a container, as its runtime does before it is attached.
+fn set_sysctl(container: &crate::world::Container, path: &str, value: &str) {
     let path = format!("/proc/sys/net/{path}");
     let written = container.namespace.enter(|| std::fs::write(&path, value));
     written.unwrap().unwrap();
 }
 
 #[test]
-fn a_container_that_switched_ipv6_off_has_ipv4() {
-    in_a_host(|world| async move {
+fn container_with_ipv6_disabled_has_ipv4() {
+    with_host(|world| async move {
         let whole = world.container(11, &["blue"]).await;
         whole.serve(80, "whole");
         let mut all = Vec::new();
         for (host, setting) in [(12, "all"), (13, "default")] {
             let without = world.unattached(host, &["blue"]);
-            set(&without, &format!("ipv6/conf/{setting}/disable_ipv6"), "1");
+            set_sysctl(&without, &format!("ipv6/conf/{setting}/disable_ipv6"), "1");
             world.net().attach(without.endpoint.clone()).await.unwrap();
             let own = without.v4();
             assert_eq!(
-                ask(&without.namespace, whole.v4(), 80).await.unwrap(),
+                request_tcp(&without.namespace, whole.v4(), 80).await.unwrap(),
                 format!("whole {own}")
             );
             assert!(world.net().status().borrow().lost.is_empty());
             all.push(without);
         }
-        // Off later: what is gone by that is not put back again and again.
-        set(&whole, "ipv6/conf/all/disable_ipv6", "1");
-        assert!(ask(&whole.namespace, whole.v4(), 80).await.is_ok());
+        // Disabling IPv6 later does not cause endless repairs.
+        set_sysctl(&whole, "ipv6/conf/all/disable_ipv6", "1");
+        assert!(request_tcp(&whole.namespace, whole.v4(), 80).await.is_ok());
         assert!(world.net().status().borrow().lost.is_empty());
     });
 }
 
 #[test]
-fn what_is_refused_to_one_container_is_its_own_trouble() {
-    in_a_host(|mut world| async move {
+fn rejected_endpoint_does_not_affect_others() {
+    with_host(|mut world| async move {
         let whole = world.container(11, &["blue"]).await;
         whole.serve(80, "whole");
         world.group("blue", 100, &[&whole]).await;
         let vip = crate::world::vip("blue", 100)[0];
-        // Something in it has the name of what shall come.
+        // The container already has a link named `eth0`.
         let blocked = world.unattached(12, &["blue"]);
         let block = |index, name: &str| {
             let end = |index, name: String, last| shoal_overlay_net::rtnl::VethEnd {
@@ -323,15 +329,16 @@ fn what_is_refused_to_one_container_is_its_own_trouble() {
         );
         assert!(
             world.net().status().borrow().lost.is_empty(),
-            "nobody has asked for it"
+            "a failed attach is rolled back"
         );
-        // With one that is to be there as well, a network opens, heals, and takes others in.
+        // With a rejected endpoint in the desired state, the network still opens, repairs and attaches
+        // others.
         world.reopen(&[&whole, &blocked]).await;
         let id = blocked.endpoint.id.clone();
         assert!(world.net().status().borrow().lost.contains_key(&id));
         let other = world.container(13, &["blue"]).await;
         world.group("blue", 100, &[&whole]).await;
-        assert!(ask(&other.namespace, vip, 80).await.is_ok());
+        assert!(request_tcp(&other.namespace, vip, 80).await.is_ok());
         let before = world.net().status().borrow().healed;
         crate::heal::flush_ruleset(&world.router());
         let mut status = world.net().status();
@@ -342,18 +349,18 @@ fn what_is_refused_to_one_container_is_its_own_trouble() {
                 .unwrap()
                 .unwrap(),
         );
-        assert!(ask(&other.namespace, vip, 80).await.is_ok());
-        // Once it is out of the way, the container has what it should.
+        assert!(request_tcp(&other.namespace, vip, 80).await.is_ok());
+        // Once the conflicting link is gone, the endpoint is configured.
         inside(Request::RemoveLink(50));
-        until("it is whole", || async {
+        until("the endpoint is repaired", || async {
             world.net().status().borrow().lost.is_empty()
         })
         .await;
-        assert!(ask(&blocked.namespace, vip, 80).await.is_ok());
+        assert!(request_tcp(&blocked.namespace, vip, 80).await.is_ok());
     });
 }
 
-/// Begins to ask, and stops waiting before the network has begun.
+/// Polls a request once and drops it before it is processed.
 fn give_up(asked: impl Future) {
     let asked = std::pin::pin!(asked);
     let mut context = std::task::Context::from_waker(std::task::Waker::noop());
@@ -361,8 +368,8 @@ fn give_up(asked: impl Future) {
 }
 
 #[test]
-fn requests_that_nobody_waits_for_do_not_hold_others_up() {
-    in_a_host(|world| async move {
+fn abandoned_requests_do_not_block_others() {
+    with_host(|world| async move {
         let whole = world.container(11, &["blue"]).await;
         whole.serve(80, "whole");
         let (left, next) = (world.unattached(12, &["blue"]), world.unattached(13, &["blue"]));
@@ -373,11 +380,11 @@ fn requests_that_nobody_waits_for_do_not_hold_others_up() {
         let before = links();
         give_up(world.net().attach(left.endpoint.clone()));
         world.net().attach(next.endpoint.clone()).await.unwrap();
-        assert!(ask(&next.namespace, whole.v4(), 80).await.is_ok());
-        assert_eq!(links(), before, "whoever wants it asks again");
+        assert!(request_tcp(&next.namespace, whole.v4(), 80).await.is_ok());
+        assert_eq!(links(), before, "an abandoned attach is dropped");
         world.net().attach(left.endpoint.clone()).await.unwrap();
-        assert!(ask(&left.namespace, whole.v4(), 80).await.is_ok());
-        // Tables are put in force all the same: nobody repeats them.
+        assert!(request_tcp(&left.namespace, whole.v4(), 80).await.is_ok());
+        // Abandoned tables are still applied, because they are not retried.
         let mut tables = world.tables().clone();
         tables.revision.index += 1;
         give_up(world.net().apply(std::sync::Arc::new(tables.clone())));
@@ -387,8 +394,8 @@ fn requests_that_nobody_waits_for_do_not_hold_others_up() {
 }
 
 #[test]
-fn containers_that_come_together_are_attached_together() {
-    in_a_host(|world| async move {
+fn attaches_concurrent_containers() {
+    with_host(|world| async move {
         let whole = world.container(11, &["blue"]).await;
         whole.serve(80, "whole");
         let all: Vec<_> = (0..20).map(|n| world.unattached(20 + n, &["blue"])).collect();
@@ -412,7 +419,7 @@ fn containers_that_come_together_are_attached_together() {
             attached.await.unwrap().unwrap();
         }
         for container in &all {
-            assert!(ask(&container.namespace, whole.v4(), 80).await.is_ok());
+            assert!(request_tcp(&container.namespace, whole.v4(), 80).await.is_ok());
         }
         assert!(world.net().status().borrow().lost.is_empty());
     });

@@ -1,5 +1,4 @@
-//! Connections between containers that take the fast path: they lose nothing, and the router's normal path sees hardly
-//! any of their packets.
+//! Connections on the fast path lose no data, and few of their packets take the router's normal path.
 
 use std::fs;
 use std::io;
@@ -7,15 +6,15 @@ use std::net::{IpAddr, SocketAddr};
 
 use shoal_overlay_net::namespace::Namespace;
 
-use crate::cluster::in_a_cluster;
-use crate::world::{Conversation, vip};
+use crate::cluster::with_cluster;
+use crate::world::{TestConnection, vip};
 
-/// Enough for hundreds of packets, whatever the kernel puts together.
-const MUCH: usize = 8 << 20;
+/// Enough for hundreds of packets, even with segmentation offload.
+const TRANSFER_LEN: usize = 8 << 20;
 
 #[test]
-fn a_connection_that_lasts_skips_the_routers_rules() {
-    in_a_cluster(2, 0, |mut cluster| async move {
+fn long_connection_takes_fast_path() {
+    with_cluster(2, 0, |mut cluster| async move {
         let client = cluster.container(0, 10, &["blue"]).await;
         let near = cluster.container(0, 11, &["blue"]).await;
         let far = cluster.container(1, 12, &["blue"]).await;
@@ -23,12 +22,12 @@ fn a_connection_that_lasts_skips_the_routers_rules() {
         for server in [&near, &far] {
             server.serve(80, "server");
             let to = SocketAddr::new(server.v4(), 80);
-            let mut connection = Conversation::open(&client.namespace, to).await.unwrap();
+            let mut connection = TestConnection::open(&client.namespace, to).await.unwrap();
             let mut fewest = u64::MAX;
             while fewest > 20 {
-                let before = routers.each_ref().map(routed);
-                connection.echo_much(MUCH).await.unwrap();
-                let after = routers.each_ref().map(routed);
+                let before = routers.each_ref().map(forwarded_packets);
+                connection.echo_bytes(TRANSFER_LEN).await.unwrap();
+                let after = routers.each_ref().map(forwarded_packets);
                 fewest = fewest.min(after[0] - before[0] + after[1] - before[1]);
             }
         }
@@ -36,8 +35,8 @@ fn a_connection_that_lasts_skips_the_routers_rules() {
 }
 
 #[test]
-fn connections_to_a_virtual_address_take_it_on_both_sides() {
-    in_a_cluster(2, 0, |mut cluster| async move {
+fn vip_connection_takes_fast_path_on_both_nodes() {
+    with_cluster(2, 0, |mut cluster| async move {
         let client = cluster.container(0, 10, &["blue"]).await;
         let near = cluster.container(0, 11, &["blue"]).await;
         let far = cluster.container(1, 12, &["blue"]).await;
@@ -47,12 +46,12 @@ fn connections_to_a_virtual_address_take_it_on_both_sides() {
             cluster.group("blue", number, &[server]).await;
             let [address, _]: [IpAddr; 2] = vip("blue", number);
             let to = SocketAddr::new(address, 80);
-            let mut connection = Conversation::open(&client.namespace, to).await.unwrap();
+            let mut connection = TestConnection::open(&client.namespace, to).await.unwrap();
             let mut fewest = u64::MAX;
             while fewest > 20 {
-                let before = routers.each_ref().map(routed);
-                connection.echo_much(MUCH).await.unwrap();
-                let after = routers.each_ref().map(routed);
+                let before = routers.each_ref().map(forwarded_packets);
+                connection.echo_bytes(TRANSFER_LEN).await.unwrap();
+                let after = routers.each_ref().map(forwarded_packets);
                 fewest = fewest.min(after[0] - before[0] + after[1] - before[1]);
             }
         }
@@ -60,8 +59,8 @@ fn connections_to_a_virtual_address_take_it_on_both_sides() {
 }
 
 #[test]
-fn the_serving_side_of_a_virtual_address_takes_it_too() {
-    in_a_cluster(2, 0, |mut cluster| async move {
+fn backend_node_uses_fast_path_until_backend_is_removed() {
+    with_cluster(2, 0, |mut cluster| async move {
         let client = cluster.container(0, 10, &["blue"]).await;
         let near = cluster.container(1, 11, &["blue"]).await;
         let server = cluster.container(1, 12, &["blue"]).await;
@@ -69,30 +68,30 @@ fn the_serving_side_of_a_virtual_address_takes_it_too() {
         near.serve(80, "near");
         cluster.group("blue", 100, &[&server]).await;
         let [address, _]: [IpAddr; 2] = vip("blue", 100);
-        let mut connection = Conversation::open(&client.namespace, SocketAddr::new(address, 80))
+        let mut connection = TestConnection::open(&client.namespace, SocketAddr::new(address, 80))
             .await
             .unwrap();
         let router = cluster.nodes[1].router();
         let mut fewest = u64::MAX;
         while fewest > 20 {
-            let before = routed(&router);
-            connection.echo_much(MUCH).await.unwrap();
-            fewest = fewest.min(routed(&router) - before);
+            let before = forwarded_packets(&router);
+            connection.echo_bytes(TRANSFER_LEN).await.unwrap();
+            fewest = fewest.min(forwarded_packets(&router) - before);
         }
-        // What is remembered of a connection is void once its backend is gone: the client hears of it.
+        // Removing the backend invalidates the cached connection, and the client gets an error.
         cluster.group("blue", 100, &[&near]).await;
-        let ended = connection.echo_much(MUCH).await.unwrap_err();
+        let ended = connection.echo_bytes(TRANSFER_LEN).await.unwrap_err();
         assert_eq!(ended.kind(), io::ErrorKind::ConnectionAborted);
-        let mut other = Conversation::open(&client.namespace, SocketAddr::new(address, 80))
+        let mut other = TestConnection::open(&client.namespace, SocketAddr::new(address, 80))
             .await
             .unwrap();
         assert_eq!(other.greeting.split(' ').next(), Some("near"));
-        other.echo_much(MUCH).await.unwrap();
+        other.echo_bytes(TRANSFER_LEN).await.unwrap();
     });
 }
 
-/// Packets that a router has passed on by its normal path.
-fn routed(router: &Namespace) -> u64 {
+/// Returns the number of packets that a router has forwarded on the normal path.
+fn forwarded_packets(router: &Namespace) -> u64 {
     let text = router.enter(|| fs::read_to_string("/proc/thread-self/net/snmp"));
     let text = text.unwrap().unwrap();
     let mut lines = text.lines().filter_map(|line| line.strip_prefix("Ip: "));

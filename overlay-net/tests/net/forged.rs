@@ -1,6 +1,7 @@
-//! Bad input to encrypted networks: forged sources, replayed datagrams, a peer with a foreign key.
+//! Bad input to encrypted networks: forged sources, replayed datagrams and a peer with the wrong key.
 //!
-//! A genuine datagram follows each forged one on the same way, so a forged one that passed would be received first.
+//! A genuine datagram follows each forged one on the same path, so a forged one that got through would arrive
+//! first.
 
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 
@@ -9,12 +10,12 @@ use shoal_overlay_net::namespace::Namespace;
 use shoal_overlay_net::rtnl::{LinkAddress, Request, RouteSocket};
 use shoal_overlay_net::wireguard::PublicKey;
 
-use crate::cluster::{MESH_PORT, TUNNEL_PORT, in_a_cluster};
-use crate::nodes::{as_first_node, wrapped};
-use crate::sealed::{Capture, reaches};
-use crate::world::{Conversation, DEADLINE, ask};
+use crate::cluster::{MESH_PORT, TUNNEL_PORT, with_cluster};
+use crate::encrypted::{Capture, wait_reachable};
+use crate::nodes::{as_first_node, vxlan_packet};
+use crate::world::{DEADLINE, TestConnection, request_tcp};
 
-/// Ethernet, IPv4 and UDP.
+/// Length of the Ethernet, IPv4 and UDP headers.
 const HEADERS: usize = 42;
 
 pub(crate) fn udp(namespace: &Namespace, port: u16) -> UdpSocket {
@@ -32,7 +33,7 @@ pub(crate) fn next_text(socket: &UdpSocket) -> String {
     String::from_utf8_lossy(&bytes[..length]).into_owned()
 }
 
-/// A socket in a router that sends by one link, from any IPv4 address.
+/// Opens a socket in a router that sends on one link, from any IPv4 address.
 fn sending_as(router: &Namespace, link: &str, address: IpAddr) -> UdpSocket {
     let open = || {
         let on_loopback = Request::<()>::AddAddress(LinkAddress {
@@ -52,18 +53,18 @@ fn sending_as(router: &Namespace, link: &str, address: IpAddr) -> UdpSocket {
 }
 
 #[test]
-fn a_nodes_address_gives_no_access_to_an_encrypted_network() {
-    in_a_cluster(2, 0, |mut cluster| async move {
-        cluster.meet_in_the_mesh().await;
+fn node_address_gives_no_access_to_encrypted_network() {
+    with_cluster(2, 0, |mut cluster| async move {
+        cluster.enable_mesh().await;
         let client = cluster.container(0, 10, &["sealed", "blue"]).await;
         let server = cluster.container(1, 11, &["sealed"]).await;
         let plain = cluster.container(1, 12, &["blue"]).await;
         server.serve(80, "server");
-        reaches(&client.namespace, server.v4()).await;
+        wait_reachable(&client.namespace, server.v4()).await;
         let (inbox, plain_inbox) = (udp(&server.namespace, 90), udp(&plain.namespace, 90));
         let sender = as_first_node(&cluster);
         for (from, to) in client.addresses.iter().zip([&server, &plain]) {
-            let packet = wrapped(&cluster, from.v4.unwrap().into(), to);
+            let packet = vxlan_packet(&cluster, from.v4.unwrap().into(), to);
             sender
                 .send_to(&packet, (cluster.nodes[1].underlay, TUNNEL_PORT))
                 .unwrap();
@@ -78,13 +79,13 @@ fn a_nodes_address_gives_no_access_to_an_encrypted_network() {
 
 #[test]
 fn a_node_cannot_send_as_another_nodes_container() {
-    in_a_cluster(3, 0, |mut cluster| async move {
-        cluster.meet_in_the_mesh().await;
+    with_cluster(3, 0, |mut cluster| async move {
+        cluster.enable_mesh().await;
         let own = cluster.container(0, 10, &["sealed"]).await;
         let server = cluster.container(1, 11, &["sealed"]).await;
         let other = cluster.container(2, 12, &["sealed"]).await;
         server.serve(80, "server");
-        reaches(&own.namespace, server.v4()).await;
+        wait_reachable(&own.namespace, server.v4()).await;
         let (inbox, router) = (udp(&server.namespace, 90), cluster.nodes[0].router());
         let outside_client = "192.0.2.9".parse().unwrap();
         for (link, allowed) in [("nodes-wg", own.v4()), ("nodes-inner", outside_client)] {
@@ -99,14 +100,14 @@ fn a_node_cannot_send_as_another_nodes_container() {
 }
 
 #[test]
-fn a_flood_of_replayed_handshakes_and_data_changes_nothing() {
-    in_a_cluster(2, 0, |mut cluster| async move {
+fn replayed_handshakes_and_data_are_ignored() {
+    with_cluster(2, 0, |mut cluster| async move {
         let here = cluster.container(0, 10, &["sealed"]).await;
         let there = cluster.container(1, 11, &["sealed"]).await;
         there.serve(80, "server");
         let capture = Capture::start(&cluster.outside);
-        cluster.meet_in_the_mesh().await;
-        reaches(&here.namespace, there.v4()).await;
+        cluster.enable_mesh().await;
+        wait_reachable(&here.namespace, there.v4()).await;
         let mut frames: Vec<_> = capture.frames().collect();
         let (sender, inbox) = (udp(&here.namespace, 0), udp(&there.namespace, 90));
         sender.send_to(b"once", (there.v4(), 90)).unwrap();
@@ -116,7 +117,7 @@ fn a_flood_of_replayed_handshakes_and_data_changes_nothing() {
         let (initiations, others): (Vec<_>, Vec<_>) = frames.iter().partition(|frame| frame[HEADERS] == 1);
         assert!(!initiations.is_empty() && !others.is_empty());
 
-        let mut open = Conversation::open(&here.namespace, SocketAddr::new(there.v4(), 80))
+        let mut open = TestConnection::open(&here.namespace, SocketAddr::new(there.v4(), 80))
             .await
             .unwrap();
         let stranger = udp(&cluster.outside, 0);
@@ -133,24 +134,24 @@ fn a_flood_of_replayed_handshakes_and_data_changes_nothing() {
 }
 
 #[test]
-fn a_peer_with_a_foreign_key_is_refused_and_reported() {
-    in_a_cluster(2, 0, |mut cluster| async move {
+fn peer_with_wrong_key_is_rejected_and_reported() {
+    with_cluster(2, 0, |mut cluster| async move {
         cluster.nodes[1].listed_key = Some(PublicKey([9; 32]));
-        cluster.meet_in_the_mesh().await;
+        cluster.enable_mesh().await;
         let server = cluster.container(0, 10, &["sealed"]).await;
         let client = cluster.container(1, 11, &["sealed"]).await;
         server.serve(80, "server");
-        assert!(ask(&client.namespace, server.v4(), 80).await.is_err());
+        assert!(request_tcp(&client.namespace, server.v4(), 80).await.is_err());
         let peer = SocketAddr::new(cluster.nodes[1].underlay, MESH_PORT);
         let mut status = cluster.nodes[0].net.status();
         drop(
             status
-                .wait_for(|status| status.silent.contains_key(&peer))
+                .wait_for(|status| status.unreachable.contains_key(&peer))
                 .await
                 .unwrap(),
         );
         cluster.nodes[1].listed_key = None;
         cluster.change(|_| {}).await;
-        reaches(&client.namespace, server.v4()).await;
+        wait_reachable(&client.namespace, server.v4()).await;
     });
 }

@@ -10,10 +10,10 @@ use std::sync::Arc;
 use shoal_overlay_net::desired::{PortKey, Protocol};
 use shoal_overlay_net::namespace::Namespace;
 
-use crate::cluster::{MESH_PORT, TUNNEL_PORT, in_a_cluster};
+use crate::cluster::{MESH_PORT, TUNNEL_PORT, with_cluster};
 use crate::forged::{next_text, udp};
-use crate::nodes::{nft, wrapped};
-use crate::world::{HOST, OUTSIDE, ask, ask_udp, in_a_host, serve, vip};
+use crate::nodes::{nft, vxlan_packet};
+use crate::world::{HOST, OUTSIDE, request_tcp, request_udp, serve, vip, with_host};
 
 const PORT: PortKey = PortKey {
     protocol: Protocol::Tcp,
@@ -21,7 +21,7 @@ const PORT: PortKey = PortKey {
     port: 8080,
 };
 
-/// Runs the program `ip` in a namespace.
+/// Runs `ip` in a namespace.
 pub(crate) fn ip(namespace: &Namespace, arguments: &str) {
     let run = || Command::new("ip").args(arguments.split(' ')).status().unwrap();
     assert!(namespace.enter(run).unwrap().success(), "{arguments}");
@@ -29,7 +29,7 @@ pub(crate) fn ip(namespace: &Namespace, arguments: &str) {
 
 #[test]
 fn containers_and_local_users_cannot_send_into_the_tunnel() {
-    in_a_cluster(2, 0, |mut cluster| async move {
+    with_cluster(2, 0, |mut cluster| async move {
         let member = cluster.container(0, 10, &["inner"]).await;
         let server = cluster.container(1, 11, &["inner"]).await;
         let far = cluster.container(0, 12, &["red"]).await;
@@ -37,7 +37,7 @@ fn containers_and_local_users_cannot_send_into_the_tunnel() {
         let [first, second] = [0, 1].map(|node| &cluster.nodes[node]);
         ip(&second.host, "address add 198.51.100.3/24 dev uplink");
         let inbox = udp(&server.namespace, 90);
-        let packet = wrapped(&cluster, member.v4(), &server);
+        let packet = vxlan_packet(&cluster, member.v4(), &server);
         for sender in [&far.namespace, &near.namespace, &first.host, &second.host] {
             for address in [second.underlay, IpAddr::from([198, 51, 100, 3])] {
                 // A host's own sockets get an error.
@@ -52,9 +52,9 @@ fn containers_and_local_users_cannot_send_into_the_tunnel() {
 }
 
 #[test]
-fn containers_cannot_send_to_the_mesh_but_to_both_ports_of_other_hosts() {
-    in_a_cluster(2, 0, |mut cluster| async move {
-        cluster.meet_in_the_mesh().await;
+fn containers_cannot_reach_mesh_port_except_on_other_hosts() {
+    with_cluster(2, 0, |mut cluster| async move {
+        cluster.enable_mesh().await;
         cluster
             .change(|tables| tables.node.open_host_ports = [(Protocol::Udp, MESH_PORT)].into())
             .await;
@@ -62,7 +62,8 @@ fn containers_cannot_send_to_the_mesh_but_to_both_ports_of_other_hosts() {
         let near = cluster.container(1, 13, &["red"]).await;
         let node = &cluster.nodes[1];
         ip(&node.host, "address add 198.51.100.3/24 dev uplink");
-        // Behind Shoal's rules, the test's datagrams are told from WireGuard's by their length, and passed to another port.
+        // After Shoal's rules, identify the test's datagrams by their length and redirect them to another
+        // port.
         let divert = format!("udp dport {MESH_PORT} udp length 13 udp dport set 90");
         nft(
             &node.host,
@@ -96,7 +97,7 @@ fn containers_cannot_send_to_the_mesh_but_to_both_ports_of_other_hosts() {
         assert_eq!(next_text(&inbox), "other");
         for port in [TUNNEL_PORT, MESH_PORT] {
             serve(&cluster.outside, port, "outside");
-            let answer = ask_udp(&far.namespace, OUTSIDE[0].parse::<IpAddr>().unwrap(), port).await;
+            let answer = request_udp(&far.namespace, OUTSIDE[0].parse::<IpAddr>().unwrap(), port).await;
             assert_eq!(answer.unwrap(), format!("outside {}", HOST[0]));
         }
     });
@@ -104,29 +105,29 @@ fn containers_cannot_send_to_the_mesh_but_to_both_ports_of_other_hosts() {
 
 #[test]
 fn the_host_reaches_only_published_ports_of_an_internal_network() {
-    in_a_host(|mut world| async move {
+    with_host(|mut world| async move {
         let server = world.container(11, &["inner"]).await;
         server.serve(80, "published");
         server.serve(81, "private");
         world.group("inner", 100, &[&server]).await;
         world.publish(PORT, Some(101), &[(&server, 80)]).await;
         for address in [server.v4(), server.v6()].into_iter().chain(vip("inner", 100)) {
-            let refused = ask(&world.host, address, 81).await.unwrap_err();
+            let refused = request_tcp(&world.host, address, 81).await.unwrap_err();
             assert_eq!(refused.kind(), ErrorKind::ConnectionRefused, "{address}");
         }
-        ask_udp(&world.host, server.v4(), 80).await.unwrap_err();
+        request_udp(&world.host, server.v4(), 80).await.unwrap_err();
         for address in HOST.into_iter().chain(["127.0.0.1", "::1"]) {
-            let answer = ask(&world.host, address.parse::<IpAddr>().unwrap(), PORT.port).await;
+            let answer = request_tcp(&world.host, address.parse::<IpAddr>().unwrap(), PORT.port).await;
             assert!(answer.unwrap().starts_with("published "), "{address}");
         }
         world.change(|tables| tables.ports.clear()).await;
-        ask(&world.host, server.v4(), 80).await.unwrap_err();
+        request_tcp(&world.host, server.v4(), 80).await.unwrap_err();
     });
 }
 
 #[test]
-fn a_host_reaches_only_published_ports_of_networks_that_it_does_not_have() {
-    in_a_cluster(2, 0, |mut cluster| async move {
+fn host_reaches_only_published_ports_of_remote_networks() {
+    with_cluster(2, 0, |mut cluster| async move {
         let server = cluster.container(1, 11, &["inner"]).await;
         server.serve(80, "published");
         server.serve(81, "private");
@@ -140,13 +141,13 @@ fn a_host_reaches_only_published_ports_of_networks_that_it_does_not_have() {
         tables
             .others
             .nodes
-            .insert(other.underlay, Arc::new(other.places.clone()));
+            .insert(other.underlay, Arc::new(other.container_addresses.clone()));
         node.net.apply(Arc::new(tables)).await.unwrap();
         for address in [Ipv4Addr::LOCALHOST.into(), node.underlay] {
-            let answer = ask(&node.host, address, PORT.port).await;
+            let answer = request_tcp(&node.host, address, PORT.port).await;
             assert!(answer.unwrap().starts_with("published "), "{address}");
         }
-        let refused = ask(&node.host, server.v4(), 81).await.unwrap_err();
+        let refused = request_tcp(&node.host, server.v4(), 81).await.unwrap_err();
         assert_eq!(refused.kind(), ErrorKind::ConnectionRefused);
     });
 }

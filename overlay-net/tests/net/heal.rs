@@ -1,6 +1,6 @@
-//! Whatever is deleted comes back, and what was connected stays so.
+//! Deleted objects are repaired, and existing connections survive.
 //!
-//! Damage is done through sockets that are not known as this process's own, as another program's would be.
+//! Damage is done through sockets with foreign port ids, so that it looks like another program's.
 
 use std::net::{IpAddr, SocketAddr};
 use std::time::{Duration, Instant};
@@ -13,21 +13,21 @@ use shoal_overlay_net::nft::{Family, NftSocket, Operation, TableName};
 use shoal_overlay_net::plan::host_link;
 use shoal_overlay_net::rtnl::{Request, RouteSocket};
 
-use crate::dns::lookup_in_stream;
-use crate::world::{Container, Conversation, HOST, World, ask, ask_udp, in_a_host, until, vip};
+use crate::dns::lookup_tcp;
+use crate::world::{Container, HOST, TestConnection, World, request_tcp, request_udp, until, vip, with_host};
 
-/// The most that anything may stay away.
-const MOST: Duration = Duration::from_secs(5);
+/// Maximum time until a repair.
+const REPAIR_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// What must survive: a client and a backend on a network, and somebody outside who asks by a published port.
-struct Scene {
+/// A client and a backend in one network, with open connections through the VIP and a published port.
+struct Fixture {
     world: World,
     client: Container,
     backend: Container,
-    open: Vec<Conversation>,
+    open: Vec<TestConnection>,
 }
 
-impl Scene {
+impl Fixture {
     async fn new(mut world: World) -> Self {
         let client = world.container(10, &["blue"]).await;
         let backend = world.container(11, &["blue"]).await;
@@ -43,16 +43,16 @@ impl Scene {
         for (vip, host) in vip("blue", 100).into_iter().zip(HOST) {
             let host = SocketAddr::new(host.parse().unwrap(), 8080);
             open.push(
-                Conversation::open(&client.namespace, SocketAddr::new(vip, 80))
+                TestConnection::open(&client.namespace, SocketAddr::new(vip, 80))
                     .await
                     .unwrap(),
             );
             open.push(
-                Conversation::open(&world.host, SocketAddr::new(vip, 80))
+                TestConnection::open(&world.host, SocketAddr::new(vip, 80))
                     .await
                     .unwrap(),
             );
-            open.push(Conversation::open(&world.outside, host).await.unwrap());
+            open.push(TestConnection::open(&world.outside, host).await.unwrap());
         }
         Self {
             world,
@@ -62,39 +62,40 @@ impl Scene {
         }
     }
 
-    /// Does damage, and waits until it is mended and everything goes on.
-    async fn survives(&mut self, what: &str, damage: impl FnOnce(&Self)) {
+    /// Applies `damage`, waits for the repair, and checks that old and new connections work.
+    async fn survives(&mut self, label: &str, damage: impl FnOnce(&Self)) {
         let before = self.world.net().status().borrow().healed;
         let start = Instant::now();
         damage(self);
         let mut status = self.world.net().status();
-        let healed = tokio::time::timeout(MOST, status.wait_for(|status| status.healed > before)).await;
+        let healed =
+            tokio::time::timeout(REPAIR_TIMEOUT, status.wait_for(|status| status.healed > before)).await;
         healed
-            .unwrap_or_else(|_elapsed| panic!("{what}: not mended"))
+            .unwrap_or_else(|_elapsed| panic!("{label}: not repaired"))
             .unwrap();
-        assert!(start.elapsed() < MOST, "{what}: {:?}", start.elapsed());
+        assert!(start.elapsed() < REPAIR_TIMEOUT, "{label}: {:?}", start.elapsed());
         for (number, conversation) in self.open.iter_mut().enumerate() {
             conversation
                 .echo()
                 .await
-                .unwrap_or_else(|error| panic!("{what}: connection {number}: {error}"));
+                .unwrap_or_else(|error| panic!("{label}: connection {number}: {error}"));
         }
         for (vip, host) in vip("blue", 100).into_iter().zip(HOST) {
             let host: IpAddr = host.parse().unwrap();
             let answers = [
-                ask(&self.client.namespace, vip, 80).await,
-                ask(&self.backend.namespace, vip, 80).await,
-                ask_udp(&self.client.namespace, vip, 80).await,
-                ask(&self.world.host, vip, 80).await,
-                ask(&self.world.outside, host, 8080).await,
+                request_tcp(&self.client.namespace, vip, 80).await,
+                request_tcp(&self.backend.namespace, vip, 80).await,
+                request_udp(&self.client.namespace, vip, 80).await,
+                request_tcp(&self.world.host, vip, 80).await,
+                request_tcp(&self.world.outside, host, 8080).await,
             ];
-            assert!(answers.iter().all(Result::is_ok), "{what}: {answers:?}");
+            assert!(answers.iter().all(Result::is_ok), "{label}: {answers:?}");
         }
     }
 }
 
-/// Sends requests as another process would: under a port id that is not this process's own.
-fn links(namespace: &Namespace, requests: impl FnOnce(&mut RouteSocket) -> Vec<Request<()>>) {
+/// Sends requests from a socket with a foreign port id.
+fn change_links(namespace: &Namespace, requests: impl FnOnce(&mut RouteSocket) -> Vec<Request<()>>) {
     let failures = namespace.enter(|| {
         let _takes_our_id = RouteSocket::open().unwrap();
         let mut socket = RouteSocket::open().unwrap();
@@ -105,7 +106,7 @@ fn links(namespace: &Namespace, requests: impl FnOnce(&mut RouteSocket) -> Vec<R
     assert_eq!(failures.unwrap(), []);
 }
 
-fn operate(world: &World, namespace: &Namespace, operations: &[Operation]) {
+fn change_tables(world: &World, namespace: &Namespace, operations: &[Operation]) {
     let tables = Family::ALL.map(|family| TableName {
         family: family.into(),
         name: format!("shoal-{}", world.config.tag),
@@ -122,7 +123,7 @@ fn operate(world: &World, namespace: &Namespace, operations: &[Operation]) {
         .unwrap();
 }
 
-/// What `nft flush ruleset` sends.
+/// Sends the same batch as `nft flush ruleset`.
 pub(crate) fn flush_ruleset(namespace: &Namespace) {
     let mut batch = Batch::new();
     batch.message(0x10, 0, &[0, 0, 0, 10], |_| {});
@@ -140,39 +141,39 @@ pub(crate) fn flush_ruleset(namespace: &Namespace) {
 }
 
 #[test]
-fn tables_come_back() {
-    in_a_host(|world| async move {
-        let mut scene = Scene::new(world).await;
-        scene
-            .survives("flush ruleset in the host", |scene| {
-                flush_ruleset(&scene.world.host);
+fn repairs_tables() {
+    with_host(|world| async move {
+        let mut fixture = Fixture::new(world).await;
+        fixture
+            .survives("flush ruleset in the host", |fixture| {
+                flush_ruleset(&fixture.world.host);
             })
             .await;
-        scene
-            .survives("flush ruleset in the router", |scene| {
-                flush_ruleset(&scene.world.router());
+        fixture
+            .survives("flush ruleset in the router", |fixture| {
+                flush_ruleset(&fixture.world.router());
             })
             .await;
-        scene
-            .survives("the host's tables", |scene| {
-                operate(&scene.world, &scene.world.host, &[Operation::RemoveTable]);
+        fixture
+            .survives("the host's tables", |fixture| {
+                change_tables(&fixture.world, &fixture.world.host, &[Operation::RemoveTable]);
             })
             .await;
-        scene
-            .survives("the router's rules", |scene| {
+        fixture
+            .survives("the router's rules", |fixture| {
                 let chains = ["spoof", "spread", "forward", "itself", "n1", "p1", "net-blue"];
                 let flush = chains.map(|chain| Operation::FlushChain {
                     chain: chain.to_owned(),
                 });
-                operate(&scene.world, &scene.world.router(), &flush);
+                change_tables(&fixture.world, &fixture.world.router(), &flush);
             })
             .await;
-        scene
-            .survives("an element", |scene| {
-                let router = scene.world.router();
+        fixture
+            .survives("an element", |fixture| {
+                let router = fixture.world.router();
                 let table = TableName {
                     family: Family::V4.into(),
-                    name: format!("shoal-{}", scene.world.config.tag),
+                    name: format!("shoal-{}", fixture.world.config.tag),
                 };
                 let state = router
                     .enter(|| NftSocket::open().unwrap().table(&table))
@@ -207,20 +208,20 @@ fn tables_come_back() {
 }
 
 #[test]
-fn links_come_back() {
-    in_a_host(|world| async move {
-        let mut scene = Scene::new(world).await;
-        scene
-            .survives("the host's link", |scene| {
-                let name = host_link(&scene.world.config.tag);
-                links(&scene.world.host, |socket| {
+fn repairs_links() {
+    with_host(|world| async move {
+        let mut fixture = Fixture::new(world).await;
+        fixture
+            .survives("the host's link", |fixture| {
+                let name = host_link(&fixture.world.config.tag);
+                change_links(&fixture.world.host, |socket| {
                     vec![Request::RemoveLink(socket.link(&name).unwrap().unwrap().index)]
                 });
             })
             .await;
-        scene
-            .survives("a container's link, in the router", |scene| {
-                links(&scene.world.router(), |socket| {
+        fixture
+            .survives("a container's link, in the router", |fixture| {
+                change_links(&fixture.world.router(), |socket| {
                     let links = socket.links().unwrap().into_iter();
                     links
                         .filter(|link| link.name.starts_with('v'))
@@ -229,9 +230,9 @@ fn links_come_back() {
                 });
             })
             .await;
-        scene
-            .survives("a container's link, in the container", |scene| {
-                links(&scene.backend.namespace, |socket| {
+        fixture
+            .survives("a container's link, in the container", |fixture| {
+                change_links(&fixture.backend.namespace, |socket| {
                     vec![Request::RemoveLink(socket.link("eth0").unwrap().unwrap().index)]
                 });
             })
@@ -240,27 +241,27 @@ fn links_come_back() {
 }
 
 #[test]
-fn addresses_routes_and_neighbours_come_back() {
-    in_a_host(|world| async move {
-        let mut scene = Scene::new(world).await;
+fn repairs_addresses_routes_and_neighbours() {
+    with_host(|world| async move {
+        let mut fixture = Fixture::new(world).await;
         for side in ["router", "host", "container"] {
-            let namespace = |scene: &Scene| match side {
-                "router" => scene.world.router(),
-                "host" => scene.world.host.clone(),
-                _ => scene.backend.namespace.clone(),
+            let namespace = |fixture: &Fixture| match side {
+                "router" => fixture.world.router(),
+                "host" => fixture.world.host.clone(),
+                _ => fixture.backend.namespace.clone(),
             };
-            let own = format!("shoal-{}", scene.world.config.tag);
-            scene
-                .survives(&format!("routes of the {side}"), |scene| {
-                    links(&namespace(scene), |socket| {
+            let own = format!("shoal-{}", fixture.world.config.tag);
+            fixture
+                .survives(&format!("routes of the {side}"), |fixture| {
+                    change_links(&namespace(fixture), |socket| {
                         let routes = socket.routes().unwrap().into_iter().filter(|route| route.ours);
                         routes.map(|route| Request::RemoveRoute(route.route)).collect()
                     });
                 })
                 .await;
-            scene
-                .survives(&format!("neighbours of the {side}"), |scene| {
-                    links(&namespace(scene), |socket| {
+            fixture
+                .survives(&format!("neighbours of the {side}"), |fixture| {
+                    change_links(&namespace(fixture), |socket| {
                         socket
                             .neighbours()
                             .unwrap()
@@ -270,18 +271,18 @@ fn addresses_routes_and_neighbours_come_back() {
                     });
                 })
                 .await;
-            let what = format!("addresses of the {side}");
-            scene
-                .survives(&what, |scene| {
-                    links(&namespace(scene), |socket| addresses_of(socket, &own));
+            let label = format!("addresses of the {side}");
+            fixture
+                .survives(&label, |fixture| {
+                    change_links(&namespace(fixture), |socket| remove_addresses(socket, &own));
                 })
                 .await;
         }
     });
 }
 
-/// Requests that take the addresses of Shoal's links away.
-fn addresses_of(socket: &mut RouteSocket, mark: &str) -> Vec<Request<()>> {
+/// Returns requests that remove the addresses of Shoal's links.
+fn remove_addresses(socket: &mut RouteSocket, mark: &str) -> Vec<Request<()>> {
     let links = socket.links().unwrap();
     let ours = |index: u32| {
         links
@@ -296,23 +297,23 @@ fn addresses_of(socket: &mut RouteSocket, mark: &str) -> Vec<Request<()>> {
     addresses.map(Request::RemoveAddress).collect()
 }
 
-/// In a container's own count of processes, one of its may have any number: also this process's.
+/// A process in a container's PID namespace may have the same PID as this one.
 #[test]
-fn what_a_process_of_the_same_number_took_away_comes_back() {
-    in_a_host(|world| async move {
-        let mut scene = Scene::new(world).await;
-        // Not the first thing that is heard of the container.
-        scene
-            .survives("routes in the router", |scene| {
-                links(&scene.world.router(), |socket| {
+fn repairs_changes_by_process_with_same_pid() {
+    with_host(|world| async move {
+        let mut fixture = Fixture::new(world).await;
+        // Make sure that this is not the first notification about the container.
+        fixture
+            .survives("routes in the router", |fixture| {
+                change_links(&fixture.world.router(), |socket| {
                     let routes = socket.routes().unwrap().into_iter().filter(|route| route.ours);
                     routes.map(|route| Request::RemoveRoute(route.route)).collect()
                 });
             })
             .await;
-        scene
-            .survives("routes in a container", |scene| {
-                let failures = scene.backend.namespace.enter(|| {
+        fixture
+            .survives("routes in a container", |fixture| {
+                let failures = fixture.backend.namespace.enter(|| {
                     let mut socket = RouteSocket::open().unwrap();
                     assert_eq!(socket.port_id().unwrap(), std::process::id());
                     let routes = socket.routes().unwrap().into_iter().filter(|route| route.ours);
@@ -326,20 +327,20 @@ fn what_a_process_of_the_same_number_took_away_comes_back() {
 }
 
 #[test]
-fn forwarding_comes_back() {
-    in_a_host(|world| async move {
-        let mut scene = Scene::new(world).await;
+fn repairs_forwarding_sysctls() {
+    with_host(|world| async move {
+        let mut fixture = Fixture::new(world).await;
         for (side, file) in [
             ("host", "ipv4/ip_forward"),
             ("router", "ipv4/ip_forward"),
             ("router", "ipv6/conf/all/forwarding"),
         ] {
-            scene
-                .survives(file, |scene| {
+            fixture
+                .survives(file, |fixture| {
                     let namespace = if side == "host" {
-                        scene.world.host.clone()
+                        fixture.world.host.clone()
                     } else {
-                        scene.world.router()
+                        fixture.world.router()
                     };
                     namespace
                         .enter(|| std::fs::write(format!("/proc/sys/net/{file}"), "0"))
@@ -352,24 +353,24 @@ fn forwarding_comes_back() {
 }
 
 #[test]
-fn the_network_outlives_its_process() {
-    in_a_host(|world| async move {
-        let mut scene = Scene::new(world).await;
-        let gone = scene.world.container(12, &["blue"]).await;
-        let router = scene.world.router();
+fn connections_survive_reopening() {
+    with_host(|world| async move {
+        let mut fixture = Fixture::new(world).await;
+        let gone = fixture.world.container(12, &["blue"]).await;
+        let router = fixture.world.router();
         let before = router
             .enter(|| RouteSocket::open().unwrap().links())
             .unwrap()
             .unwrap();
-        scene.world.reopen(&[&scene.client, &scene.backend]).await;
-        for conversation in &mut scene.open {
+        fixture.world.reopen(&[&fixture.client, &fixture.backend]).await;
+        for conversation in &mut fixture.open {
             conversation.echo().await.unwrap();
         }
         let after = router
             .enter(|| RouteSocket::open().unwrap().links())
             .unwrap()
             .unwrap();
-        assert_eq!(after.len() + 1, before.len(), "what nobody wants is removed");
+        assert_eq!(after.len() + 1, before.len(), "the unwanted link is removed");
         assert!(
             after.iter().all(|link| before.contains(link)),
             "the others were not touched"
@@ -379,8 +380,8 @@ fn the_network_outlives_its_process() {
 }
 
 #[test]
-fn the_way_to_names_comes_back_inside_a_container() {
-    in_a_host(|mut world| async move {
+fn restores_dns_redirect_in_container() {
+    with_host(|mut world| async move {
         let all = [
             world.container(10, &["blue"]).await,
             world.container(11, &["red"]).await,
@@ -399,53 +400,58 @@ fn the_way_to_names_comes_back_inside_a_container() {
                 &all[0]
             };
             let expect = format!("NoError {}", expect.v4());
-            until("names are answered again", || async {
-                let answer = lookup_in_stream(&container.namespace, "web", RecordType::A).await;
+            until("DNS works again", || async {
+                let answer = lookup_tcp(&container.namespace, "web", RecordType::A).await;
                 answer.is_ok_and(|answer| answer == expect)
             })
             .await;
-            assert!(start.elapsed() < MOST, "{:?}", start.elapsed());
+            assert!(start.elapsed() < REPAIR_TIMEOUT, "{:?}", start.elapsed());
         }
         assert_eq!(world.process().await, pid);
     });
 }
 
 #[test]
-fn another_tools_firewall_is_opened_or_named() {
-    in_a_host(|world| async move {
-        let mut scene = Scene::new(world).await;
+fn opens_known_firewalls_and_reports_others() {
+    with_host(|world| async move {
+        let mut fixture = Fixture::new(world).await;
         let docker = Firewall {
             family: 2,
             table: "filter",
             chain: "FORWARD",
         };
-        scene
-            .survives("a FORWARD that drops", |scene| docker.raise(&scene.world.host))
+        fixture
+            .survives("a FORWARD that drops", |fixture| {
+                docker.install(&fixture.world.host)
+            })
             .await;
-        let rules = |scene: &Scene| {
-            let ours = format!("shoal-{}", scene.world.config.tag);
-            let chains = scene
+        let rules = |fixture: &Fixture| {
+            let ours = format!("shoal-{}", fixture.world.config.tag);
+            let chains = fixture
                 .world
                 .host
-                .enter(|| NftSocket::open().unwrap().foreign(&ours))
+                .enter(|| NftSocket::open().unwrap().foreign_chains(&ours))
                 .unwrap()
                 .unwrap();
             chains.iter().map(|chain| chain.rules.len()).sum::<usize>()
         };
-        assert_eq!(rules(&scene), 2, "in and out");
-        // A tool that we do not know: not changed, but said.
+        assert_eq!(rules(&fixture), 2, "in and out");
+        // An unknown tool's chain is reported, not changed.
         let unknown = Firewall {
             family: 1,
             table: "mine",
             chain: "pass",
         };
-        unknown.raise(&scene.world.host);
-        let status = scene.world.net().status();
-        until("it is named", || async { !status.borrow().problems.is_empty() }).await;
+        unknown.install(&fixture.world.host);
+        let status = fixture.world.net().status();
+        until("the problem is reported", || async {
+            !status.borrow().problems.is_empty()
+        })
+        .await;
         let problem = status.borrow().problems[0].clone();
-        let link = host_link(&scene.world.config.tag);
+        let link = host_link(&fixture.world.config.tag);
         assert!(
-            problem.what.contains("chain pass of the table inet mine"),
+            problem.description.contains("chain pass of the table inet mine"),
             "{problem:?}"
         );
         assert!(
@@ -453,57 +459,59 @@ fn another_tools_firewall_is_opened_or_named() {
                 .remedy
                 .contains(&format!("nft insert rule inet mine pass iifname {link} accept"))
         );
-        assert_eq!(rules(&scene), 2);
-        // What is said to help does, and then there is nothing more to say.
+        assert_eq!(rules(&fixture), 2);
+        // The suggested remedy works and clears the problem.
         let host: IpAddr = HOST[0].parse().unwrap();
-        assert!(ask(&scene.world.outside, host, 8080).await.is_err());
+        assert!(request_tcp(&fixture.world.outside, host, 8080).await.is_err());
         let done = std::process::Command::new("sh")
             .args(["-ec", &problem.remedy])
             .output()
             .unwrap();
         assert!(done.status.success(), "{done:?}");
-        until("nothing is said", || async {
+        until("the problem is cleared", || async {
             status.borrow().problems.is_empty()
         })
         .await;
-        assert!(ask(&scene.world.outside, host, 8080).await.is_ok());
+        assert!(request_tcp(&fixture.world.outside, host, 8080).await.is_ok());
     });
 }
 
 #[test]
-fn what_is_purged_leaves_nothing() {
-    in_a_host(|world| async move {
+fn purge_leaves_nothing() {
+    with_host(|world| async move {
         let before = world.before.clone();
-        let mut scene = Scene::new(world).await;
+        let mut fixture = Fixture::new(world).await;
         let docker = Firewall {
             family: 2,
             table: "filter",
             chain: "FORWARD",
         };
-        scene
-            .survives("a FORWARD that drops", |scene| docker.raise(&scene.world.host))
+        fixture
+            .survives("a FORWARD that drops", |fixture| {
+                docker.install(&fixture.world.host)
+            })
             .await;
-        let Scene {
+        let Fixture {
             mut world,
             client,
             backend,
             ..
-        } = scene;
+        } = fixture;
         world.close();
         shoal_overlay_net::purge(world.config.clone()).await.unwrap();
         drop((client, backend));
         assert!(!world.config.router().exists());
         let firewall = vec!["2 filter FORWARD: ".to_owned()];
-        until("all is as before", || async {
-            crate::world::look(&world.host) == [before.clone(), firewall.clone()].concat()
+        until("the host is as before", || async {
+            crate::world::snapshot(&world.host) == [before.clone(), firewall.clone()].concat()
         })
         .await;
-        // Nothing left to remove.
+        // A second purge has nothing to do.
         shoal_overlay_net::purge(world.config.clone()).await.unwrap();
     });
 }
 
-/// A chain that drops everything that is passed on.
+/// A forward chain with policy drop.
 struct Firewall {
     family: u8,
     table: &'static str,
@@ -511,7 +519,7 @@ struct Firewall {
 }
 
 impl Firewall {
-    fn raise(&self, namespace: &Namespace) {
+    fn install(&self, namespace: &Namespace) {
         let header = [self.family, 0, 0, 0];
         let mut batch = Batch::new();
         batch.message(0x10, 0, &[0, 0, 0, 10], |_| {});

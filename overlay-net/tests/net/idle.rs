@@ -1,16 +1,16 @@
-//! Idle connections between containers stay in the routers' conntrack tables, whatever state the kernel saw last.
+//! Idle connections between containers stay in the routers' conntrack tables, in any TCP state.
 //!
-//! The kernel's defaults are set to zero, so an entry that depends on them expires at once.
+//! The kernel's default timeouts are set to zero, so an entry that depends on them expires at once.
 
 use std::fs;
 use std::net::SocketAddr;
 
-use crate::cluster::in_a_cluster;
-use crate::world::{Conversation, vip};
+use crate::cluster::with_cluster;
+use crate::world::{TestConnection, vip};
 
 #[test]
-fn connections_within_a_network_do_not_depend_on_short_timeouts() {
-    in_a_cluster(2, 0, |mut cluster| async move {
+fn idle_connections_survive_short_timeouts() {
+    with_cluster(2, 0, |mut cluster| async move {
         let client = cluster.container(0, 10, &["blue"]).await;
         let near = cluster.container(0, 11, &["blue"]).await;
         let far = cluster.container(1, 12, &["blue"]).await;
@@ -30,14 +30,14 @@ fn connections_within_a_network_do_not_depend_on_short_timeouts() {
             ));
             for address in vip("blue", number) {
                 let to = SocketAddr::new(address, 80);
-                let connection = Conversation::open(&client.namespace, to).await.unwrap();
+                let connection = TestConnection::open(&client.namespace, to).await.unwrap();
                 assert_eq!(connection.finish().await.unwrap(), "done", "{address}");
             }
         }
     });
 }
 
-/// Greets each client, and answers once the client has closed its direction.
+/// Greets each client, and responds once the client has half-closed.
 async fn answer_after_end(listener: tokio::net::TcpListener) -> std::io::Result<()> {
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
     loop {

@@ -1,4 +1,4 @@
-//! Published ports over the loopback device, and ports that somebody else has.
+//! Published ports on the loopback device, and ports that another process has bound.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -10,7 +10,9 @@ use shoal_overlay_net::namespace::Namespace;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpSocket, TcpStream};
 
-use crate::world::{ANSWER, Conversation, DEADLINE, HOST, World, ask, ask_udp, in_a_host, until};
+use crate::world::{
+    DEADLINE, HOST, RESPONSE_TIMEOUT, TestConnection, World, request_tcp, request_udp, until, with_host,
+};
 
 const LOOPBACK: [IpAddr; 2] = [IpAddr::V4(Ipv4Addr::LOCALHOST), IpAddr::V6(Ipv6Addr::LOCALHOST)];
 
@@ -30,8 +32,8 @@ async fn connect(from: &Namespace, to: SocketAddr) -> io::Result<TcpStream> {
     tokio::time::timeout(DEADLINE, socket.unwrap()?.connect(to)).await?
 }
 
-/// Takes all that comes, and says how much it was after the sender has ended.
-fn counts(namespace: &Namespace, port: u16) {
+/// Starts a server that reads until end of stream and then responds with the byte count.
+fn serve_byte_count(namespace: &Namespace, port: u16) {
     let listener = namespace
         .enter(|| TcpListener::bind((Ipv6Addr::UNSPECIFIED, port)).unwrap())
         .unwrap();
@@ -42,23 +44,23 @@ fn counts(namespace: &Namespace, port: u16) {
             tokio::spawn(async move {
                 let mut sink = tokio::io::sink();
                 let count = tokio::io::copy(&mut stream, &mut sink).await.unwrap();
-                let said = format!("{count} ").repeat(100_000);
-                stream.write_all(said.as_bytes()).await.unwrap();
+                let response = format!("{count} ").repeat(100_000);
+                stream.write_all(response.as_bytes()).await.unwrap();
             });
         }
     });
 }
 
 #[test]
-fn published_ports_are_on_the_loopback_device() {
-    in_a_host(|mut world| async move {
+fn published_ports_work_on_loopback() {
+    with_host(|mut world| async move {
         let (one, two) = (
             world.container(11, &["blue"]).await,
             world.container(12, &["red"]).await,
         );
         one.serve(80, "one");
         two.serve(80, "two");
-        for protocol in Protocol::SERVED {
+        for protocol in Protocol::PROXIED {
             world
                 .publish(key(protocol, 8080), Some(100), &[(&one, 80), (&two, 80)])
                 .await;
@@ -68,22 +70,27 @@ fn published_ports_are_on_the_loopback_device() {
         for address in LOOPBACK {
             let mut seen = BTreeSet::new();
             for _ in 0..4 {
-                let answer = ask(&world.host, address, 8080).await.unwrap();
+                let answer = request_tcp(&world.host, address, 8080).await.unwrap();
                 seen.insert(answer.split(' ').next().unwrap().to_owned());
             }
             assert_eq!(seen.len(), 2, "{seen:?}");
-            assert!(ask(&world.host, address, 8081).await.unwrap().starts_with("two "));
-            assert!(ask_udp(&world.host, address, 8080).await.is_ok());
             assert!(
-                ask_udp(&world.host, address, 8081)
+                request_tcp(&world.host, address, 8081)
                     .await
                     .unwrap()
                     .starts_with("two ")
             );
-            let mut conversation = Conversation::open(&world.host, SocketAddr::new(address, 8080))
+            assert!(request_udp(&world.host, address, 8080).await.is_ok());
+            assert!(
+                request_udp(&world.host, address, 8081)
+                    .await
+                    .unwrap()
+                    .starts_with("two ")
+            );
+            let mut conversation = TestConnection::open(&world.host, SocketAddr::new(address, 8080))
                 .await
                 .unwrap();
-            // The backends change under it.
+            // Update the port while the connection is open.
             world
                 .publish(key(Protocol::Tcp, 8080), Some(100), &[(&one, 80), (&two, 80)])
                 .await;
@@ -91,7 +98,7 @@ fn published_ports_are_on_the_loopback_device() {
         }
         world.change(|tables| tables.ports.clear()).await;
         for address in LOOPBACK {
-            let refused = ask(&world.host, address, 8080).await.unwrap_err();
+            let refused = request_tcp(&world.host, address, 8080).await.unwrap_err();
             assert_eq!(refused.kind(), io::ErrorKind::ConnectionRefused);
         }
         assert!(world.net().status().borrow().ports_taken.is_empty());
@@ -99,10 +106,10 @@ fn published_ports_are_on_the_loopback_device() {
 }
 
 #[test]
-fn nothing_is_lost_when_one_side_ends() {
-    in_a_host(|mut world| async move {
+fn half_close_loses_no_data() {
+    with_host(|mut world| async move {
         let container = world.container(11, &["blue"]).await;
-        counts(&container.namespace, 80);
+        serve_byte_count(&container.namespace, 80);
         world
             .publish(key(Protocol::Tcp, 8080), None, &[(&container, 80)])
             .await;
@@ -113,13 +120,13 @@ fn nothing_is_lost_when_one_side_ends() {
             let (mut read, mut write) = stream.into_split();
             let sent = tokio::spawn(async move {
                 write.write_all(&vec![7; 3_000_000]).await.unwrap();
-                // Ends its own direction only; the answer is still to come.
+                // Half-close: the response is still to come.
                 write.shutdown().await.unwrap();
                 write
             });
             let mut answer = String::new();
-            let heard = tokio::time::timeout(DEADLINE, read.read_to_string(&mut answer)).await;
-            heard.unwrap().unwrap();
+            let received = tokio::time::timeout(DEADLINE, read.read_to_string(&mut answer)).await;
+            received.unwrap().unwrap();
             assert_eq!(answer.len(), 800_000);
             assert!(answer.starts_with("3000000 3000000 "));
             drop(sent.await.unwrap());
@@ -128,8 +135,8 @@ fn nothing_is_lost_when_one_side_ends() {
 }
 
 #[test]
-fn a_dead_backend_is_passed_over_and_none_is_a_reset() {
-    in_a_host(|mut world| async move {
+fn skips_dead_backend_and_resets_without_any() {
+    with_host(|mut world| async move {
         let (alive, dead) = (
             world.container(11, &["blue"]).await,
             world.container(12, &["blue"]).await,
@@ -140,7 +147,7 @@ fn a_dead_backend_is_passed_over_and_none_is_a_reset() {
             .await;
         for _ in 0..6 {
             assert!(
-                ask(&world.host, LOOPBACK[0], 8080)
+                request_tcp(&world.host, LOOPBACK[0], 8080)
                     .await
                     .unwrap()
                     .starts_with("alive ")
@@ -158,15 +165,15 @@ fn a_dead_backend_is_passed_over_and_none_is_a_reset() {
     });
 }
 
-/// Asks by one socket, as often as it is called.
+/// Sends a datagram on `socket` and returns the response.
 async fn exchange(socket: &tokio::net::UdpSocket) -> String {
     let mut answer = [0; 100];
     // A datagram to a backend that has just stopped is lost.
     for _ in 0..3 {
-        // What was refused before is said now.
+        // This may return the error of an earlier datagram.
         let _sent = socket.send(b"who?").await;
-        let heard = tokio::time::timeout(ANSWER, socket.recv(&mut answer)).await;
-        if let Ok(Ok(length)) = heard {
+        let received = tokio::time::timeout(RESPONSE_TIMEOUT, socket.recv(&mut answer)).await;
+        if let Ok(Ok(length)) = received {
             return String::from_utf8_lossy(&answer[..length]).into_owned();
         }
     }
@@ -174,8 +181,8 @@ async fn exchange(socket: &tokio::net::UdpSocket) -> String {
 }
 
 #[test]
-fn an_exchange_of_datagrams_stays_with_a_backend_that_drains() {
-    in_a_host(|mut world| async move {
+fn udp_flow_stays_with_draining_backend() {
+    with_host(|mut world| async move {
         let (old, new) = (
             world.container(11, &["blue"]).await,
             world.container(12, &["blue"]).await,
@@ -209,15 +216,15 @@ fn an_exchange_of_datagrams_stays_with_a_backend_that_drains() {
             assert!(exchange(&known).await.starts_with("old "));
             assert!(exchange(&socket(&world.host)).await.starts_with("new "));
         }
-        // When it has stopped, who is still there has another.
+        // Once the backend has stopped, the client gets another one.
         world.change(|tables| change(tables, BTreeSet::new())).await;
         assert!(exchange(&known).await.starts_with("new "));
     });
 }
 
 #[test]
-fn a_port_of_one_address_is_held_there_alone() {
-    in_a_host(|mut world| async move {
+fn binds_port_only_on_its_address() {
+    with_host(|mut world| async move {
         let container = world.container(11, &["blue"]).await;
         container.serve(80, "here");
         let at = |address: &str| PortKey {
@@ -228,54 +235,54 @@ fn a_port_of_one_address_is_held_there_alone() {
             .publish(at("127.0.0.1"), Some(100), &[(&container, 80)])
             .await;
         assert!(
-            ask(&world.host, LOOPBACK[0], 8080)
+            request_tcp(&world.host, LOOPBACK[0], 8080)
                 .await
                 .unwrap()
                 .starts_with("here ")
         );
         for elsewhere in [LOOPBACK[1], HOST[0].parse().unwrap(), HOST[1].parse().unwrap()] {
-            let refused = ask(&world.host, elsewhere, 8080).await.unwrap_err();
+            let refused = request_tcp(&world.host, elsewhere, 8080).await.unwrap_err();
             assert_eq!(refused.kind(), io::ErrorKind::ConnectionRefused, "{elsewhere}");
         }
         for (number, host) in HOST.into_iter().enumerate() {
-            ask(&world.outside, host.parse::<IpAddr>().unwrap(), 8080)
+            request_tcp(&world.outside, host.parse::<IpAddr>().unwrap(), 8080)
                 .await
                 .unwrap_err();
             world.publish(at(host), Some(101), &[(&container, 80)]).await;
             assert!(
-                ask(&world.outside, host.parse::<IpAddr>().unwrap(), 8080)
+                request_tcp(&world.outside, host.parse::<IpAddr>().unwrap(), 8080)
                     .await
                     .is_ok()
             );
             let others = HOST.into_iter().skip(number + 1);
             for other in others {
-                ask(&world.outside, other.parse::<IpAddr>().unwrap(), 8080)
+                request_tcp(&world.outside, other.parse::<IpAddr>().unwrap(), 8080)
                     .await
                     .unwrap_err();
             }
         }
-        ask(&world.host, LOOPBACK[1], 8080).await.unwrap_err();
+        request_tcp(&world.host, LOOPBACK[1], 8080).await.unwrap_err();
         // An address that the host does not have.
         world
             .publish(at("192.0.2.200"), Some(102), &[(&container, 80)])
             .await;
         let status = world.net().status();
-        let why = status.borrow().ports_taken[&at("192.0.2.200")].clone();
-        assert!(why.contains("does not have the address"), "{why}");
+        let reason = status.borrow().ports_taken[&at("192.0.2.200")].clone();
+        assert!(reason.contains("does not have the address"), "{reason}");
     });
 }
 
-/// Waits for what is said about ports.
-async fn taken(world: &World, expect: &[PortKey]) -> Vec<String> {
+/// Waits until exactly these ports are reported as in use, and returns the reasons.
+async fn wait_for_taken(world: &World, expect: &[PortKey]) -> Vec<String> {
     let mut status = world.net().status();
-    let said = status.wait_for(|status| status.ports_taken.keys().eq(expect));
-    let status = tokio::time::timeout(DEADLINE, said).await.unwrap().unwrap();
+    let changed = status.wait_for(|status| status.ports_taken.keys().eq(expect));
+    let status = tokio::time::timeout(DEADLINE, changed).await.unwrap().unwrap();
     status.ports_taken.values().cloned().collect()
 }
 
 #[test]
-fn a_port_that_is_taken_is_left_alone_and_had_when_it_is_free() {
-    in_a_host(|mut world| async move {
+fn port_in_use_is_left_alone_and_bound_when_free() {
+    with_host(|mut world| async move {
         let container = world.container(11, &["blue"]).await;
         container.serve(80, "ours");
         let theirs = TcpListener::bind((Ipv4Addr::UNSPECIFIED, 8080)).unwrap();
@@ -285,10 +292,10 @@ fn a_port_that_is_taken_is_left_alone_and_had_when_it_is_free() {
         world
             .publish(key(Protocol::Udp, 8080), Some(100), &[(&container, 80)])
             .await;
-        let why = taken(&world, &[key(Protocol::Tcp, 8080)]).await;
+        let reason = wait_for_taken(&world, &[key(Protocol::Tcp, 8080)]).await;
         let expect = format!("8080/tcp is taken by process {} (", std::process::id());
-        assert!(why[0].starts_with(&expect), "{why:?}");
-        // Whoever has it goes on to be asked there, from outside as well.
+        assert!(reason[0].starts_with(&expect), "{reason:?}");
+        // The owner still receives connections, including external ones.
         let host: IpAddr = HOST[0].parse().unwrap();
         let asked = connect(&world.outside, SocketAddr::new(host, 8080))
             .await
@@ -296,17 +303,17 @@ fn a_port_that_is_taken_is_left_alone_and_had_when_it_is_free() {
         let (_, by) = theirs.accept().unwrap();
         assert_eq!(by, asked.local_addr().unwrap());
         assert!(
-            ask_udp(&world.outside, host, 8080)
+            request_udp(&world.outside, host, 8080)
                 .await
                 .unwrap()
                 .starts_with("ours ")
         );
-        // With it gone, the port is ours, and nobody else's any more.
+        // Once the owner closes it, Shoal binds the port.
         drop((asked, theirs));
-        assert!(taken(&world, &[]).await.is_empty());
+        assert!(wait_for_taken(&world, &[]).await.is_empty());
         for (from, to) in [(&world.outside, host), (&world.host, LOOPBACK[0])] {
-            until("the port leads to the backend", || async {
-                ask(from, to, 8080)
+            until("the port forwards to the backend", || async {
+                request_tcp(from, to, 8080)
                     .await
                     .is_ok_and(|answer| answer.starts_with("ours "))
             })
@@ -316,7 +323,7 @@ fn a_port_that_is_taken_is_left_alone_and_had_when_it_is_free() {
         assert_eq!(refused.kind(), io::ErrorKind::AddrInUse);
         let refused = std::net::UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 8080)).unwrap_err();
         assert_eq!(refused.kind(), io::ErrorKind::AddrInUse);
-        // And free again when nobody publishes it.
+        // Unpublishing frees the port.
         world.change(|tables| tables.ports.clear()).await;
         TcpListener::bind((Ipv4Addr::UNSPECIFIED, 8080)).unwrap();
     });

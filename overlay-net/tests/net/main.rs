@@ -1,6 +1,7 @@
-//! The node's network in a real kernel: each test is a host of its own, in namespaces of its own.
+//! Tests of the node's network against a real kernel. Each test has its own network and mount namespaces.
 //!
-//! They need root, and say so. Whatever they make goes with their namespaces; each looks at what is left before that.
+//! They need root and fail with a message otherwise. Everything that they create disappears with their
+//! namespaces.
 
 #![expect(
     clippy::unwrap_used,
@@ -11,6 +12,8 @@
 
 mod cluster;
 mod dns;
+mod dns_repair;
+mod encrypted;
 mod endpoints;
 mod fast_path;
 mod forged;
@@ -19,15 +22,13 @@ mod heal;
 mod idle;
 mod legacy;
 mod loopback;
-mod nameless;
+mod macvlan;
 mod names;
 mod nodes;
 mod ports;
 mod process;
 mod routes;
-mod sealed;
 mod takeover;
 mod vips;
 mod wireguard;
-mod wires;
 mod world;

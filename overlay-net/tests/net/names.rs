@@ -1,5 +1,4 @@
-//! What containers are told when they ask for names: who sees which, what is passed on and to whom, and what no
-//! container can do to another by asking.
+//! DNS for containers: visibility of names, forwarding, and isolation between containers under load.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::{Duration, Instant};
@@ -7,10 +6,10 @@ use std::time::{Duration, Instant};
 use hickory_proto::rr::RecordType;
 
 use crate::dns::{
-    NAMESERVER, Resolver, a, lookup, lookup_in_stream, question, read_message, resolv_conf, socket,
+    NAMESERVER, Resolver, lookup, lookup_a, lookup_tcp, question, read_message, resolv_conf, socket,
     write_message,
 };
-use crate::world::{DEADLINE, World, ask, ask_udp, in_a_host, serve, until};
+use crate::world::{DEADLINE, World, request_tcp, request_udp, serve, until, with_host};
 
 fn ip(text: &str) -> IpAddr {
     text.parse().unwrap()
@@ -18,8 +17,8 @@ fn ip(text: &str) -> IpAddr {
 
 const OUTSIDE: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 53);
 
-/// Names as the worker makes them of a service with a VIP and two slots, and of one of IPv4 alone.
-async fn web(world: &mut World) {
+/// Adds records as the worker would: a service with a VIP and two slots, and an IPv4-only service.
+async fn add_web_records(world: &mut World) {
     let (one, two, vip) = (ip("10.128.1.11"), ip("10.128.1.12"), ip("10.128.1.100"));
     let vip6 = ip("fd00:1:0:11::64");
     let records: &[(&str, &[IpAddr])] = &[
@@ -36,9 +35,9 @@ async fn web(world: &mut World) {
 }
 
 #[test]
-fn names_are_answered_in_all_forms() {
-    in_a_host(|mut world| async move {
-        web(&mut world).await;
+fn resolves_all_name_forms() {
+    with_host(|mut world| async move {
+        add_web_records(&mut world).await;
         let container = world.container(11, &["blue"]).await;
         let from = &container.namespace;
         use RecordType as T;
@@ -58,23 +57,23 @@ fn names_are_answered_in_all_forms() {
             ("99.1.128.10.in-addr.arpa.", T::PTR, "NXDomain"),
         ] {
             assert_eq!(lookup(from, name, kind).await, expect, "{name} {kind}");
-            let streamed = lookup_in_stream(from, name, kind).await.unwrap();
-            assert_eq!(streamed, expect, "{name} {kind} in a stream");
+            let streamed = lookup_tcp(from, name, kind).await.unwrap();
+            assert_eq!(streamed, expect, "{name} {kind} over TCP");
         }
-        // What changes is answered at once.
+        // Changes take effect immediately.
         world.names("blue", &[("web", &[ip("10.128.1.101")])]).await;
-        assert_eq!(a(from, "web").await, "NoError 10.128.1.101");
+        assert_eq!(lookup_a(from, "web").await, "NoError 10.128.1.101");
         let dead = [ip("10.128.1.101")].into();
         world.change(|tables| *tables = tables.without(&dead)).await;
-        assert_eq!(a(from, "web").await, "NoError");
+        assert_eq!(lookup_a(from, "web").await, "NoError");
     });
 }
 
 #[test]
-fn names_of_a_network_are_its_members_alone() {
-    in_a_host(|mut world| async move {
-        resolv_conf(world.folder(), "nameserver 127.0.0.53\n");
-        Resolver::at(&world.host, Ipv4Addr::new(127, 0, 0, 53), OUTSIDE, false);
+fn names_are_visible_only_to_members() {
+    with_host(|mut world| async move {
+        resolv_conf(world.dir(), "nameserver 127.0.0.53\n");
+        Resolver::start(&world.host, Ipv4Addr::new(127, 0, 0, 53), OUTSIDE, false);
         world.names("blue", &[("web", &[ip("10.128.1.1")])]).await;
         world
             .names(
@@ -101,17 +100,17 @@ fn names_of_a_network_are_its_members_alone() {
             (&both, "db", "NoError 10.128.2.2"),
             (&reversed, "web", "NoError 10.128.2.1"),
             (&preferring, "web", "NoError 10.128.3.1"),
-            // What is looked up first neither opens nor closes the way out.
+            // The networks in `first` do not affect forwarding.
             (&preferring, "db", &outside),
             (&inner, "web", "NoError 10.128.3.1"),
             (&red, "db", "NoError 10.128.2.2"),
             (&blue, "db", &outside),
-            // Without a way out, neither by asking.
+            // An internal network's queries are not forwarded.
             (&inner, "db", "NXDomain"),
             (&inner, "secret.example.com.", "NXDomain"),
         ] {
             assert_eq!(
-                a(&container.namespace, name).await,
+                lookup_a(&container.namespace, name).await,
                 expect,
                 "{} {name}",
                 container.endpoint.id
@@ -121,126 +120,129 @@ fn names_of_a_network_are_its_members_alone() {
 }
 
 #[test]
-fn the_rest_is_passed_on_to_the_hosts_resolvers_as_they_are_now() {
-    in_a_host(|world| async move {
-        resolv_conf(world.folder(), "search example.com\nnameserver 127.0.0.53\n");
-        let first = Resolver::at(&world.host, Ipv4Addr::new(127, 0, 0, 53), OUTSIDE, false);
+fn forwards_to_current_host_resolvers() {
+    with_host(|world| async move {
+        resolv_conf(world.dir(), "search example.com\nnameserver 127.0.0.53\n");
+        let first = Resolver::start(&world.host, Ipv4Addr::new(127, 0, 0, 53), OUTSIDE, false);
         let other = Ipv4Addr::new(198, 51, 100, 7);
-        let second = Resolver::at(&world.outside, Ipv4Addr::new(192, 0, 2, 9), other, false);
+        let second = Resolver::start(&world.outside, Ipv4Addr::new(192, 0, 2, 9), other, false);
         let container = world.container(11, &["blue"]).await;
         let from = &container.namespace;
-        assert_eq!(a(from, "www.example.com.").await, format!("NoError {OUTSIDE}"));
-        assert_eq!(a(from, "unknown").await, format!("NoError {OUTSIDE}"));
-        let streamed = lookup_in_stream(from, "www.example.com.", RecordType::A)
-            .await
-            .unwrap();
-        assert_eq!((streamed, first.asked.get()), (format!("NoError {OUTSIDE}"), 3));
-        resolv_conf(world.folder(), "nameserver 192.0.2.9\n");
-        until("the new resolver is asked", || async {
-            a(from, "www.example.com.").await == format!("NoError {other}")
+        assert_eq!(
+            lookup_a(from, "www.example.com.").await,
+            format!("NoError {OUTSIDE}")
+        );
+        assert_eq!(lookup_a(from, "unknown").await, format!("NoError {OUTSIDE}"));
+        let streamed = lookup_tcp(from, "www.example.com.", RecordType::A).await.unwrap();
+        assert_eq!((streamed, first.queries.get()), (format!("NoError {OUTSIDE}"), 3));
+        resolv_conf(world.dir(), "nameserver 192.0.2.9\n");
+        until("the new resolver is used", || async {
+            lookup_a(from, "www.example.com.").await == format!("NoError {other}")
         })
         .await;
-        let before = first.asked.get();
-        assert_eq!(a(from, "www.example.com.").await, format!("NoError {other}"));
-        assert_eq!((first.asked.get(), second.asked.get() >= 2), (before, true));
+        let before = first.queries.get();
+        assert_eq!(
+            lookup_a(from, "www.example.com.").await,
+            format!("NoError {other}")
+        );
+        assert_eq!((first.queries.get(), second.queries.get() >= 2), (before, true));
         // No resolver at all.
-        resolv_conf(world.folder(), "");
-        until("nobody is asked", || async {
-            a(from, "www.example.com.").await == "ServFail"
+        resolv_conf(world.dir(), "");
+        until("forwarding fails", || async {
+            lookup_a(from, "www.example.com.").await == "ServFail"
         })
         .await;
     });
 }
 
 #[test]
-fn a_container_may_have_resolvers_of_its_own() {
-    in_a_host(|world| async move {
-        resolv_conf(world.folder(), "nameserver 127.0.0.53\n");
-        Resolver::at(&world.host, Ipv4Addr::new(127, 0, 0, 53), OUTSIDE, false);
+fn container_can_override_resolvers() {
+    with_host(|world| async move {
+        resolv_conf(world.dir(), "nameserver 127.0.0.53\n");
+        Resolver::start(&world.host, Ipv4Addr::new(127, 0, 0, 53), OUTSIDE, false);
         let own = Ipv4Addr::new(198, 51, 100, 7);
-        Resolver::at(&world.outside, Ipv4Addr::new(192, 0, 2, 9), own, false);
+        Resolver::start(&world.outside, Ipv4Addr::new(192, 0, 2, 9), own, false);
         let mut container = world.unattached(11, &["blue"]);
         container.endpoint.resolver.servers = vec![ip("192.0.2.9")];
         world.net().attach(container.endpoint.clone()).await.unwrap();
         let other = world.container(12, &["blue"]).await;
         assert_eq!(
-            a(&container.namespace, "example.com.").await,
+            lookup_a(&container.namespace, "example.com.").await,
             format!("NoError {own}")
         );
         assert_eq!(
-            a(&other.namespace, "example.com.").await,
+            lookup_a(&other.namespace, "example.com.").await,
             format!("NoError {OUTSIDE}")
         );
         container.endpoint.resolver.servers.clear();
         world.net().attach(container.endpoint.clone()).await.unwrap();
         assert_eq!(
-            a(&container.namespace, "example.com.").await,
+            lookup_a(&container.namespace, "example.com.").await,
             format!("NoError {OUTSIDE}")
         );
     });
 }
 
 #[test]
-fn what_does_not_fit_into_a_datagram_comes_in_a_stream() {
-    in_a_host(|mut world| async move {
-        resolv_conf(world.folder(), "nameserver 127.0.0.53\n");
-        Resolver::at(&world.host, Ipv4Addr::new(127, 0, 0, 53), OUTSIDE, true);
+fn truncated_response_is_complete_over_tcp() {
+    with_host(|mut world| async move {
+        resolv_conf(world.dir(), "nameserver 127.0.0.53\n");
+        Resolver::start(&world.host, Ipv4Addr::new(127, 0, 0, 53), OUTSIDE, true);
         let many: Vec<IpAddr> = (1..=200).map(|host| IpAddr::from([10, 128, 1, host])).collect();
         world.names("blue", &[("tasks.many", &many)]).await;
         let container = world.container(11, &["blue"]).await;
         let from = &container.namespace;
-        assert_eq!(a(from, "tasks.many").await, "cut");
-        let whole = lookup_in_stream(from, "tasks.many", RecordType::A).await.unwrap();
+        assert_eq!(lookup_a(from, "tasks.many").await, "cut");
+        let whole = lookup_tcp(from, "tasks.many", RecordType::A).await.unwrap();
         assert_eq!(whole.split(' ').count(), 201);
-        assert_eq!(a(from, "example.com.").await, "cut");
-        let whole = lookup_in_stream(from, "example.com.", RecordType::A)
-            .await
-            .unwrap();
+        assert_eq!(lookup_a(from, "example.com.").await, "cut");
+        let whole = lookup_tcp(from, "example.com.", RecordType::A).await.unwrap();
         assert_eq!(whole, format!("NoError {OUTSIDE}"));
     });
 }
 
 #[test]
-fn a_silent_resolver_holds_up_nobody_but_who_asks_it() {
-    in_a_host(|mut world| async move {
-        resolv_conf(world.folder(), "nameserver 127.0.0.54\nnameserver 127.0.0.53\n");
+fn silent_resolver_delays_only_its_clients() {
+    with_host(|mut world| async move {
+        resolv_conf(world.dir(), "nameserver 127.0.0.54\nnameserver 127.0.0.53\n");
         let _silent = Resolver::silent(&world.host, Ipv4Addr::new(127, 0, 0, 54));
-        Resolver::at(&world.host, Ipv4Addr::new(127, 0, 0, 53), OUTSIDE, false);
-        web(&mut world).await;
+        Resolver::start(&world.host, Ipv4Addr::new(127, 0, 0, 53), OUTSIDE, false);
+        add_web_records(&mut world).await;
         let (flooding, other) = (
             world.container(11, &["blue"]).await,
             world.container(12, &["blue"]).await,
         );
-        // The second one answers for the first, within libc's patience, and after that at once.
+        // The second resolver responds within libc's timeout, and immediately from then on.
         let start = Instant::now();
         assert_eq!(
-            a(&other.namespace, "example.com.").await,
+            lookup_a(&other.namespace, "example.com.").await,
             format!("NoError {OUTSIDE}")
         );
         assert!(start.elapsed() < Duration::from_secs(4), "{:?}", start.elapsed());
         let start = Instant::now();
         assert_eq!(
-            a(&other.namespace, "example.com.").await,
+            lookup_a(&other.namespace, "example.com.").await,
             format!("NoError {OUTSIDE}")
         );
         assert!(start.elapsed() < Duration::from_secs(1), "{:?}", start.elapsed());
-        // Nobody answers, and one container asks without end: it is refused, and others have their names meanwhile.
+        // A container floods a silent resolver. Its excess queries fail, while other containers still resolve
+        // names.
         let mut endpoint = flooding.endpoint.clone();
         endpoint.resolver.servers = vec![ip("127.0.0.54")];
         world.net().attach(endpoint).await.unwrap();
-        let asking = socket(&flooding.namespace);
-        let asked = question("example.com.", RecordType::A);
-        until("questions beyond the bound are refused", || async {
+        let client = socket(&flooding.namespace);
+        let query = question("example.com.", RecordType::A);
+        until("queries over the limit fail", || async {
             for _ in 0..1000 {
-                asking.send_to(&asked, NAMESERVER).await.unwrap();
+                client.send_to(&query, NAMESERVER).await.unwrap();
             }
             let mut answer = [0; 512];
-            let answered = tokio::time::timeout(Duration::from_millis(100), asking.recv(&mut answer)).await;
-            answered.is_ok_and(|received| crate::dns::words(&answer[..received.unwrap()]) == "ServFail")
+            let answered = tokio::time::timeout(Duration::from_millis(100), client.recv(&mut answer)).await;
+            answered.is_ok_and(|received| crate::dns::describe(&answer[..received.unwrap()]) == "ServFail")
         })
         .await;
         let start = Instant::now();
-        assert_eq!(a(&other.namespace, "web").await, "NoError 10.128.1.100");
+        assert_eq!(lookup_a(&other.namespace, "web").await, "NoError 10.128.1.100");
         assert!(
             start.elapsed() < Duration::from_millis(500),
             "{:?}",
@@ -249,25 +251,28 @@ fn a_silent_resolver_holds_up_nobody_but_who_asks_it() {
     });
 }
 
-/// The resolver answers only when it has all queries, so the forwarder must have them in flight at once.
+/// The resolver responds only when it has all queries, so the forwarder must have them in flight at once.
 #[test]
 fn a_thousand_queries_are_forwarded_at_once() {
     const QUERIES: usize = 1000;
-    in_a_host(|world| async move {
-        resolv_conf(world.folder(), "nameserver 127.0.0.53\n");
+    with_host(|world| async move {
+        resolv_conf(world.dir(), "nameserver 127.0.0.53\n");
         let container = world.container(11, &["blue"]).await;
         let expected = format!("NoError {OUTSIDE}");
         Resolver::batching(&world.host, Ipv4Addr::new(127, 0, 0, 53), OUTSIDE, QUERIES);
-        let asking = socket(&container.namespace);
-        rustix::net::sockopt::set_socket_recv_buffer_size_force(&asking, 4 << 20).unwrap();
+        let client = socket(&container.namespace);
+        rustix::net::sockopt::set_socket_recv_buffer_size_force(&client, 4 << 20).unwrap();
         for number in 0..QUERIES {
             let query = question(&format!("n{number}.test."), RecordType::A);
-            asking.send_to(&query, NAMESERVER).await.unwrap();
+            client.send_to(&query, NAMESERVER).await.unwrap();
         }
         let mut answer = [0; 512];
         for _ in 0..QUERIES {
-            let length = tokio::time::timeout(DEADLINE, asking.recv(&mut answer)).await;
-            assert_eq!(crate::dns::words(&answer[..length.unwrap().unwrap()]), expected);
+            let length = tokio::time::timeout(DEADLINE, client.recv(&mut answer)).await;
+            assert_eq!(
+                crate::dns::describe(&answer[..length.unwrap().unwrap()]),
+                expected
+            );
         }
     });
 }
@@ -275,8 +280,8 @@ fn a_thousand_queries_are_forwarded_at_once() {
 #[test]
 fn tcp_queries_run_concurrently_on_one_connection_and_on_many() {
     const CONNECTIONS: usize = 100;
-    in_a_host(|world| async move {
-        resolv_conf(world.folder(), "nameserver 127.0.0.53\n");
+    with_host(|world| async move {
+        resolv_conf(world.dir(), "nameserver 127.0.0.53\n");
         let container = world.container(11, &["blue"]).await;
         Resolver::batching(
             &world.host,
@@ -298,7 +303,7 @@ fn tcp_queries_run_concurrently_on_one_connection_and_on_many() {
             for _ in 0..2 {
                 let answer = tokio::time::timeout(DEADLINE, read_message(&mut stream)).await;
                 assert_eq!(
-                    crate::dns::words(&answer.unwrap().unwrap()),
+                    crate::dns::describe(&answer.unwrap().unwrap()),
                     format!("NoError {OUTSIDE}")
                 );
             }
@@ -307,52 +312,52 @@ fn tcp_queries_run_concurrently_on_one_connection_and_on_many() {
 }
 
 #[test]
-fn a_container_has_its_port_53_for_itself() {
-    in_a_host(|mut world| async move {
-        web(&mut world).await;
+fn container_can_bind_port_53() {
+    with_host(|mut world| async move {
+        add_web_records(&mut world).await;
         let container = world.container(11, &["blue"]).await;
         let other = world.container(12, &["blue"]).await;
         serve(&container.namespace, 53, "own");
         assert_eq!(
-            ask(&other.namespace, container.v4(), 53).await.unwrap(),
+            request_tcp(&other.namespace, container.v4(), 53).await.unwrap(),
             format!("own {}", other.v4())
         );
         assert!(
-            ask_udp(&other.namespace, container.v4(), 53)
+            request_udp(&other.namespace, container.v4(), 53)
                 .await
                 .unwrap()
                 .starts_with("own ")
         );
         let home = Ipv4Addr::LOCALHOST;
         assert!(
-            ask(&container.namespace, home, 53)
+            request_tcp(&container.namespace, home, 53)
                 .await
                 .unwrap()
                 .starts_with("own ")
         );
         assert!(
-            ask_udp(&container.namespace, home, 53)
+            request_udp(&container.namespace, home, 53)
                 .await
                 .unwrap()
                 .starts_with("own ")
         );
         let from = &container.namespace;
-        assert_eq!(a(from, "web").await, "NoError 10.128.1.100");
-        let streamed = lookup_in_stream(from, "web", RecordType::A).await.unwrap();
+        assert_eq!(lookup_a(from, "web").await, "NoError 10.128.1.100");
+        let streamed = lookup_tcp(from, "web", RecordType::A).await.unwrap();
         assert_eq!(streamed, "NoError 10.128.1.100");
     });
 }
 
 #[test]
-fn a_flood_of_questions_starves_nobody_and_leaves_nothing() {
-    in_a_host(|mut world| async move {
-        web(&mut world).await;
+fn query_flood_starves_no_container_and_leaks_no_memory() {
+    with_host(|mut world| async move {
+        add_web_records(&mut world).await;
         let flooding = world.container(11, &["blue"]).await;
         let other = world.container(12, &["blue"]).await;
         let pid = world.process().await;
-        assert_eq!(a(&other.namespace, "web").await, "NoError 10.128.1.100");
+        assert_eq!(lookup_a(&other.namespace, "web").await, "NoError 10.128.1.100");
         let before = memory(pid);
-        // More than it can answer, from a thread of its own and from ever other ports.
+        // Send more queries than the server can handle, from a separate thread and changing ports.
         let stop = std::sync::Arc::new(std::sync::atomic::AtomicBool::new(false));
         let (namespace, stopped) = (flooding.namespace.clone(), std::sync::Arc::clone(&stop));
         let flood = std::thread::spawn(move || {
@@ -363,7 +368,7 @@ fn a_flood_of_questions_starves_nobody_and_leaves_nothing() {
                     .enter(|| std::net::UdpSocket::bind("0.0.0.0:0").unwrap())
                     .unwrap();
                 for _ in 0..50 {
-                    // Its own queue may be full.
+                    // The send queue may be full.
                     sent += u64::from(socket.send_to(&asked, NAMESERVER).is_ok());
                 }
             }
@@ -372,26 +377,29 @@ fn a_flood_of_questions_starves_nobody_and_leaves_nothing() {
         let start = Instant::now();
         let mut times = Vec::new();
         while start.elapsed() < Duration::from_secs(2) {
-            let (asked, waited) = (Instant::now(), waited_for_processor(pid));
-            assert_eq!(a(&other.namespace, "web").await, "NoError 10.128.1.100");
-            let others = waited_for_processor(pid).saturating_sub(waited);
+            let (asked, waited) = (Instant::now(), run_queue_delay(pid));
+            assert_eq!(lookup_a(&other.namespace, "web").await, "NoError 10.128.1.100");
+            let others = run_queue_delay(pid).saturating_sub(waited);
             times.push(asked.elapsed().saturating_sub(others));
         }
         stop.store(true, std::sync::atomic::Ordering::Relaxed);
         let sent = flood.join().unwrap();
         times.sort();
         let slow = times[times.len() * 99 / 100];
-        // However fast the machine is.
+        // Compare counts, so that the check is independent of the machine's speed.
         let asked = u64::try_from(times.len()).unwrap();
-        assert!(sent > 10 * asked, "{sent} questions beside {asked} are no flood");
+        assert!(
+            sent > 10 * asked,
+            "{sent} queries against {asked} are not a flood"
+        );
         assert!(slow < Duration::from_millis(100), "{slow:?}");
         let after = memory(pid);
         assert!(after < before + 1024, "{before} KiB, {after} KiB after the flood");
     });
 }
 
-/// How long a process and this thread were ready to run and other programs had the processors.
-fn waited_for_processor(pid: u32) -> Duration {
+/// Returns the total run queue delay of a process and this thread.
+fn run_queue_delay(pid: u32) -> Duration {
     let of = |process: &str| -> u64 {
         let text = std::fs::read_to_string(format!("/proc/{process}/schedstat")).unwrap();
         text.split(' ').nth(1).unwrap().parse().unwrap()
@@ -399,7 +407,7 @@ fn waited_for_processor(pid: u32) -> Duration {
     Duration::from_nanos(of(&pid.to_string()) + of("thread-self"))
 }
 
-/// What a process has of its own in memory, in KiB.
+/// Returns a process's anonymous memory in KiB.
 fn memory(pid: u32) -> u64 {
     let text = std::fs::read_to_string(format!("/proc/{pid}/smaps_rollup")).unwrap();
     let anonymous = text
@@ -410,9 +418,9 @@ fn memory(pid: u32) -> u64 {
 }
 
 #[test]
-fn a_container_that_ended_is_kept_by_nothing() {
-    in_a_host(|mut world| async move {
-        web(&mut world).await;
+fn exited_container_namespace_is_released() {
+    with_host(|mut world| async move {
+        add_web_records(&mut world).await;
         let links = || {
             let read = || {
                 shoal_overlay_net::rtnl::RouteSocket::open()
@@ -424,24 +432,24 @@ fn a_container_that_ended_is_kept_by_nothing() {
             world.router().enter(read).unwrap()
         };
         let before = links();
-        let (told, untold) = (
+        let (detached, unreported) = (
             world.container(11, &["blue"]).await,
             world.container(12, &["blue"]).await,
         );
-        // A conversation that is open when they end.
-        let stream = told
+        // Keep a DNS connection open until the container exits.
+        let stream = detached
             .namespace
             .enter(tokio::net::TcpSocket::new_v4)
             .unwrap()
             .unwrap();
         let stream = stream.connect(NAMESERVER).await.unwrap();
         assert_eq!(links(), before + 2);
-        let id = told.endpoint.id.clone();
+        let id = detached.endpoint.id.clone();
         drop(stream);
-        drop(told);
+        drop(detached);
         world.net().detach(&id).await.unwrap();
         until("the link of one is gone", || async { links() == before + 1 }).await;
-        drop(untold);
+        drop(unreported);
         until("the link of the other is gone", || async { links() == before }).await;
     });
 }

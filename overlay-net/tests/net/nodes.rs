@@ -1,6 +1,6 @@
-//! Containers, VIPs and published ports across nodes: who reaches whom, under which address, and how much fits through.
+//! Containers, VIPs and published ports across nodes: reachability, source addresses and MTU.
 //!
-//! Over IPv4 and IPv6 inside and, where it matters, between the nodes.
+//! Tested with IPv4 and IPv6 in containers and, where it matters, between nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -12,8 +12,10 @@ use shoal_overlay_net::Problem;
 use shoal_overlay_net::desired::{PortKey, Protocol, Tables, Tunnel};
 use shoal_overlay_net::rtnl::{Request, RouteSocket};
 
-use crate::cluster::{Cluster, TUNNEL_PORT, in_a_cluster};
-use crate::world::{ANSWER, Container, Conversation, DEADLINE, OUTSIDE, ask, ask_udp, until, vip};
+use crate::cluster::{Cluster, TUNNEL_PORT, with_cluster};
+use crate::world::{
+    Container, DEADLINE, OUTSIDE, RESPONSE_TIMEOUT, TestConnection, request_tcp, request_udp, until, vip,
+};
 
 const PORT: PortKey = PortKey {
     protocol: Protocol::Tcp,
@@ -22,9 +24,9 @@ const PORT: PortKey = PortKey {
 };
 
 #[test]
-fn members_of_a_network_reach_each_other_across_nodes_and_nobody_else() {
+fn networks_span_nodes_and_stay_isolated() {
     for family in [0, 1] {
-        in_a_cluster(2, family, |mut cluster| async move {
+        with_cluster(2, family, |mut cluster| async move {
             let here = cluster.container(0, 11, &["blue"]).await;
             let there = cluster.container(1, 12, &["blue", "red"]).await;
             let other = cluster.container(1, 13, &["red"]).await;
@@ -34,13 +36,13 @@ fn members_of_a_network_reach_each_other_across_nodes_and_nobody_else() {
             for (from, to) in [(&here, &there), (&there, &here)] {
                 for (own, address) in [(from.v4(), to.v4()), (from.v6(), to.v6())] {
                     let expect = format!("here {own}");
-                    assert_eq!(ask(&from.namespace, address, 80).await.unwrap(), expect);
-                    assert_eq!(ask_udp(&from.namespace, address, 80).await.unwrap(), expect);
+                    assert_eq!(request_tcp(&from.namespace, address, 80).await.unwrap(), expect);
+                    assert_eq!(request_udp(&from.namespace, address, 80).await.unwrap(), expect);
                 }
             }
             for (from, to) in [(&here, &other), (&other, &here)] {
                 for address in [to.v4(), to.v6()] {
-                    let refused = ask(&from.namespace, address, 80).await.unwrap_err();
+                    let refused = request_tcp(&from.namespace, address, 80).await.unwrap_err();
                     assert_eq!(refused.kind(), io::ErrorKind::ConnectionRefused, "{address}");
                 }
             }
@@ -49,8 +51,8 @@ fn members_of_a_network_reach_each_other_across_nodes_and_nobody_else() {
 }
 
 #[test]
-fn a_vip_leads_to_every_node_from_containers_and_from_hosts() {
-    in_a_cluster(2, 0, |mut cluster| async move {
+fn vip_balances_across_nodes() {
+    with_cluster(2, 0, |mut cluster| async move {
         let client = cluster.container(0, 10, &["blue"]).await;
         let (near, far) = (
             cluster.container(0, 11, &["blue"]).await,
@@ -62,7 +64,7 @@ fn a_vip_leads_to_every_node_from_containers_and_from_hosts() {
         for (to, own) in vip("blue", 100).into_iter().zip([client.v4(), client.v6()]) {
             let mut seen = BTreeSet::new();
             for _ in 0..40 {
-                seen.insert(ask(&client.namespace, to, 80).await.unwrap());
+                seen.insert(request_tcp(&client.namespace, to, 80).await.unwrap());
             }
             assert_eq!(
                 seen,
@@ -71,7 +73,7 @@ fn a_vip_leads_to_every_node_from_containers_and_from_hosts() {
             for node in 0..2 {
                 for _ in 0..10 {
                     let host = cluster.nodes[node].host.clone();
-                    assert!(ask(&host, to, 80).await.is_ok(), "from host {node}");
+                    assert!(request_tcp(&host, to, 80).await.is_ok(), "from host {node}");
                 }
             }
         }
@@ -79,9 +81,9 @@ fn a_vip_leads_to_every_node_from_containers_and_from_hosts() {
 }
 
 #[test]
-fn a_published_port_is_on_every_node_and_keeps_the_clients_address() {
+fn published_port_works_on_every_node_and_keeps_client_address() {
     for family in [0, 1] {
-        in_a_cluster(3, family, |mut cluster| async move {
+        with_cluster(3, family, |mut cluster| async move {
             let near = cluster.container(0, 11, &["blue"]).await;
             let far = cluster.container(1, 12, &["inner"]).await;
             near.serve(80, "near");
@@ -90,7 +92,7 @@ fn a_published_port_is_on_every_node_and_keeps_the_clients_address() {
             cluster.publish(PORT, 100, &[&near, &far], 80).await;
             for node in &cluster.nodes {
                 for address in node.addresses {
-                    both_serve(&cluster.outside, address, None).await;
+                    assert_both_serve(&cluster.outside, address, None).await;
                 }
                 let clients = cluster
                     .nodes
@@ -98,23 +100,23 @@ fn a_published_port_is_on_every_node_and_keeps_the_clients_address() {
                     .filter(|client| client.underlay != node.underlay);
                 for client in clients {
                     let own = client.addresses[0];
-                    both_serve(&client.host, node.addresses[0], Some(own)).await;
+                    assert_both_serve(&client.host, node.addresses[0], Some(own)).await;
                 }
-                // Its own address, and that of the loopback device.
-                both_serve(&node.host, node.addresses[0], None).await;
+                // From the node itself, through its own address and through loopback.
+                assert_both_serve(&node.host, node.addresses[0], None).await;
                 for localhost in ["127.0.0.1", "::1"] {
-                    both_serve(&node.host, localhost.parse().unwrap(), None).await;
+                    assert_both_serve(&node.host, localhost.parse().unwrap(), None).await;
                 }
             }
         });
     }
 }
 
-/// Both backends are reached, and see this address, or for clients outside one of theirs on the link to the node.
-async fn both_serve(from: &shoal_overlay_net::namespace::Namespace, to: IpAddr, own: Option<IpAddr>) {
+/// Asserts that both backends respond and, if `own` is set, see that client address.
+async fn assert_both_serve(from: &shoal_overlay_net::namespace::Namespace, to: IpAddr, own: Option<IpAddr>) {
     let mut names = BTreeSet::new();
     for _ in 0..30 {
-        let answer = ask(from, to, 8080)
+        let answer = request_tcp(from, to, 8080)
             .await
             .unwrap_or_else(|error| panic!("{to}: {error}"));
         let (name, client) = answer.split_once(' ').unwrap();
@@ -127,8 +129,8 @@ async fn both_serve(from: &shoal_overlay_net::namespace::Namespace, to: IpAddr, 
 }
 
 #[test]
-fn a_published_port_is_spread_evenly_over_tasks_and_not_over_nodes() {
-    in_a_cluster(3, 0, |mut cluster| async move {
+fn published_port_balances_by_task_not_by_node() {
+    with_cluster(3, 0, |mut cluster| async move {
         let mut tasks = Vec::new();
         for (node, host) in [(0, 11), (1, 12), (1, 13), (1, 14)] {
             let task = cluster.container(node, host, &["blue"]).await;
@@ -141,20 +143,23 @@ fn a_published_port_is_spread_evenly_over_tasks_and_not_over_nodes() {
         for node in &cluster.nodes {
             let mut seen: BTreeMap<String, usize> = BTreeMap::new();
             for _ in 0..400 {
-                let answer = ask(&cluster.outside, node.addresses[0], 8080).await.unwrap();
+                let answer = request_tcp(&cluster.outside, node.addresses[0], 8080)
+                    .await
+                    .unwrap();
                 *seen.entry(answer).or_default() += 1;
             }
-            // 100 each; the bounds are six standard deviations away. A draw of the node would give the first 200.
+            // Expect 100 each; the bounds are six standard deviations away. Balancing by node would give the
+            // first task 200.
             let is_even = seen.len() == 4 && seen.values().all(|count| (48..=152).contains(count));
             assert!(is_even, "by {}: {seen:?}", node.underlay);
         }
     });
 }
 
-/// Other nodes take the tunnel's datagrams from known addresses only.
+/// Other nodes accept tunnel datagrams only from advertised addresses.
 #[test]
-fn the_tunnel_sends_from_the_nodes_address_whichever_the_route_prefers() {
-    in_a_cluster(2, 0, |mut cluster| async move {
+fn tunnel_sends_from_advertised_address() {
+    with_cluster(2, 0, |mut cluster| async move {
         let (host, other) = (&cluster.nodes[0].host, cluster.nodes[1].underlay);
         for words in [
             "address add 192.0.2.77/32 dev lo".to_owned(),
@@ -171,42 +176,44 @@ fn the_tunnel_sends_from_the_nodes_address_whichever_the_route_prefers() {
         let here = cluster.container(0, 11, &["blue"]).await;
         let there = cluster.container(1, 12, &["blue"]).await;
         there.serve(80, "there");
-        let answer = ask(&here.namespace, there.v4(), 80).await.unwrap();
+        let answer = request_tcp(&here.namespace, there.v4(), 80).await.unwrap();
         assert_eq!(answer, format!("there {}", here.v4()));
     });
 }
 
 #[test]
-fn the_client_outside_is_seen_as_itself() {
-    in_a_cluster(2, 0, |mut cluster| async move {
+fn backend_sees_external_client_address() {
+    with_cluster(2, 0, |mut cluster| async move {
         let far = cluster.container(1, 12, &["blue"]).await;
         far.serve(80, "far");
         cluster.publish(PORT, 100, &[&far], 80).await;
         let entry = cluster.nodes[0].addresses;
         for (to, own) in entry.into_iter().zip(["192.0.2.9", "2001:db8::9"]) {
             assert_eq!(
-                ask(&cluster.outside, to, 8080).await.unwrap(),
+                request_tcp(&cluster.outside, to, 8080).await.unwrap(),
                 format!("far {own}")
             );
         }
     });
 }
 
-/// A load balancer in front of the cluster does this all the time: its kernel picks ports for each destination.
+/// A load balancer in front of the cluster does this routinely, because its kernel picks source ports per
+/// destination.
 #[test]
 fn a_client_may_use_one_port_towards_all_nodes() {
-    in_a_cluster(3, 0, |mut cluster| async move {
+    with_cluster(3, 0, |mut cluster| async move {
         let task = cluster.container(2, 12, &["blue"]).await;
         task.serve(80, "task");
         cluster.publish(PORT, 100, &[&task], 80).await;
         let mut open = Vec::new();
         for node in &cluster.nodes {
             for (address, own) in node.addresses.into_iter().zip(OUTSIDE) {
-                // Finds the node's link address, which IPv6 cannot do yet for a source address of another link.
-                ask(&cluster.outside, address, 8080).await.unwrap();
+                // Resolve the node's MAC address first. NDP cannot do that for a source address from another
+                // link.
+                request_tcp(&cluster.outside, address, 8080).await.unwrap();
                 let own = SocketAddr::new(own.parse().unwrap(), 40_000);
                 let to = SocketAddr::new(address, 8080);
-                let opened = Conversation::open_from(&cluster.outside, own, to).await;
+                let opened = TestConnection::open_from(&cluster.outside, own, to).await;
                 open.push(opened.unwrap_or_else(|error| panic!("{to}: {error}")));
             }
         }
@@ -217,8 +224,8 @@ fn a_client_may_use_one_port_towards_all_nodes() {
 }
 
 #[test]
-fn whatever_is_sent_arrives_whole() {
-    in_a_cluster(2, 0, |mut cluster| async move {
+fn large_transfers_arrive_intact() {
+    with_cluster(2, 0, |mut cluster| async move {
         let client = cluster.container(0, 10, &["blue"]).await;
         let server = cluster.container(1, 11, &["blue"]).await;
         server.serve(80, "server");
@@ -230,14 +237,14 @@ fn whatever_is_sent_arrives_whole() {
             (&cluster.outside, SocketAddr::new(entry[0], 8080)),
             (&cluster.outside, SocketAddr::new(entry[1], 8080)),
         ] {
-            let mut open = Conversation::open(from, to).await.unwrap();
-            open.echo_much(1 << 20).await.unwrap();
+            let mut open = TestConnection::open(from, to).await.unwrap();
+            open.echo_bytes(1 << 20).await.unwrap();
         }
     });
 }
 
-/// A datagram of VXLAN with one of UDP inside, as the tunnel takes it.
-pub(crate) fn wrapped(cluster: &Cluster, from: IpAddr, to: &Container) -> Vec<u8> {
+/// Returns a VXLAN packet for the tunnel, containing a UDP datagram.
+pub(crate) fn vxlan_packet(cluster: &Cluster, from: IpAddr, to: &Container) -> Vec<u8> {
     let (IpAddr::V4(node), IpAddr::V4(from), IpAddr::V4(to)) = (cluster.nodes[1].underlay, from, to.v4())
     else {
         panic!("expected IPv4");
@@ -262,7 +269,7 @@ pub(crate) fn wrapped(cluster: &Cluster, from: IpAddr, to: &Container) -> Vec<u8
     bytes
 }
 
-/// Returns a socket on the machine outside that sends with the first node's address.
+/// Returns a socket on the outside machine that sends with the first node's address.
 pub(crate) fn as_first_node(cluster: &Cluster) -> UdpSocket {
     let open = || {
         std::fs::write("/proc/sys/net/ipv4/ip_nonlocal_bind", "1").unwrap();
@@ -274,35 +281,35 @@ pub(crate) fn as_first_node(cluster: &Cluster) -> UdpSocket {
 }
 
 #[test]
-fn the_tunnel_takes_packets_from_nodes_alone() {
-    in_a_cluster(2, 0, |mut cluster| async move {
+fn tunnel_accepts_packets_only_from_nodes() {
+    with_cluster(2, 0, |mut cluster| async move {
         let client = cluster.container(0, 10, &["blue"]).await;
         let server = cluster.container(1, 11, &["blue"]).await;
-        let heard = server
+        let receiver = server
             .namespace
             .enter(|| UdpSocket::bind((server.v4(), 90)))
             .unwrap()
             .unwrap();
-        heard.set_read_timeout(Some(ANSWER)).unwrap();
-        let packet = wrapped(&cluster, client.v4(), &server);
+        receiver.set_read_timeout(Some(RESPONSE_TIMEOUT)).unwrap();
+        let packet = vxlan_packet(&cluster, client.v4(), &server);
         let to = SocketAddr::new(cluster.nodes[1].underlay, TUNNEL_PORT);
         let mut received = [0; 10];
-        // A stranger's would be here first.
+        // The datagram from an unknown source must not arrive.
         let stranger = cluster.outside.enter(|| UdpSocket::bind("0.0.0.0:0"));
         for (socket, arrives) in [
             (stranger.unwrap().unwrap(), false),
             (as_first_node(&cluster), true),
         ] {
             socket.send_to(&packet, to).unwrap();
-            let got = heard.recv_from(&mut received);
+            let got = receiver.recv_from(&mut received);
             assert_eq!(got.is_ok(), arrives, "{got:?}");
         }
     });
 }
 
 #[test]
-fn clients_of_a_node_that_is_gone_are_told() {
-    in_a_cluster(2, 0, |mut cluster| async move {
+fn closes_connections_to_a_removed_node() {
+    with_cluster(2, 0, |mut cluster| async move {
         let client = cluster.container(0, 10, &["blue"]).await;
         let (near, far) = (
             cluster.container(0, 11, &["blue"]).await,
@@ -314,16 +321,16 @@ fn clients_of_a_node_that_is_gone_are_told() {
         let mut waiting = Vec::new();
         for to in [vip("blue", 100)[0], far.v4(), far.v6()] {
             let to = SocketAddr::new(to, 80);
-            waiting.push(Conversation::open(&client.namespace, to).await.unwrap());
+            waiting.push(TestConnection::open(&client.namespace, to).await.unwrap());
         }
-        cluster.nodes[1].places.clear();
+        cluster.nodes[1].container_addresses.clear();
         cluster.group("blue", 100, &[&near]).await;
         for open in &mut waiting {
             let error = open.wait().await.unwrap_err();
             assert_eq!(error.kind(), io::ErrorKind::ConnectionAborted, "{error}");
         }
         assert!(
-            ask(&client.namespace, vip("blue", 100)[0], 80)
+            request_tcp(&client.namespace, vip("blue", 100)[0], 80)
                 .await
                 .unwrap()
                 .starts_with("near ")
@@ -332,8 +339,8 @@ fn clients_of_a_node_that_is_gone_are_told() {
 }
 
 #[test]
-fn what_is_deleted_of_the_tunnel_comes_back() {
-    in_a_cluster(2, 0, |mut cluster| async move {
+fn repairs_tunnel_objects() {
+    with_cluster(2, 0, |mut cluster| async move {
         let client = cluster.container(0, 10, &["blue"]).await;
         let server = cluster.container(1, 11, &["blue"]).await;
         server.serve(80, "server");
@@ -342,7 +349,8 @@ fn what_is_deleted_of_the_tunnel_comes_back() {
         let (far_router, outside) = (cluster.nodes[1].router(), cluster.outside.clone());
         let entry = cluster.nodes[0].addresses[0];
         let works = || async {
-            ask(&client.namespace, server.v4(), 80).await.is_ok() && ask(&outside, entry, 8080).await.is_ok()
+            request_tcp(&client.namespace, server.v4(), 80).await.is_ok()
+                && request_tcp(&outside, entry, 8080).await.is_ok()
         };
         assert!(works().await);
         let tunnel = || {
@@ -378,7 +386,7 @@ fn what_is_deleted_of_the_tunnel_comes_back() {
         delete(&far_router, &rule);
         until("the rule is back", works).await;
         delete(&far_router, &marked);
-        until("the way of answers is back", works).await;
+        until("the return route is back", works).await;
         delete(&far_router, &link);
         until("the link is back", works).await;
     });
@@ -386,7 +394,7 @@ fn what_is_deleted_of_the_tunnel_comes_back() {
 
 #[test]
 fn other_nodes_drop_a_container_before_it_is_stopped() {
-    in_a_cluster(2, 0, |mut cluster| async move {
+    with_cluster(2, 0, |mut cluster| async move {
         let (near, far) = (
             cluster.container(0, 11, &["blue"]).await,
             cluster.container(1, 12, &["blue"]).await,
@@ -405,10 +413,10 @@ fn other_nodes_drop_a_container_before_it_is_stopped() {
     });
 }
 
-/// Nobody gets new tables here, as when a disk or a manager stalls.
+/// No node gets new tables here, as when a disk or a manager stalls.
 #[test]
-fn a_node_whose_tables_are_late_drops_a_container_on_the_word_of_its_node() {
-    in_a_cluster(2, 0, |mut cluster| async move {
+fn node_with_stale_tables_drains_backend_on_request() {
+    with_cluster(2, 0, |mut cluster| async move {
         let client = cluster.container(0, 10, &["blue"]).await;
         let stays = cluster.container(0, 11, &["blue"]).await;
         let leaves = cluster.container(1, 12, &["blue"]).await;
@@ -423,7 +431,7 @@ fn a_node_whose_tables_are_late_drops_a_container_on_the_word_of_its_node() {
         let answering = async || {
             let mut names = BTreeSet::new();
             for (from, to, port) in ways.iter().flat_map(|way| [way; 32]) {
-                let answer = ask(from, *to, *port).await.unwrap();
+                let answer = request_tcp(from, *to, *port).await.unwrap();
                 names.insert(answer.split(' ').next().unwrap().to_owned());
             }
             Vec::from_iter(names)
@@ -435,10 +443,10 @@ fn a_node_whose_tables_are_late_drops_a_container_on_the_word_of_its_node() {
     });
 }
 
-/// A client that is far away completes its handshake some time after its connection got a backend.
+/// A distant client completes its handshake some time after its connection was assigned a backend.
 #[test]
 fn a_container_is_not_stopped_during_a_handshake() {
-    in_a_cluster(2, 0, |mut cluster| async move {
+    with_cluster(2, 0, |mut cluster| async move {
         let far = cluster.container(1, 12, &["blue"]).await;
         far.serve(80, "far");
         cluster.publish(PORT, 100, &[&far], 80).await;
@@ -461,22 +469,22 @@ fn a_container_is_not_stopped_during_a_handshake() {
     });
 }
 
-/// Rules of another firewall of the host's, by the program that people have for it.
+/// Runs `nft` in a namespace.
 pub(crate) fn nft(host: &shoal_overlay_net::namespace::Namespace, rules: &str) {
     let run = || std::process::Command::new("nft").arg(rules).status().unwrap();
     assert!(host.enter(run).unwrap().success(), "{rules}");
 }
 
 #[test]
-fn a_firewall_that_drops_the_tunnel_is_named_on_both_sides() {
-    in_a_cluster(2, 0, |mut cluster| async move {
+fn reports_blocked_tunnel_on_both_nodes() {
+    with_cluster(2, 0, |mut cluster| async move {
         let far = cluster.container(1, 12, &["blue"]).await;
         let drops = format!(
             "table inet wall {{ chain input {{ type filter hook input priority 0; policy accept; \
              udp dport {TUNNEL_PORT} drop; }}; }}"
         );
         nft(&cluster.nodes[1].host, &drops);
-        // Who wants something of a node and hears nothing finds out at once.
+        // A request that times out triggers an immediate probe.
         let addresses: Vec<IpAddr> = far.addresses[0].iter().collect();
         for node in &cluster.nodes {
             node.net.leave(addresses.clone()).await;
@@ -484,12 +492,13 @@ fn a_firewall_that_drops_the_tunnel_is_named_on_both_sides() {
         for (node, words) in cluster
             .nodes
             .iter()
-            .zip(["does not arrive", "nothing goes through"])
+            .zip(["packets to it are lost", "no packets get through"])
         {
             let mut status = node.net.status();
             let named =
-                |what: &str| what.contains(words) && what.contains(&format!("UDP port {TUNNEL_PORT}"));
-            let found = status.wait_for(|status| status.problems.iter().any(|problem| named(&problem.what)));
+                |text: &str| text.contains(words) && text.contains(&format!("UDP port {TUNNEL_PORT}"));
+            let found =
+                status.wait_for(|status| status.problems.iter().any(|problem| named(&problem.description)));
             drop(tokio::time::timeout(DEADLINE, found).await.expect(words).unwrap());
         }
         nft(&cluster.nodes[1].host, "delete table inet wall");
@@ -502,12 +511,12 @@ fn a_firewall_that_drops_the_tunnel_is_named_on_both_sides() {
 }
 
 #[test]
-fn a_path_that_takes_less_than_its_ends_is_found_and_named() {
-    in_a_cluster(2, 0, |mut cluster| async move {
+fn discovers_and_reports_smaller_path_mtu() {
+    with_cluster(2, 0, |mut cluster| async move {
         let client = cluster.container(0, 10, &["blue"]).await;
         let server = cluster.container(1, 11, &["blue"]).await;
         server.serve(80, "server");
-        // The machine on the way drops what is too long, and does not say so.
+        // The router in between drops large packets without sending ICMP errors.
         let narrow = || {
             let links = [2, 3].map(|link| Request::<()>::Mtu { link, mtu: 1400 });
             RouteSocket::open().unwrap().send(&links, |()| -1).unwrap()
@@ -519,23 +528,24 @@ fn a_path_that_takes_less_than_its_ends_is_found_and_named() {
         for (node, other) in [(0, 1), (1, 0)] {
             let name = cluster.nodes[other].underlay.to_string();
             let mut status = cluster.nodes[node].net.status();
-            let named = |what: &str| what.contains(&name) && what.contains("smaller MTU");
-            let found = status.wait_for(|status| status.problems.iter().any(|problem| named(&problem.what)));
+            let named = |text: &str| text.contains(&name) && text.contains("path MTU");
+            let found =
+                status.wait_for(|status| status.problems.iter().any(|problem| named(&problem.description)));
             drop(tokio::time::timeout(DEADLINE * 2, found).await.unwrap().unwrap());
         }
         for to in [server.v4(), server.v6()] {
             let passes = || async {
-                let open = Conversation::open(&client.namespace, SocketAddr::new(to, 80)).await;
-                open.unwrap().echo_much(1 << 20).await.is_ok()
+                let open = TestConnection::open(&client.namespace, SocketAddr::new(to, 80)).await;
+                open.unwrap().echo_bytes(1 << 20).await.is_ok()
             };
-            until("long packets are kept short", passes).await;
+            until("packets fit the path MTU", passes).await;
         }
     });
 }
 
 #[test]
-fn a_port_of_the_tunnel_that_somebody_has_is_named() {
-    in_a_cluster(1, 0, |mut cluster| async move {
+fn reports_tunnel_port_in_use() {
+    with_cluster(1, 0, |mut cluster| async move {
         let port = TUNNEL_PORT + 1;
         let host = cluster.nodes[0].host.clone();
         let taken = host
@@ -551,12 +561,12 @@ fn a_port_of_the_tunnel_that_somebody_has_is_named() {
         net.apply(Arc::new(tables)).await.unwrap_err();
         let status = net.status();
         let named = |problem: &Problem| problem.remedy.contains(&format!("UDP port {port}"));
-        until("the port is named", || async {
+        until("the port is reported", || async {
             status.borrow().problems.iter().any(named)
         })
         .await;
         drop(taken);
-        until("the tunnel is there", || async {
+        until("the tunnel exists", || async {
             !status.borrow().problems.iter().any(named)
         })
         .await;

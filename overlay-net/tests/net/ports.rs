@@ -1,6 +1,7 @@
-//! Published ports: from outside, from the host, from containers, on every address or a named one.
+//! Published ports, reached from outside, the host and containers, on all addresses or a specific one.
 //!
-//! The machine outside sends from another namespace: what the host asks of itself is never passed on.
+//! External traffic comes from another namespace, because the host's connections to itself are never
+//! forwarded.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -11,7 +12,7 @@ use rustix::net::{
 use shoal_overlay_net::desired::{PortKey, Protocol};
 use shoal_overlay_net::namespace::Namespace;
 
-use crate::world::{HOST, OUTSIDE, World, ask, ask_udp, in_a_host, until};
+use crate::world::{HOST, OUTSIDE, World, request_tcp, request_udp, until, with_host};
 
 fn key(protocol: Protocol, port: u16) -> PortKey {
     PortKey {
@@ -28,8 +29,8 @@ fn hosts() -> impl Iterator<Item = (IpAddr, &'static str)> {
 }
 
 #[test]
-fn a_published_port_leads_in_and_keeps_the_clients_address() {
-    in_a_host(|mut world: World| async move {
+fn published_port_forwards_and_keeps_client_address() {
+    with_host(|mut world: World| async move {
         let (one, two) = (
             world.container(11, &["blue"]).await,
             world.container(12, &["blue"]).await,
@@ -38,7 +39,7 @@ fn a_published_port_leads_in_and_keeps_the_clients_address() {
         one.serve(80, "one");
         two.serve(80, "two");
         inner.serve(80, "inner");
-        for protocol in Protocol::SERVED {
+        for protocol in Protocol::PROXIED {
             world
                 .publish(key(protocol, 8080), Some(100), &[(&one, 80), (&two, 80)])
                 .await;
@@ -49,48 +50,48 @@ fn a_published_port_leads_in_and_keeps_the_clients_address() {
         for (host, outside) in hosts() {
             let mut seen = std::collections::BTreeSet::new();
             for _ in 0..40 {
-                let answer = ask(&world.outside, host, 8080).await.unwrap();
+                let answer = request_tcp(&world.outside, host, 8080).await.unwrap();
                 let (name, from) = answer.split_once(' ').unwrap();
                 assert_eq!(from, outside);
                 seen.insert(name.to_owned());
             }
             assert_eq!(seen.len(), 2, "both backends serve");
             assert!(
-                ask_udp(&world.outside, host, 8080)
+                request_udp(&world.outside, host, 8080)
                     .await
                     .unwrap()
                     .ends_with(outside)
             );
             // From the host itself, by its own address, and from a container.
             assert!(
-                ask(&world.host, host, 8080)
+                request_tcp(&world.host, host, 8080)
                     .await
                     .unwrap()
                     .ends_with(&host.to_string())
             );
-            assert!(ask(&one.namespace, host, 8080).await.is_ok());
-            // A network without a way out still has its way in.
+            assert!(request_tcp(&one.namespace, host, 8080).await.is_ok());
+            // Published ports work in an internal network.
             assert_eq!(
-                ask(&world.outside, host, 8081).await.unwrap(),
+                request_tcp(&world.outside, host, 8081).await.unwrap(),
                 format!("inner {outside}")
             );
-            let closed = ask(&world.outside, host, 8082).await.unwrap_err();
+            let closed = request_tcp(&world.outside, host, 8082).await.unwrap_err();
             assert_eq!(closed.kind(), io::ErrorKind::ConnectionRefused);
         }
         world.change(|tables| tables.ports.clear()).await;
         for (host, _) in hosts() {
-            let closed = ask(&world.outside, host, 8080).await.unwrap_err();
+            let closed = request_tcp(&world.outside, host, 8080).await.unwrap_err();
             assert_eq!(closed.kind(), io::ErrorKind::ConnectionRefused);
         }
     });
 }
 
-/// The first packet of an association (RFC 9260, section 3.3.2), as a program sends it that needs no help of the kernel.
-fn begins_sctp(to: u16) -> Vec<u8> {
+/// Returns an SCTP INIT packet (RFC 9260, section 3.3.2), as a userspace SCTP stack would send it.
+fn sctp_init(to: u16) -> Vec<u8> {
     let mut packet = [5000_u16.to_be_bytes(), to.to_be_bytes()].concat();
     packet.extend([0; 8]);
     packet.extend([1, 0, 0, 20, 0, 0, 0, 1, 0, 1, 0, 0, 0, 1, 0, 1, 0, 0, 0, 1]);
-    // CRC32c; a packet with a wrong one is not tracked, and so not led anywhere.
+    // CRC32c. Conntrack ignores a packet with a wrong checksum, so it would not be translated.
     let sum = packet.iter().fold(u32::MAX, |sum, byte| {
         (0..8).fold(sum ^ u32::from(*byte), |sum, _| {
             (sum >> 1) ^ (0x82f6_3b78 * (sum & 1))
@@ -101,8 +102,8 @@ fn begins_sctp(to: u16) -> Vec<u8> {
 }
 
 #[test]
-fn a_port_of_sctp_leads_in_whatever_the_kernel_itself_speaks() {
-    in_a_host(|mut world: World| async move {
+fn sctp_port_forwards_without_kernel_sctp() {
+    with_host(|mut world: World| async move {
         let (one, two) = (
             world.container(11, &["blue"]).await,
             world.container(12, &["blue"]).await,
@@ -125,13 +126,13 @@ fn a_port_of_sctp_leads_in_whatever_the_kernel_itself_speaks() {
             let host: IpAddr = HOST[0].parse().unwrap();
             sendto(
                 &client,
-                &begins_sctp(port),
+                &sctp_init(port),
                 SendFlags::empty(),
                 &SocketAddr::new(host, 0),
             )
             .unwrap();
             let mut packet = [0_u8; 128];
-            until("the packet is there", || {
+            until("the packet arrives", || {
                 let got = recv(&server, &mut packet, RecvFlags::empty());
                 async move { got.is_ok() }
             })
@@ -143,8 +144,8 @@ fn a_port_of_sctp_leads_in_whatever_the_kernel_itself_speaks() {
 }
 
 #[test]
-fn a_port_of_one_address_is_that_addresss_alone() {
-    in_a_host(|mut world: World| async move {
+fn port_on_one_address_applies_only_there() {
+    with_host(|mut world: World| async move {
         let (one, two) = (
             world.container(11, &["blue"]).await,
             world.container(12, &["blue"]).await,
@@ -160,25 +161,25 @@ fn a_port_of_one_address_is_that_addresss_alone() {
         // Host mode: no VIP, one backend.
         world.publish(at(v6), None, &[(&two, 81)]).await;
         assert_eq!(
-            ask(&world.outside, v4, 8080).await.unwrap(),
+            request_tcp(&world.outside, v4, 8080).await.unwrap(),
             format!("one {}", OUTSIDE[0])
         );
         assert_eq!(
-            ask(&world.outside, v6, 8080).await.unwrap(),
+            request_tcp(&world.outside, v6, 8080).await.unwrap(),
             format!("two {}", OUTSIDE[1])
         );
         world.change(|tables| drop(tables.ports.remove(&at(v4)))).await;
-        ask(&world.outside, v4, 8080).await.unwrap_err();
-        assert!(ask(&world.outside, v6, 8080).await.is_ok());
+        request_tcp(&world.outside, v4, 8080).await.unwrap_err();
+        assert!(request_tcp(&world.outside, v6, 8080).await.is_ok());
     });
 }
 
 #[test]
 fn a_port_without_backends_is_refused_at_once() {
-    in_a_host(|mut world: World| async move {
+    with_host(|mut world: World| async move {
         world.publish(key(Protocol::Tcp, 8080), Some(100), &[]).await;
         for (host, _) in hosts() {
-            let closed = ask(&world.outside, host, 8080).await.unwrap_err();
+            let closed = request_tcp(&world.outside, host, 8080).await.unwrap_err();
             assert_eq!(closed.kind(), io::ErrorKind::ConnectionRefused);
         }
     });

@@ -1,4 +1,4 @@
-//! What becomes of names and ports when `shoal-net` dies, is replaced, or is alone.
+//! DNS and published ports while `shoal-net` dies, is replaced, or runs without `shoald`.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -8,13 +8,15 @@ use rustix::process::{Pid, Signal, kill_process};
 use shoal_overlay_net::NamesState;
 use shoal_overlay_net::desired::{PortKey, Protocol};
 
-use crate::dns::a;
-use crate::world::{ANSWER, Container, Conversation, DEADLINE, HOST, World, ask, in_a_host, until};
+use crate::dns::lookup_a;
+use crate::world::{
+    Container, DEADLINE, HOST, RESPONSE_TIMEOUT, TestConnection, World, request_tcp, until, with_host,
+};
 
 const LOCALHOST: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 
-/// A container with a name and a published port.
-pub(crate) async fn scene(world: &mut World) -> Container {
+/// Creates a container with a DNS name and a published port.
+pub(crate) async fn web_container(world: &mut World) -> Container {
     let container = world.container(11, &["blue"]).await;
     container.serve(80, "here");
     world.names("blue", &[("web", &[container.v4()])]).await;
@@ -27,9 +29,9 @@ pub(crate) async fn scene(world: &mut World) -> Container {
     container
 }
 
-/// Another file with the same in it. Copied by another process: while this one could write to it, no process that it
-/// starts meanwhile, for another test, would let it be run.
-pub(crate) fn copied(from: &Path, to: &Path) -> PathBuf {
+/// Copies a program with `cp`. If this process opened the copy for writing, a child forked by another test
+/// could inherit the descriptor, and executing the copy would fail with `ETXTBSY`.
+pub(crate) fn copy_program(from: &Path, to: &Path) -> PathBuf {
     std::fs::create_dir(to.parent().unwrap()).unwrap();
     let copied = std::process::Command::new("cp")
         .args([from, to])
@@ -45,26 +47,26 @@ fn signal(pid: u32, signal: Signal) {
 }
 
 #[test]
-fn one_that_dies_is_back_within_a_second() {
-    in_a_host(|mut world| async move {
-        let container = scene(&mut world).await;
+fn restarts_within_a_second_after_crash() {
+    with_host(|mut world| async move {
+        let container = web_container(&mut world).await;
         for _ in 0..3 {
             let pid = world.process().await;
             let start = Instant::now();
             signal(pid, Signal::KILL);
-            // What the kernel does goes on without it.
+            // Kernel forwarding continues without the process.
             let host: IpAddr = HOST[0].parse().unwrap();
-            assert!(ask(&world.outside, host, 8080).await.is_ok());
+            assert!(request_tcp(&world.outside, host, 8080).await.is_ok());
             let mut status = world.net().status();
             let other = |names: &NamesState| matches!(names, NamesState::Serving { pid: new } if *new != pid);
             let back = status.wait_for(|status| other(&status.names));
             drop(tokio::time::timeout(DEADLINE, back).await.unwrap().unwrap());
             assert_eq!(
-                a(&container.namespace, "web").await,
+                lookup_a(&container.namespace, "web").await,
                 format!("NoError {}", container.v4())
             );
             assert!(
-                ask(&world.host, LOCALHOST, 8080)
+                request_tcp(&world.host, LOCALHOST, 8080)
                     .await
                     .unwrap()
                     .starts_with("here ")
@@ -74,20 +76,20 @@ fn one_that_dies_is_back_within_a_second() {
     });
 }
 
-/// How long one that hangs may stand in the way of whoever asks for something.
-const HUNG_MOST: Duration = Duration::from_secs(3);
+/// Maximum time until a hung process is replaced.
+const HANG_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[test]
-fn one_that_hangs_is_replaced_while_it_is_asked_for_something() {
-    in_a_host(|mut world| async move {
-        let container = scene(&mut world).await;
+fn replaces_hung_process_during_request() {
+    with_host(|mut world| async move {
+        let container = web_container(&mut world).await;
         let pid = world.process().await;
         signal(pid, Signal::STOP);
         let start = Instant::now();
         world.names("blue", &[("other", &[container.v4()])]).await;
-        assert!(start.elapsed() < HUNG_MOST, "{:?}", start.elapsed());
+        assert!(start.elapsed() < HANG_TIMEOUT, "{:?}", start.elapsed());
         assert_eq!(
-            a(&container.namespace, "other").await,
+            lookup_a(&container.namespace, "other").await,
             format!("NoError {}", container.v4())
         );
         assert_ne!(world.process().await, pid);
@@ -95,9 +97,9 @@ fn one_that_hangs_is_replaced_while_it_is_asked_for_something() {
 }
 
 #[test]
-fn one_that_hangs_is_replaced_though_nobody_asks_for_anything() {
-    in_a_host(|mut world| async move {
-        let container = scene(&mut world).await;
+fn replaces_hung_process_while_idle() {
+    with_host(|mut world| async move {
+        let container = web_container(&mut world).await;
         for _ in 0..2 {
             let pid = world.process().await;
             let start = Instant::now();
@@ -106,14 +108,14 @@ fn one_that_hangs_is_replaced_though_nobody_asks_for_anything() {
             let other = status
                 .wait_for(|status| !matches!(status.names, NamesState::Serving { pid: old } if old == pid));
             drop(tokio::time::timeout(DEADLINE, other).await.unwrap().unwrap());
-            assert!(start.elapsed() < HUNG_MOST, "{:?}", start.elapsed());
+            assert!(start.elapsed() < HANG_TIMEOUT, "{:?}", start.elapsed());
             world.process().await;
             assert_eq!(
-                a(&container.namespace, "web").await,
+                lookup_a(&container.namespace, "web").await,
                 format!("NoError {}", container.v4())
             );
             assert!(
-                ask(&world.host, LOCALHOST, 8080)
+                request_tcp(&world.host, LOCALHOST, 8080)
                     .await
                     .unwrap()
                     .starts_with("here ")
@@ -123,11 +125,11 @@ fn one_that_hangs_is_replaced_though_nobody_asks_for_anything() {
 }
 
 #[test]
-fn one_that_is_alive_is_not_replaced_when_its_network_stood_still() {
-    in_a_host(|mut world| async move {
-        scene(&mut world).await;
+fn keeps_live_process_after_supervisor_stall() {
+    with_host(|mut world| async move {
+        web_container(&mut world).await;
         let pid = world.process().await;
-        // The network's own task has no turn for longer than it would wait for an answer.
+        // Block the supervisor task for longer than its response timeout.
         let start = Instant::now();
         let busy = rustix::event::Timespec {
             tv_sec: 3,
@@ -135,50 +137,50 @@ fn one_that_is_alive_is_not_replaced_when_its_network_stood_still() {
         };
         rustix::event::poll(&mut [], Some(&busy)).unwrap();
         assert!(start.elapsed() >= Duration::from_secs(3));
-        // Then it hears two answers in time.
-        let heard = tokio::time::timeout(Duration::from_millis(2500), async {
+        // Then allow time for two pings.
+        let changed = tokio::time::timeout(Duration::from_millis(2500), async {
             let mut status = world.net().status();
             status.changed().await
         });
-        assert!(heard.await.is_err(), "nothing has changed");
+        assert!(changed.await.is_err(), "nothing has changed");
         assert_eq!(world.process().await, pid);
     });
 }
 
 #[test]
-fn it_goes_on_without_the_network_that_started_it() {
-    in_a_host(|mut world| async move {
-        let container = scene(&mut world).await;
+fn keeps_serving_without_shoald() {
+    with_host(|mut world| async move {
+        let container = web_container(&mut world).await;
         let pid = world.process().await;
-        let mut open = Conversation::open(&world.host, SocketAddr::new(LOCALHOST, 8080))
+        let mut open = TestConnection::open(&world.host, SocketAddr::new(LOCALHOST, 8080))
             .await
             .unwrap();
         world.close();
         assert_eq!(
-            a(&container.namespace, "web").await,
+            lookup_a(&container.namespace, "web").await,
             format!("NoError {}", container.v4())
         );
         assert!(
-            ask(&world.host, LOCALHOST, 8080)
+            request_tcp(&world.host, LOCALHOST, 8080)
                 .await
                 .unwrap()
                 .starts_with("here ")
         );
         world.reopen(&[&container]).await;
-        assert_eq!(world.process().await, pid, "the same one goes on");
+        assert_eq!(world.process().await, pid, "the process is adopted");
         open.echo().await.unwrap();
         assert_eq!(
-            a(&container.namespace, "web").await,
+            lookup_a(&container.namespace, "web").await,
             format!("NoError {}", container.v4())
         );
-        // What the new one does not have is gone from it as well.
+        // State that the reopened network lacks is removed from the process too.
         world.reopen(&[]).await;
         let asked = crate::dns::socket(&container.namespace);
         let question = crate::dns::question("web", hickory_proto::rr::RecordType::A);
         asked.connect(crate::dns::NAMESERVER).await.unwrap();
-        until("it is not answered any more", || async {
+        until("queries get no response", || async {
             let sent = asked.send(&question).await;
-            let answered = tokio::time::timeout(ANSWER, asked.recv(&mut [0; 100])).await;
+            let answered = tokio::time::timeout(RESPONSE_TIMEOUT, asked.recv(&mut [0; 100])).await;
             sent.is_err() || !matches!(answered, Ok(Ok(_)))
         })
         .await;
@@ -186,115 +188,120 @@ fn it_goes_on_without_the_network_that_started_it() {
 }
 
 #[test]
-fn another_build_takes_over_and_no_question_is_lost() {
-    in_a_host(|mut world| async move {
-        let container = scene(&mut world).await;
-        another_build_takes_over(world, container).await;
+fn upgrade_loses_no_queries() {
+    with_host(|mut world| async move {
+        let container = web_container(&mut world).await;
+        assert_seamless_upgrade(world, container).await;
     });
 }
 
-pub(crate) async fn another_build_takes_over(mut world: World, container: Container) {
+pub(crate) async fn assert_seamless_upgrade(mut world: World, container: Container) {
     let pid = world.process().await;
-    let mut open = Conversation::open(&world.host, SocketAddr::new(LOCALHOST, 8080))
+    let mut open = TestConnection::open(&world.host, SocketAddr::new(LOCALHOST, 8080))
         .await
         .unwrap();
-    // Somebody asks all the time, and waits for each answer but a little.
+    // A client sends requests continuously and expects prompt responses.
     let asking = {
         let (namespace, host) = (container.namespace.clone(), world.host.clone());
         tokio::task::spawn_local(async move {
             let mut answered = 0;
             loop {
                 let start = Instant::now();
-                assert_eq!(a(&namespace, "web").await, "NoError 10.128.1.11");
-                assert!(ask(&host, LOCALHOST, 8080).await.unwrap().starts_with("here "));
+                assert_eq!(lookup_a(&namespace, "web").await, "NoError 10.128.1.11");
+                assert!(
+                    request_tcp(&host, LOCALHOST, 8080)
+                        .await
+                        .unwrap()
+                        .starts_with("here ")
+                );
                 assert!(start.elapsed() < Duration::from_secs(2), "{:?}", start.elapsed());
                 answered += 1;
                 let _shown = ANSWERED.with(|count| count.replace(answered));
             }
         })
     };
-    world.config.program = copied(&world.config.program, &world.folder().join("new/shoal-net"));
-    until("questions are asked", || async {
+    world.config.program = copy_program(&world.config.program, &world.dir().join("new/shoal-net"));
+    until("the client is running", || async {
         ANSWERED.with(std::cell::Cell::get) > 2
     })
     .await;
     world.reopen(&[&container]).await;
     let new = world.process().await;
-    assert_ne!(new, pid, "another one serves");
+    assert_ne!(new, pid, "a new process serves");
     let before = ANSWERED.with(std::cell::Cell::get);
-    until("questions are answered by the new one", || async {
+    until("the new process responds", || async {
         ANSWERED.with(std::cell::Cell::get) > before + 2
     })
     .await;
     assert!(!asking.is_finished(), "{:?}", asking.await);
     asking.abort();
-    // The connection that was open is still the old one's, which ends with it.
+    // The open connection still belongs to the old process, which exits when it closes.
     open.echo().await.unwrap();
     let old = format!("/proc/{pid}/comm");
     assert_eq!(std::fs::read_to_string(&old).unwrap().trim(), "shoal-net-old");
     drop(open);
-    until("the old one has ended", || async { ended(pid) }).await;
+    until("the old process has exited", || async { has_exited(pid) }).await;
     assert_eq!(world.process().await, new);
-    assert!(ask(&world.host, LOCALHOST, 8080).await.is_ok());
+    assert!(request_tcp(&world.host, LOCALHOST, 8080).await.is_ok());
 }
 
 thread_local! {
     static ANSWERED: std::cell::Cell<u32> = const { std::cell::Cell::new(0) };
 }
 
-/// Whether a process is no more, or only waits for its parent to notice.
-pub(crate) fn ended(pid: u32) -> bool {
+/// Returns whether a process is gone or a zombie.
+pub(crate) fn has_exited(pid: u32) -> bool {
     std::fs::read(format!("/proc/{pid}/cmdline")).map_or(true, |command| command.is_empty())
 }
 
 #[test]
-fn the_end_of_the_network_ends_it_and_its_predecessor() {
-    in_a_host(|mut world| async move {
-        let container = scene(&mut world).await;
+fn purge_stops_process_and_predecessor() {
+    with_host(|mut world| async move {
+        let container = web_container(&mut world).await;
         let old = world.process().await;
-        let _open = Conversation::open(&world.host, SocketAddr::new(LOCALHOST, 8080))
+        let _open = TestConnection::open(&world.host, SocketAddr::new(LOCALHOST, 8080))
             .await
             .unwrap();
-        world.config.program = copied(&world.config.program, &world.folder().join("new/shoal-net"));
+        world.config.program = copy_program(&world.config.program, &world.dir().join("new/shoal-net"));
         world.reopen(&[&container]).await;
         let new = world.process().await;
-        assert!(new != old && !ended(old) && !ended(new));
+        assert!(new != old && !has_exited(old) && !has_exited(new));
         world.close();
         shoal_overlay_net::purge(world.config.clone()).await.unwrap();
-        assert!(ended(old) && ended(new));
+        assert!(has_exited(old) && has_exited(new));
     });
 }
 
 #[test]
-fn one_that_cannot_be_started_is_said_and_tried_again() {
-    in_a_host(|mut world| async move {
-        let container = scene(&mut world).await;
+fn reports_and_retries_failed_start() {
+    with_host(|mut world| async move {
+        let container = web_container(&mut world).await;
         let pid = world.process().await;
         world.close();
-        let program = world.folder().join("later/shoal-net");
+        let program = world.dir().join("later/shoal-net");
         let there = std::mem::replace(&mut world.config.program, program.clone());
         signal(pid, Signal::KILL);
-        until("it is gone", || async { ended(pid) }).await;
+        until("the process has exited", || async { has_exited(pid) }).await;
         world.reopen(&[&container]).await;
         let status = world.net().status().borrow().clone();
         assert!(
-            matches!(&status.names, NamesState::Down { why } if why.contains("later/shoal-net")),
+            matches!(&status.names, NamesState::Down { reason } if why.contains("later/shoal-net")),
             "{status:?}"
         );
         assert!(
             status
                 .problems
                 .iter()
-                .any(|problem| problem.what.contains("no names")),
+                .any(|problem| problem.description.contains("DNS for containers")),
             "{status:?}"
         );
-        // The kernel's part does not wait for it.
+        // The kernel is configured without waiting for the process.
         let host: IpAddr = HOST[0].parse().unwrap();
-        assert!(ask(&world.outside, host, 8080).await.is_ok());
-        copied(&there, &program);
+        assert!(request_tcp(&world.outside, host, 8080).await.is_ok());
+        copy_program(&there, &program);
         world.process().await;
         assert_eq!(
-            a(&container.namespace, "web").await,
+            lookup_a(&container.namespace, "web").await,
             format!("NoError {}", container.v4())
         );
         assert!(world.net().status().borrow().problems.is_empty());
@@ -302,9 +309,9 @@ fn one_that_cannot_be_started_is_said_and_tried_again() {
 }
 
 #[test]
-fn what_comes_and_goes_leaves_nothing_behind() {
-    in_a_host(|mut world| async move {
-        let stays = scene(&mut world).await;
+fn container_churn_leaks_no_descriptors() {
+    with_host(|mut world| async move {
+        let stays = web_container(&mut world).await;
         let pid = world.process().await;
         let open = || std::fs::read_dir(format!("/proc/{pid}/fd")).unwrap().count();
         let before = open();
@@ -314,7 +321,7 @@ fn what_comes_and_goes_leaves_nothing_behind() {
             world
                 .names("blue", &[("web", &[stays.v4()]), ("other", &[container.v4()])])
                 .await;
-            for protocol in Protocol::SERVED {
+            for protocol in Protocol::PROXIED {
                 let key = PortKey {
                     protocol,
                     address: None,
@@ -323,7 +330,7 @@ fn what_comes_and_goes_leaves_nothing_behind() {
                 world.publish(key, Some(110), &[(&container, 80)]).await;
             }
             assert_eq!(
-                a(&container.namespace, "other").await,
+                lookup_a(&container.namespace, "other").await,
                 format!("NoError {}", container.v4())
             );
             let id = container.endpoint.id.clone();
@@ -331,14 +338,14 @@ fn what_comes_and_goes_leaves_nothing_behind() {
             world.net().detach(&id).await.unwrap();
             world.change(|tables| tables.ports.clone_from(&ports)).await;
         }
-        until("all that came has gone", || async { open() == before }).await;
+        until("all descriptors are closed", || async { open() == before }).await;
         assert_eq!(world.process().await, pid);
         assert_eq!(
-            a(&stays.namespace, "web").await,
+            lookup_a(&stays.namespace, "web").await,
             format!("NoError {}", stays.v4())
         );
         assert!(
-            ask(&world.host, LOCALHOST, 8080)
+            request_tcp(&world.host, LOCALHOST, 8080)
                 .await
                 .unwrap()
                 .starts_with("here ")

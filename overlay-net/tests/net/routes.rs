@@ -1,4 +1,5 @@
-//! The host routes only subnets in use to the router; and routes of others that come later and lead a part of our networks elsewhere, as a VPN's.
+//! The host routes only subnets in use to the router, and adapts to foreign routes that overlap them, such as
+//! a VPN's.
 
 use std::net::IpAddr;
 use std::os::fd::{AsFd as _, AsRawFd as _};
@@ -7,14 +8,16 @@ use shoal_overlay_net::address::{Mac, Prefix};
 use shoal_overlay_net::desired::{PortKey, Protocol};
 use shoal_overlay_net::rtnl::{Request, Route, RouteSocket, VethEnd, Via};
 
-use crate::dns::a;
+use crate::dns::lookup_a;
 use crate::guards::ip;
-use crate::world::{Container, Conversation, HOST, OUTSIDE, World, ask, in_a_host, serve, until, vip};
+use crate::world::{
+    Container, HOST, OUTSIDE, TestConnection, World, request_tcp, serve, until, vip, with_host,
+};
 
-/// Number of the host's link into the VPN.
+/// The index of the host's VPN link.
 const LINK: u32 = 77;
 
-fn in_the_host(world: &World, requests: &[Request<()>]) {
+fn send_in_host(world: &World, requests: &[Request<()>]) {
     let outside = world.outside.as_fd().as_raw_fd();
     let sent = world
         .host
@@ -22,8 +25,8 @@ fn in_the_host(world: &World, requests: &[Request<()>]) {
     assert_eq!(sent.unwrap().unwrap(), []);
 }
 
-/// Dials in: these prefixes are the VPN's.
-fn dial(world: &World, prefixes: &[&str]) {
+/// Creates a VPN link with routes for these prefixes.
+fn connect_vpn(world: &World, prefixes: &[&str]) {
     let end = |index, name: &str, last| VethEnd {
         index,
         name: name.to_owned(),
@@ -35,8 +38,8 @@ fn dial(world: &World, prefixes: &[&str]) {
         namespace: (),
         mtu: 1400,
     };
-    in_the_host(world, &[pair, Request::Up(LINK)]);
-    // Not by requests of ours: their routes would be known as Shoal's.
+    send_in_host(world, &[pair, Request::Up(LINK)]);
+    // Use `ip`, because routes from our own requests would be marked as Shoal's.
     for prefix in prefixes {
         let added = std::process::Command::new("ip")
             .args(["route", "add", prefix, "dev", "vpn0"])
@@ -46,8 +49,8 @@ fn dial(world: &World, prefixes: &[&str]) {
     }
 }
 
-/// Routes of ours for single addresses that lead through the host's link to the router.
-fn own(world: &World) -> Vec<Prefix> {
+/// Returns Shoal's host routes (/32) into the IPv4 pool.
+fn host_routes(world: &World) -> Vec<Prefix> {
     let routes = world.host.enter(|| RouteSocket::open().unwrap().routes());
     let routes: Vec<Route> = routes
         .unwrap()
@@ -70,28 +73,36 @@ fn own(world: &World) -> Vec<Prefix> {
 async fn everything_works(world: &World, client: &Container, server: &Container) {
     for (number, host) in HOST.into_iter().enumerate() {
         let host: IpAddr = host.parse().unwrap();
-        assert!(ask(&world.outside, host, 8080).await.is_ok(), "a published port");
         assert!(
-            ask(&world.host, vip("blue", 100)[number], 80).await.is_ok(),
+            request_tcp(&world.outside, host, 8080).await.is_ok(),
+            "a published port"
+        );
+        assert!(
+            request_tcp(&world.host, vip("blue", 100)[number], 80)
+                .await
+                .is_ok(),
             "a VIP"
         );
         let direct = [server.v4(), server.v6()][number];
-        assert!(ask(&world.host, direct, 80).await.is_ok(), "a task");
+        assert!(request_tcp(&world.host, direct, 80).await.is_ok(), "a task");
         let outside: IpAddr = OUTSIDE[number].parse().unwrap();
-        assert!(ask(&client.namespace, outside, 81).await.is_ok(), "the world");
+        assert!(
+            request_tcp(&client.namespace, outside, 81).await.is_ok(),
+            "the world"
+        );
     }
     let localhost = IpAddr::from([127, 0, 0, 1]);
     assert!(
-        ask(&world.host, localhost, 8080).await.is_ok(),
+        request_tcp(&world.host, localhost, 8080).await.is_ok(),
         "over the loopback device"
     );
     let expect = format!("NoError {}", server.v4());
-    assert_eq!(a(&client.namespace, "web").await, expect);
+    assert_eq!(lookup_a(&client.namespace, "web").await, expect);
 }
 
 #[test]
-fn a_vpn_over_a_network_of_ours_comes_and_goes() {
-    in_a_host(|mut world| async move {
+fn survives_overlapping_vpn_routes() {
+    with_host(|mut world| async move {
         let client = world.container(10, &["blue"]).await;
         let server = world.container(11, &["blue"]).await;
         server.serve(80, "here");
@@ -106,69 +117,69 @@ fn a_vpn_over_a_network_of_ours_comes_and_goes() {
         world.publish(key, Some(100), &[(&server, 80)]).await;
         everything_works(&world, &client, &server).await;
         let host: IpAddr = HOST[0].parse().unwrap();
-        let mut open = Conversation::open(&world.outside, (host, 8080).into())
+        let mut open = TestConnection::open(&world.outside, (host, 8080).into())
             .await
             .unwrap();
         let published = [Prefix::host(vip("ingress", 100)[0])];
-        assert_eq!(own(&world), published);
+        assert_eq!(host_routes(&world), published);
         for prefixes in [
             &["10.128.1.0/24", "fd00:1:0:17::/64"][..],
-            // Ingress and the network; a part of it.
+            // A route over both ingress and the network, then one over a part of the network.
             &["10.128.0.0/15", "fd00:1::/50"],
             &["10.128.1.8/29", "fd00:1:0:17::8/125"],
         ] {
-            dial(&world, prefixes);
-            // Nobody who asks at that moment has to ask again.
+            connect_vpn(&world, prefixes);
+            // Connections made at this moment succeed without a retry.
             for host in HOST {
                 let host: IpAddr = host.parse().unwrap();
                 assert!(
-                    ask(&world.outside, host, 8080).await.is_ok(),
+                    request_tcp(&world.outside, host, 8080).await.is_ok(),
                     "{host}, {prefixes:?}"
                 );
             }
             let status = world.net().status();
-            // The routes come one after the other, and each may be seen before the next is there.
-            let crossing = |what: &str| {
-                what.contains("the link vpn0 and the network blue")
-                    && prefixes.iter().all(|prefix| what.contains(prefix))
+            // The routes are added one by one, so a report may not list all of them yet.
+            let is_overlap = |text: &str| {
+                text.contains("the link vpn0 and the network blue")
+                    && prefixes.iter().all(|prefix| text.contains(prefix))
             };
-            until("all its routes are named", || async {
+            until("all VPN routes are reported", || async {
                 status
                     .borrow()
                     .problems
                     .iter()
-                    .any(|problem| crossing(&problem.what))
+                    .any(|problem| is_overlap(&problem.description))
             })
             .await;
             everything_works(&world, &client, &server).await;
             open.echo().await.unwrap();
-            // What comes later as well.
+            // Containers that start later are reachable too.
             let late = world.container(12, &["blue"]).await;
             late.serve(80, "late");
-            assert!(ask(&world.host, late.v4(), 80).await.is_ok());
+            assert!(request_tcp(&world.host, late.v4(), 80).await.is_ok());
             let id = late.endpoint.id.clone();
             drop(late);
             world.net().detach(&id).await.unwrap();
-            // What nobody here has is the VPN's.
-            let routes = own(&world);
+            // Unused addresses follow the VPN's route.
+            let routes = host_routes(&world);
             assert!(routes.contains(&Prefix::host(server.v4())), "{routes:?}");
             assert!(!routes.contains(&"10.128.1.9/32".parse().unwrap()), "{routes:?}");
-            in_the_host(&world, &[Request::RemoveLink(LINK)]);
-            until("nothing is left of it", || async {
-                status.borrow().problems.is_empty() && own(&world) == published
+            send_in_host(&world, &[Request::RemoveLink(LINK)]);
+            until("the extra routes are removed", || async {
+                status.borrow().problems.is_empty() && host_routes(&world) == published
             })
             .await;
             everything_works(&world, &client, &server).await;
             open.echo().await.unwrap();
         }
-        // Where it counted as damage, the next route would be followed a second later.
+        // Counting this as a repair would delay the reaction to the next route by a second.
         assert_eq!(world.net().status().borrow().healed, 0);
     });
 }
 
 #[test]
 fn other_hosts_may_have_the_unused_addresses_of_a_pool() {
-    in_a_host(|mut world| async move {
+    with_host(|mut world| async move {
         let server = world.container(11, &["blue"]).await;
         server.serve(80, "server");
         serve(&world.outside, 81, "outside");
@@ -185,9 +196,12 @@ fn other_hosts_may_have_the_unused_addresses_of_a_pool() {
             let host: IpAddr = HOST[usize::from(other.is_ipv6())].parse().unwrap();
             ip(&world.outside, &format!("address add {other} dev lo"));
             for from in [&world.host, &server.namespace] {
-                assert_eq!(ask(from, other, 81).await.unwrap(), format!("outside {host}"));
+                assert_eq!(
+                    request_tcp(from, other, 81).await.unwrap(),
+                    format!("outside {host}")
+                );
             }
-            let client = Conversation::open_from(&world.outside, (other, 0).into(), (host, 8080).into());
+            let client = TestConnection::open_from(&world.outside, (other, 0).into(), (host, 8080).into());
             assert_eq!(client.await.unwrap().greeting, format!("server {other}"));
         }
     });

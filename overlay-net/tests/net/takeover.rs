@@ -1,4 +1,4 @@
-//! A successor takes over whatever its predecessor had not been heard to say, and what becomes of both when it fails.
+//! Handover to a successor: with unread replies pending, and when the successor fails.
 
 use std::io::{Read as _, Write as _};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener};
@@ -7,11 +7,13 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use shoal_overlay_net::desired::{PortKey, Protocol};
-use shoal_overlay_net::message::{Reply, Request, VERSION, frame};
+use shoal_overlay_net::message::{Reply, Request, VERSION, encode_frame};
 
-use crate::dns::a;
-use crate::process::{another_build_takes_over, copied, ended, scene};
-use crate::world::{ANSWER, Container, Conversation, DEADLINE, World, ask, in_a_host, until};
+use crate::dns::lookup_a;
+use crate::process::{assert_seamless_upgrade, copy_program, has_exited, web_container};
+use crate::world::{
+    Container, DEADLINE, RESPONSE_TIMEOUT, TestConnection, World, request_tcp, until, with_host,
+};
 
 const LOCALHOST: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 
@@ -24,10 +26,10 @@ fn key(protocol: Protocol, port: u16) -> PortKey {
 }
 
 #[test]
-fn no_question_is_lost_though_ports_are_taken() {
-    in_a_host(|mut world| async move {
-        let container = scene(&mut world).await;
-        // What is said of them is longer than what is read of a greeting at once.
+fn upgrade_loses_no_queries_with_ports_in_use() {
+    with_host(|mut world| async move {
+        let container = web_container(&mut world).await;
+        // The reply that lists these ports is longer than the buffer for a hello.
         let theirs = [9001, 9002].map(|port| TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).unwrap());
         for port in [9001, 9002] {
             world
@@ -35,25 +37,25 @@ fn no_question_is_lost_though_ports_are_taken() {
                 .await;
         }
         let mut status = world.net().status();
-        let said = status.wait_for(|status| status.ports_taken.len() == 2);
-        drop(tokio::time::timeout(DEADLINE, said).await.unwrap().unwrap());
-        another_build_takes_over(world, container).await;
+        let reported = status.wait_for(|status| status.ports_taken.len() == 2);
+        drop(tokio::time::timeout(DEADLINE, reported).await.unwrap().unwrap());
+        assert_seamless_upgrade(world, container).await;
         drop(theirs);
     });
 }
 
-/// Makes a program that runs this instead of taking over.
-fn successor(world: &mut World, instead: &str) {
-    let program = world.folder().join("broken-shoal-net");
-    let text = world.folder().join("script");
+/// Installs a program that runs `instead` in place of taking over.
+fn install_broken_successor(world: &mut World, instead: &str) {
+    let program = world.dir().join("broken-shoal-net");
+    let text = world.dir().join("script");
     let real = world.config.program.display();
-    // The connection does not block, and `cat` and its like end at once where there is nothing to read yet.
+    // Make the connection blocking. Otherwise `cat` and similar tools exit at once if there is no data yet.
     let block = "perl -MFcntl -e 'fcntl(STDIN, F_SETFL, 0)'";
     let script = format!(
         "#!/bin/sh\nif [ \"$3\" = take-over ]; then {block}; {instead}; exit 1; fi\nexec {real} \"$@\"\n"
     );
     std::fs::write(&text, script).unwrap();
-    // By another process: see `copied`.
+    // Write it from another process; see `copy_program`.
     let installed = Command::new("install")
         .args(["-m", "700"])
         .args([&text, &program])
@@ -62,70 +64,70 @@ fn successor(world: &mut World, instead: &str) {
     world.config.program = program;
 }
 
-async fn serves(world: &World, container: &Container) {
+async fn assert_serves(world: &World, container: &Container) {
     let expect = format!("NoError {}", container.v4());
-    assert_eq!(a(&container.namespace, "web").await, expect);
-    let answer = ask(&world.host, LOCALHOST, 8080).await.unwrap();
+    assert_eq!(lookup_a(&container.namespace, "web").await, expect);
+    let answer = request_tcp(&world.host, LOCALHOST, 8080).await.unwrap();
     assert!(answer.starts_with("here "), "{answer}");
 }
 
 #[test]
-fn one_whose_successor_ends_before_it_has_all_goes_on() {
-    in_a_host(|mut world| async move {
-        let container = scene(&mut world).await;
+fn predecessor_continues_if_successor_exits_early() {
+    with_host(|mut world| async move {
+        let container = web_container(&mut world).await;
         let old = world.process().await;
-        let mut open = Conversation::open(&world.host, SocketAddr::new(LOCALHOST, 8080))
+        let mut open = TestConnection::open(&world.host, SocketAddr::new(LOCALHOST, 8080))
             .await
             .unwrap();
         let program = world.config.program.clone();
-        // That no port is taken, it says in six bytes; the seventh is the first of what it hands over.
+        // The empty `Taken` reply has six bytes. The seventh is the start of the handover.
         for instead in ["true", "head -c 7 > /dev/null"] {
             world.config.program.clone_from(&program);
-            successor(&mut world, instead);
+            install_broken_successor(&mut world, instead);
             world.reopen(&[&container]).await;
             assert_eq!(world.process().await, old, "{instead}");
-            serves(&world, &container).await;
+            assert_serves(&world, &container).await;
             open.echo().await.unwrap();
         }
     });
 }
 
 #[test]
-fn one_whose_successor_ends_with_what_it_was_given_keeps_its_connections() {
-    in_a_host(|mut world| async move {
-        let container = scene(&mut world).await;
+fn predecessor_keeps_connections_if_successor_exits_late() {
+    with_host(|mut world| async move {
+        let container = web_container(&mut world).await;
         let old = world.process().await;
-        let mut open = Conversation::open(&world.host, SocketAddr::new(LOCALHOST, 8080))
+        let mut open = TestConnection::open(&world.host, SocketAddr::new(LOCALHOST, 8080))
             .await
             .unwrap();
-        successor(&mut world, "cat > /dev/null");
+        install_broken_successor(&mut world, "cat > /dev/null");
         world.reopen(&[&container]).await;
         assert_ne!(world.process().await, old);
-        serves(&world, &container).await;
+        assert_serves(&world, &container).await;
         open.echo().await.unwrap();
         let name = std::fs::read_to_string(format!("/proc/{old}/comm")).unwrap();
         assert_eq!(name.trim(), "shoal-net-old");
         drop(open);
-        until("the old one has ended", || async { ended(old) }).await;
+        until("the old process has exited", || async { has_exited(old) }).await;
     });
 }
 
-fn replace(world: &mut World) {
-    let new = world.folder().join("new/shoal-net");
-    world.config.program = copied(&world.config.program, &new);
+fn install_new_build(world: &mut World) {
+    let new = world.dir().join("new/shoal-net");
+    world.config.program = copy_program(&world.config.program, &new);
 }
 
 #[test]
-fn one_that_only_has_connections_left_holds_no_port() {
-    in_a_host(|mut world| async move {
-        let container = scene(&mut world).await;
+fn draining_process_holds_no_port() {
+    with_host(|mut world| async move {
+        let container = web_container(&mut world).await;
         let other = key(Protocol::Tcp, 8081);
         world.publish(other, Some(101), &[(&container, 80)]).await;
         let old = world.process().await;
-        let mut open = Conversation::open(&world.host, SocketAddr::new(LOCALHOST, 8080))
+        let mut open = TestConnection::open(&world.host, SocketAddr::new(LOCALHOST, 8080))
             .await
             .unwrap();
-        replace(&mut world);
+        install_new_build(&mut world);
         world.reopen(&[&container]).await;
         assert_ne!(world.process().await, old);
         world.change(|tables| drop(tables.ports.remove(&other))).await;
@@ -134,14 +136,14 @@ fn one_that_only_has_connections_left_holds_no_port() {
         })
         .await;
         open.echo().await.unwrap();
-        assert!(!ended(old));
+        assert!(!has_exited(old));
     });
 }
 
 #[test]
-fn datagrams_that_are_waited_for_come_from_the_old_one() {
-    in_a_host(|mut world| async move {
-        let container = scene(&mut world).await;
+fn old_process_relays_pending_udp_replies() {
+    with_host(|mut world| async move {
+        let container = web_container(&mut world).await;
         let backend = container
             .namespace
             .enter(|| std::net::UdpSocket::bind("0.0.0.0:90"))
@@ -152,33 +154,33 @@ fn datagrams_that_are_waited_for_come_from_the_old_one() {
         world
             .publish(key(Protocol::Udp, 8090), Some(101), &[(&container, 90)])
             .await;
-        let asking = tokio::net::UdpSocket::bind((Ipv4Addr::LOCALHOST, 0))
+        let client = tokio::net::UdpSocket::bind((Ipv4Addr::LOCALHOST, 0))
             .await
             .unwrap();
-        asking.connect((Ipv4Addr::LOCALHOST, 8090)).await.unwrap();
-        asking.send(b"who?").await.unwrap();
-        let mut said = [0; 100];
-        let heard = tokio::time::timeout(DEADLINE, backend.recv_from(&mut said)).await;
-        let (_, by) = heard.unwrap().unwrap();
+        client.connect((Ipv4Addr::LOCALHOST, 8090)).await.unwrap();
+        client.send(b"who?").await.unwrap();
+        let mut buffer = [0; 100];
+        let received = tokio::time::timeout(DEADLINE, backend.recv_from(&mut buffer)).await;
+        let (_, by) = received.unwrap().unwrap();
         let old = world.process().await;
-        replace(&mut world);
+        install_new_build(&mut world);
         world.reopen(&[&container]).await;
         assert_ne!(world.process().await, old);
         backend.send_to(b"late", by).await.unwrap();
-        let answered = tokio::time::timeout(ANSWER, asking.recv(&mut said)).await;
+        let answered = tokio::time::timeout(RESPONSE_TIMEOUT, client.recv(&mut buffer)).await;
         let length = answered.unwrap().unwrap();
-        assert_eq!(&said[..length], b"late");
-        // And what is asked now is the new one's to carry.
-        asking.send(b"again").await.unwrap();
-        let heard = tokio::time::timeout(DEADLINE, backend.recv_from(&mut said)).await;
-        assert_eq!(heard.unwrap().unwrap().0, 5);
+        assert_eq!(&buffer[..length], b"late");
+        // New datagrams go through the new process.
+        client.send(b"again").await.unwrap();
+        let received = tokio::time::timeout(DEADLINE, backend.recv_from(&mut buffer)).await;
+        assert_eq!(received.unwrap().unwrap().0, 5);
     });
 }
 
 #[test]
-fn a_log_that_cannot_be_written_is_no_reason_to_end() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("socket");
+fn survives_unwritable_log() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("socket");
     let listener = UnixListener::bind(&path).unwrap();
     let full = || std::fs::File::create(Path::new("/dev/full")).unwrap();
     let mut process = Command::new(env!("CARGO_BIN_EXE_shoal-net"))
@@ -190,18 +192,18 @@ fn a_log_that_cannot_be_written_is_no_reason_to_end() {
         .unwrap();
     let mut stream = UnixStream::connect(&path).unwrap();
     stream.set_read_timeout(Some(DEADLINE)).unwrap();
-    // That a network has come is logged before it is answered.
+    // The process logs the connection before it responds.
     let hello = Request::Hello { version: VERSION };
-    stream.write_all(&frame(&hello).unwrap()).unwrap();
+    stream.write_all(&encode_frame(&hello).unwrap()).unwrap();
     let pid = process.id();
-    let expect = frame(&Reply::Hello {
+    let expect = encode_frame(&Reply::Hello {
         version: VERSION,
         pid,
     });
     let expect = expect.unwrap();
     let mut answer = vec![0; expect.len()];
     let answered = stream.read_exact(&mut answer);
-    stream.write_all(&frame(&Request::End).unwrap()).unwrap();
+    stream.write_all(&encode_frame(&Request::End).unwrap()).unwrap();
     let status = process.wait().unwrap();
     answered.unwrap();
     assert_eq!(answer, expect);

@@ -1,5 +1,5 @@
-//! Connections to a VIP: spread evenly, over both families and protocols, from containers, the host and the backend
-//! itself; and none lost while backends come and go.
+//! Connections to a VIP are balanced evenly, over both families and protocols, from containers, the host and
+//! the backend itself. None is lost while backends change.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -8,13 +8,13 @@ use std::sync::Arc;
 
 use shoal_overlay_net::desired::{Group, GroupId, PortKey, Protocol};
 
-use crate::world::{Container, Conversation, World, ask, ask_udp, in_a_host, until, vip};
+use crate::world::{Container, TestConnection, World, request_tcp, request_udp, until, vip, with_host};
 
-/// How often each backend answered.
-async fn answers(from: &Container, to: std::net::IpAddr, times: usize) -> BTreeMap<String, usize> {
+/// Counts the responses of each backend.
+async fn count_responses(from: &Container, to: std::net::IpAddr, times: usize) -> BTreeMap<String, usize> {
     let mut seen = BTreeMap::new();
     for _ in 0..times {
-        let answer = ask(&from.namespace, to, 80).await.unwrap();
+        let answer = request_tcp(&from.namespace, to, 80).await.unwrap();
         let (name, _) = answer.split_once(' ').unwrap();
         *seen.entry(name.to_owned()).or_default() += 1;
     }
@@ -23,7 +23,7 @@ async fn answers(from: &Container, to: std::net::IpAddr, times: usize) -> BTreeM
 
 #[test]
 fn connections_are_spread_evenly() {
-    in_a_host(|mut world| async move {
+    with_host(|mut world| async move {
         let client = world.container(10, &["blue"]).await;
         let mut backends = Vec::new();
         for host in 11..15 {
@@ -35,26 +35,31 @@ fn connections_are_spread_evenly() {
             .group("blue", 100, &backends.iter().collect::<Vec<_>>())
             .await;
         for to in vip("blue", 100) {
-            let seen = answers(&client, to, 200).await;
-            // 50 each; a fair draw is out of these bounds once in ten million runs.
+            let seen = count_responses(&client, to, 200).await;
+            // Expect 50 each. A fair distribution falls outside these bounds once in ten million runs.
             assert!(
                 seen.len() == 4 && seen.values().all(|n| (18..=88).contains(n)),
                 "{seen:?}"
             );
-            assert!(ask_udp(&client.namespace, to, 80).await.unwrap().starts_with('b'));
+            assert!(
+                request_udp(&client.namespace, to, 80)
+                    .await
+                    .unwrap()
+                    .starts_with('b')
+            );
             let client = client.addresses[0]
                 .iter()
                 .find(|a| a.is_ipv4() == to.is_ipv4())
                 .unwrap();
-            let answer = ask(&backends[0].namespace, to, 80).await.unwrap();
+            let answer = request_tcp(&backends[0].namespace, to, 80).await.unwrap();
             assert!(!answer.contains(&client.to_string()));
         }
     });
 }
 
 #[test]
-fn a_backend_sees_who_asks_and_may_ask_itself() {
-    in_a_host(|mut world| async move {
+fn backend_sees_client_address_and_can_reach_itself() {
+    with_host(|mut world| async move {
         let (client, backend) = (
             world.container(10, &["blue"]).await,
             world.container(11, &["blue"]).await,
@@ -68,40 +73,43 @@ fn a_backend_sees_who_asks_and_may_ask_itself() {
         ];
         for (to, (client_address, host, itself)) in vip("blue", 100).into_iter().zip(sources) {
             assert_eq!(
-                ask(&client.namespace, to, 80).await.unwrap(),
+                request_tcp(&client.namespace, to, 80).await.unwrap(),
                 format!("backend {client_address}")
             );
-            assert_eq!(ask(&world.host, to, 80).await.unwrap(), format!("backend {host}"));
             assert_eq!(
-                ask(&backend.namespace, to, 80).await.unwrap(),
+                request_tcp(&world.host, to, 80).await.unwrap(),
+                format!("backend {host}")
+            );
+            assert_eq!(
+                request_tcp(&backend.namespace, to, 80).await.unwrap(),
                 format!("backend {itself}")
             );
             assert_eq!(
-                ask_udp(&backend.namespace, to, 80).await.unwrap(),
+                request_udp(&backend.namespace, to, 80).await.unwrap(),
                 format!("backend {itself}")
             );
-            ask(&stranger.namespace, to, 80).await.unwrap_err();
+            request_tcp(&stranger.namespace, to, 80).await.unwrap_err();
         }
     });
 }
 
 #[test]
-fn without_backends_it_is_said_at_once() {
-    in_a_host(|mut world| async move {
+fn vip_without_backends_refuses_immediately() {
+    with_host(|mut world| async move {
         let client = world.container(10, &["blue"]).await;
         world.group("blue", 100, &[]).await;
         for to in vip("blue", 100) {
-            let error = ask(&client.namespace, to, 80).await.unwrap_err();
+            let error = request_tcp(&client.namespace, to, 80).await.unwrap_err();
             assert_eq!(error.kind(), io::ErrorKind::ConnectionRefused, "{error}");
-            let error = ask_udp(&client.namespace, to, 80).await.unwrap_err();
+            let error = request_udp(&client.namespace, to, 80).await.unwrap_err();
             assert_eq!(error.kind(), io::ErrorKind::ConnectionRefused, "{error}");
-            let error = ask(&world.host, to, 80).await.unwrap_err();
+            let error = request_tcp(&world.host, to, 80).await.unwrap_err();
             assert_eq!(error.kind(), io::ErrorKind::ConnectionRefused, "{error}");
         }
     });
 }
 
-async fn set(world: &mut World, active: &[&Container], draining: &[&Container]) {
+async fn set_backends(world: &mut World, active: &[&Container], draining: &[&Container]) {
     let addresses =
         |containers: &[&Container]| containers.iter().flat_map(|c| c.addresses[0].iter()).collect();
     let id: GroupId = "group-100/blue".parse().unwrap();
@@ -120,7 +128,7 @@ async fn set(world: &mut World, active: &[&Container], draining: &[&Container]) 
 
 #[test]
 fn no_connection_is_lost_while_backends_come_and_go() {
-    in_a_host(|mut world| async move {
+    with_host(|mut world| async move {
         let client = world.container(10, &["blue"]).await;
         let mut backends = Vec::new();
         for host in 11..16 {
@@ -137,8 +145,8 @@ fn no_connection_is_lost_while_backends_come_and_go() {
             let mut count = 0_u32;
             while stopped.try_recv().is_err() {
                 for to in vip("blue", 100) {
-                    ask(&asked, to, 80).await.unwrap();
-                    ask_udp(&asked, to, 80).await.unwrap();
+                    request_tcp(&asked, to, 80).await.unwrap();
+                    request_udp(&asked, to, 80).await.unwrap();
                     count += 2;
                 }
             }
@@ -146,7 +154,7 @@ fn no_connection_is_lost_while_backends_come_and_go() {
         });
         for round in 0..60 {
             let here = 1 + round % all.len();
-            set(&mut world, &all[..here], &all[here..]).await;
+            set_backends(&mut world, &all[..here], &all[here..]).await;
             tokio::task::yield_now().await;
         }
         stop.send(()).unwrap();
@@ -156,8 +164,8 @@ fn no_connection_is_lost_while_backends_come_and_go() {
 }
 
 #[test]
-fn a_backend_that_drains_keeps_what_it_has_and_one_that_stopped_does_not() {
-    in_a_host(|mut world| async move {
+fn draining_backend_keeps_connections_until_stopped() {
+    with_host(|mut world| async move {
         let client = world.container(10, &["blue"]).await;
         let (old, new) = (
             world.container(11, &["blue"]).await,
@@ -167,20 +175,20 @@ fn a_backend_that_drains_keeps_what_it_has_and_one_that_stopped_does_not() {
         new.serve(80, "new");
         world.group("blue", 100, &[&old]).await;
         for to in vip("blue", 100).map(|to| SocketAddr::new(to, 80)) {
-            set(&mut world, &[&old], &[]).await;
-            let mut before = Conversation::open(&client.namespace, to).await.unwrap();
+            set_backends(&mut world, &[&old], &[]).await;
+            let mut before = TestConnection::open(&client.namespace, to).await.unwrap();
             assert!(before.greeting.starts_with("old "));
-            set(&mut world, &[&new], &[&old]).await;
+            set_backends(&mut world, &[&new], &[&old]).await;
             before.echo().await.unwrap();
             assert!(
-                ask(&client.namespace, to.ip(), 80)
+                request_tcp(&client.namespace, to.ip(), 80)
                     .await
                     .unwrap()
                     .starts_with("new ")
             );
             before.echo().await.unwrap();
-            set(&mut world, &[&new], &[]).await;
-            // Tables are in force before connections are ended: nobody waits for that.
+            set_backends(&mut world, &[&new], &[]).await;
+            // Connections are closed in the background, after the tables are applied.
             let error = loop {
                 if let Err(error) = before.echo().await {
                     break error;
@@ -192,8 +200,8 @@ fn a_backend_that_drains_keeps_what_it_has_and_one_that_stopped_does_not() {
 }
 
 #[test]
-fn who_only_waits_for_a_backend_hears_that_it_stopped() {
-    in_a_host(|mut world| async move {
+fn idle_clients_are_disconnected_when_backend_stops() {
+    with_host(|mut world| async move {
         let client = world.container(10, &["blue"]).await;
         let (old, new) = (
             world.container(11, &["blue"]).await,
@@ -210,11 +218,11 @@ fn who_only_waits_for_a_backend_hears_that_it_stopped() {
             }
             let mut waiting = Vec::new();
             for (from, to) in [(&client, vip), (&client, direct), (&new, vip)] {
-                waiting.push(Conversation::open(&from.namespace, to).await.unwrap());
+                waiting.push(TestConnection::open(&from.namespace, to).await.unwrap());
             }
-            waiting.push(Conversation::open(&world.host, vip).await.unwrap());
-            let mut unharmed = Conversation::open(&new.namespace, elsewhere).await.unwrap();
-            set(&mut world, &[&new], &[]).await;
+            waiting.push(TestConnection::open(&world.host, vip).await.unwrap());
+            let mut unharmed = TestConnection::open(&new.namespace, elsewhere).await.unwrap();
+            set_backends(&mut world, &[&new], &[]).await;
             for conversation in &mut waiting {
                 let error = conversation.wait().await.unwrap_err();
                 assert_eq!(error.kind(), io::ErrorKind::ConnectionAborted, "{error}");
@@ -224,10 +232,10 @@ fn who_only_waits_for_a_backend_hears_that_it_stopped() {
     });
 }
 
-/// The tables of the host are gone when a change is to be made in them, after the router has its part of it.
+/// The host's tables are missing, so their change fails after the router's has succeeded.
 #[test]
-fn clients_are_told_though_a_later_step_fails() {
-    in_a_host(|mut world| async move {
+fn clients_are_disconnected_even_if_later_step_fails() {
+    with_host(|mut world| async move {
         let client = world.container(10, &["blue"]).await;
         let (old, new) = (
             world.container(11, &["blue"]).await,
@@ -243,7 +251,7 @@ fn clients_are_told_though_a_later_step_fails() {
         };
         world.publish(key, None, &[(&old, 80)]).await;
         let to = SocketAddr::new(vip("blue", 100)[0], 80);
-        let mut waiting = Conversation::open(&client.namespace, to).await.unwrap();
+        let mut waiting = TestConnection::open(&client.namespace, to).await.unwrap();
         crate::heal::flush_ruleset(&world.host);
         let backends = |container: &Container| container.addresses[0].iter().collect::<Vec<_>>();
         let new_backends = backends(&new);
@@ -262,13 +270,18 @@ fn clients_are_told_though_a_later_step_fails() {
         let error = waiting.wait().await.unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::ConnectionAborted, "{error}");
         let host: std::net::IpAddr = crate::world::HOST[0].parse().unwrap();
-        assert!(ask(&world.outside, host, 8080).await.unwrap().starts_with("new "));
+        assert!(
+            request_tcp(&world.outside, host, 8080)
+                .await
+                .unwrap()
+                .starts_with("new ")
+        );
     });
 }
 
 #[test]
-fn datagrams_of_one_socket_go_on_to_another_backend() {
-    in_a_host(|mut world| async move {
+fn udp_flow_moves_to_another_backend() {
+    with_host(|mut world| async move {
         let client = world.container(10, &["blue"]).await;
         let (old, new) = (
             world.container(11, &["blue"]).await,
@@ -278,7 +291,7 @@ fn datagrams_of_one_socket_go_on_to_another_backend() {
         new.serve(80, "new");
         world.group("blue", 100, &[&old]).await;
         for to in vip("blue", 100) {
-            set(&mut world, &[&old], &[]).await;
+            set_backends(&mut world, &[&old], &[]).await;
             let local = if to.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" };
             let socket = client
                 .namespace
@@ -288,18 +301,19 @@ fn datagrams_of_one_socket_go_on_to_another_backend() {
             socket.set_nonblocking(true).unwrap();
             let socket = tokio::net::UdpSocket::from_std(socket).unwrap();
             socket.connect((to, 80)).await.unwrap();
-            let said = || async {
+            let request = || async {
                 socket.send(b"who?").await.unwrap();
                 let mut answer = [0; 100];
-                let answered = tokio::time::timeout(crate::world::ANSWER, socket.recv(&mut answer)).await;
+                let answered =
+                    tokio::time::timeout(crate::world::RESPONSE_TIMEOUT, socket.recv(&mut answer)).await;
                 answered.map_or(String::new(), |length| {
                     String::from_utf8_lossy(&answer[..length.unwrap()]).into_owned()
                 })
             };
-            assert!(said().await.starts_with("old "));
-            set(&mut world, &[&new], &[]).await;
-            until("the new one answers", || async {
-                said().await.starts_with("new ")
+            assert!(request().await.starts_with("old "));
+            set_backends(&mut world, &[&new], &[]).await;
+            until("the new backend responds", || async {
+                request().await.starts_with("new ")
             })
             .await;
         }
@@ -308,7 +322,7 @@ fn datagrams_of_one_socket_go_on_to_another_backend() {
 
 #[test]
 fn a_thousand_groups_and_one_change() {
-    in_a_host(|mut world| async move {
+    with_host(|mut world| async move {
         let client = world.container(10, &["blue"]).await;
         let backend = world.container(11, &["blue"]).await;
         backend.serve(80, "backend");
@@ -337,11 +351,11 @@ fn a_thousand_groups_and_one_change() {
         world.change(many).await;
         println!("a thousand groups of ten: {:?}", start.elapsed());
         let start = std::time::Instant::now();
-        set(&mut world, &[&backend, &client], &[]).await;
+        set_backends(&mut world, &[&backend, &client], &[]).await;
         println!("one change among them: {:?}", start.elapsed());
-        set(&mut world, &[&backend], &[]).await;
+        set_backends(&mut world, &[&backend], &[]).await;
         assert!(
-            ask(&client.namespace, vip("blue", 100)[0], 80)
+            request_tcp(&client.namespace, vip("blue", 100)[0], 80)
                 .await
                 .unwrap()
                 .starts_with("backend ")

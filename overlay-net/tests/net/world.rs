@@ -1,5 +1,5 @@
-//! A host for each test: its own network and mount namespace, a machine outside, containers, and what they say to
-//! each other.
+//! The test host: its own network and mount namespace, an outside machine, containers, and simple servers and
+//! clients.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -25,49 +25,49 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpSocket, TcpStream, UdpSocket};
 use tokio::task::LocalSet;
 
-/// Anything that waits longer than this has failed.
+/// Timeout for anything that should succeed.
 pub(crate) const DEADLINE: Duration = Duration::from_secs(10);
-/// An answer that takes longer than this does not come: everything is on one machine.
-pub(crate) const ANSWER: Duration = Duration::from_millis(900);
+/// Time after which no response is expected. Everything runs on one machine.
+pub(crate) const RESPONSE_TIMEOUT: Duration = Duration::from_millis(900);
 
-/// Addresses of the machine outside, and the host's own on the link to it.
+/// The addresses of the outside machine, and of the host on the link to it.
 pub(crate) const OUTSIDE: [&str; 2] = ["192.0.2.9", "2001:db8::9"];
 pub(crate) const HOST: [&str; 2] = ["192.0.2.2", "2001:db8::2"];
 
-/// One host.
+/// A test host.
 pub(crate) struct World {
     net: Option<Net>,
     pub(crate) config: NetConfig,
     pub(crate) host: Namespace,
     pub(crate) outside: Namespace,
-    /// What the host had before.
+    /// A snapshot of the host before the network was opened.
     pub(crate) before: Vec<String>,
     tables: Tables,
-    /// Removed once what is mounted in it is gone.
+    /// Removed after everything in it is unmounted.
     directory: Rc<tempfile::TempDir>,
 }
 
-/// A container: a namespace with nothing in it but a loopback device, and what shall be in it.
+/// A test container: a network namespace and its endpoint.
 pub(crate) struct Container {
     pub(crate) namespace: Namespace,
     pub(crate) endpoint: Endpoint,
     pub(crate) addresses: Vec<Addresses>,
 }
 
-/// Gives the calling thread a network and mounts of its own.
+/// Moves the calling thread into new network and mount namespaces.
 pub(crate) fn isolate() {
     assert!(
         rustix::process::geteuid().is_root(),
         "these tests change networks and need root"
     );
     unshare(CloneFlags::CLONE_NEWNET | CloneFlags::CLONE_NEWNS).unwrap();
-    // Mounts of the test stay in it.
+    // Keep the test's mounts from propagating.
     let private = rustix::mount::MountPropagationFlags::PRIVATE | rustix::mount::MountPropagationFlags::REC;
     rustix::mount::mount_change("/", private).unwrap();
 }
 
-/// Runs a test in a host of its own.
-pub(crate) fn in_a_host<F: Future<Output = ()>>(test: impl FnOnce(World) -> F) {
+/// Runs a test in a new host.
+pub(crate) fn with_host<F: Future<Output = ()>>(test: impl FnOnce(World) -> F) {
     isolate();
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
@@ -79,20 +79,23 @@ pub(crate) fn in_a_host<F: Future<Output = ()>>(test: impl FnOnce(World) -> F) {
         LocalSet::new().block_on(&runtime, async {
             tokio::time::timeout(DEADLINE * 6, test(world))
                 .await
-                .expect("the test takes too long");
+                .expect("the test timed out");
         });
     };
     let result = std::panic::catch_unwind(AssertUnwindSafe(run));
-    // `shoal-net` outlives who started it, also when that is a test that failed.
+    // `shoal-net` outlives its parent, so stop it even if the test failed.
     runtime.block_on(shoal_overlay_net::purge(config)).unwrap();
-    end(result, [directory]);
+    clean_up(result, [directory]);
 }
 
-/// Nothing of a test stays: its folders can be removed once nothing is mounted in them.
-pub(crate) fn end(result: std::thread::Result<()>, folders: impl IntoIterator<Item = Rc<tempfile::TempDir>>) {
-    let removed: Vec<_> = folders
+/// Removes the test's directories, which fails if anything is still mounted in them, and resumes a panic.
+pub(crate) fn clean_up(
+    result: std::thread::Result<()>,
+    dirs: impl IntoIterator<Item = Rc<tempfile::TempDir>>,
+) {
+    let removed: Vec<_> = dirs
         .into_iter()
-        .map(|folder| Rc::into_inner(folder).map(tempfile::TempDir::close))
+        .map(|dir| Rc::into_inner(dir).map(tempfile::TempDir::close))
         .collect();
     if let Err(panic) = result {
         std::panic::resume_unwind(panic);
@@ -103,7 +106,7 @@ pub(crate) fn end(result: std::thread::Result<()>, folders: impl IntoIterator<It
     );
 }
 
-/// A tag that no other test has.
+/// Returns a tag that no other test uses.
 pub(crate) fn unused_tag() -> Tag {
     static COUNT: AtomicU32 = AtomicU32::new(0);
     let number = COUNT.fetch_add(1, Ordering::Relaxed);
@@ -111,13 +114,13 @@ pub(crate) fn unused_tag() -> Tag {
     format!("{number:08x}").parse().unwrap()
 }
 
-/// Networks, and nobody in them.
+/// Returns tables with empty networks.
 pub(crate) fn tables() -> Tables {
     let mut tables = Tables {
         node: NodeNet {
             pools: vec!["10.128.0.0/12".parse().unwrap(), "fd00:1::/48".parse().unwrap()],
-            host: both("169.254.200.1", "fd00:1::1"),
-            router: both("169.254.200.2", "fd00:1::2"),
+            host: dual_stack("169.254.200.1", "fd00:1::1"),
+            router: dual_stack("169.254.200.2", "fd00:1::2"),
             mtu: None,
             open_host_ports: BTreeSet::new(),
         },
@@ -146,7 +149,7 @@ impl World {
         let host = Namespace::current().unwrap();
         let outside = Namespace::unnamed().unwrap();
         uplink(&host, &outside, 2, [HOST, OUTSIDE]);
-        let before = look(&host);
+        let before = snapshot(&host);
         let directory = Rc::new(tempfile::tempdir().unwrap());
         let config = NetConfig {
             tag: unused_tag(),
@@ -172,19 +175,19 @@ impl World {
         }
     }
 
-    /// The tables that were last put in force.
+    /// Returns the last applied tables.
     pub(crate) fn tables(&self) -> &Tables {
         &self.tables
     }
 
-    /// Changes the tables and puts them in force.
+    /// Changes the tables and applies them.
     pub(crate) async fn change(&mut self, change: impl FnOnce(&mut Tables)) {
         change(&mut self.tables);
         self.tables.revision.index += 1;
         self.net().apply(Arc::new(self.tables.clone())).await.unwrap();
     }
 
-    /// A container with an address in each of these networks.
+    /// Creates and attaches a container with an address in each of these networks.
     pub(crate) async fn container(&self, host: u8, networks: &[&str]) -> Container {
         let container = self.unattached(host, networks);
         self.net().attach(container.endpoint.clone()).await.unwrap();
@@ -195,22 +198,22 @@ impl World {
         Container::new(self.directory.path(), host, networks)
     }
 
-    /// The router's namespace.
+    /// Opens the router's namespace.
     pub(crate) fn router(&self) -> Namespace {
         Namespace::open(&self.config.router()).unwrap()
     }
 
-    /// The network in hand.
+    /// Returns the network's handle.
     pub(crate) fn net(&self) -> &Net {
         self.net.as_ref().unwrap()
     }
 
-    /// Ends it without a word to the kernel.
+    /// Drops the handle, leaving the kernel unchanged.
     pub(crate) fn close(&mut self) {
         self.net = None;
     }
 
-    /// Ends the one in hand without a word to the kernel, and opens it again with these containers.
+    /// Drops the handle and opens the network again with these containers.
     pub(crate) async fn reopen(&mut self, containers: &[&Container]) {
         self.net = None;
         let endpoints = containers
@@ -223,7 +226,7 @@ impl World {
         self.net = Some(Net::open(self.config.clone(), desired).await.unwrap());
     }
 
-    /// A group of backends in a network, under a VIP.
+    /// Adds a group of backends with a VIP.
     pub(crate) async fn group(&mut self, network: &str, vip: u8, backends: &[&Container]) {
         let index = |c: &Container| {
             c.endpoint
@@ -250,7 +253,7 @@ impl World {
         .await;
     }
 
-    /// Names in a network.
+    /// Sets the DNS records of a network.
     pub(crate) async fn names(&mut self, network: &str, records: &[(&str, &[IpAddr])]) {
         let records = records
             .iter()
@@ -269,7 +272,7 @@ impl World {
         .await;
     }
 
-    /// The process that serves names and ports.
+    /// Waits until `shoal-net` is serving and returns its PID.
     pub(crate) async fn process(&self) -> u32 {
         let mut status = self.net().status();
         let serving = status.wait_for(|status| matches!(status.names, NamesState::Serving { .. }));
@@ -280,12 +283,12 @@ impl World {
         }
     }
 
-    /// A folder of the test's own.
-    pub(crate) fn folder(&self) -> &Path {
+    /// Returns the test's temporary directory.
+    pub(crate) fn dir(&self) -> &Path {
         self.directory.path()
     }
 
-    /// A published port.
+    /// Publishes a port.
     pub(crate) async fn publish(&mut self, key: PortKey, vip: Option<u8>, backends: &[(&Container, u16)]) {
         let backends = backends.iter().flat_map(|(c, port)| {
             c.addresses[0]
@@ -304,7 +307,7 @@ impl World {
     }
 }
 
-/// It ends: nothing of it holds its namespace any more.
+/// Unpins the namespace, as if the container had exited.
 impl Drop for Container {
     fn drop(&mut self) {
         namespace::unpin(&self.endpoint.namespace).unwrap();
@@ -312,9 +315,9 @@ impl Drop for Container {
 }
 
 impl Container {
-    /// One that is in no network yet, its namespace mounted in a folder.
-    pub(crate) fn new(folder: &Path, host: u8, networks: &[&str]) -> Self {
-        let path = folder.join(format!("container-{host}"));
+    /// Creates an unattached container whose namespace is pinned in `dir`.
+    pub(crate) fn new(dir: &Path, host: u8, networks: &[&str]) -> Self {
+        let path = dir.join(format!("container-{host}"));
         let namespace = Namespace::create(&path).unwrap();
         let attachments: Vec<Attachment> = networks
             .iter()
@@ -341,7 +344,7 @@ impl Container {
         }
     }
 
-    /// Its address in its first network.
+    /// Returns the IPv4 address in the first network.
     pub(crate) fn v4(&self) -> IpAddr {
         self.addresses[0].v4.unwrap().into()
     }
@@ -350,13 +353,13 @@ impl Container {
         self.addresses[0].v6.unwrap().into()
     }
 
-    /// Serves TCP and UDP on a port, on all its addresses: says this name and who asked, then repeats what it hears.
+    /// Serves TCP and UDP on a port. Responds with `name` and the client's address, then echoes TCP input.
     pub(crate) fn serve(&self, port: u16, name: &str) {
         serve(&self.namespace, port, name);
     }
 }
 
-pub(crate) fn both(v4: &str, v6: &str) -> Addresses {
+pub(crate) fn dual_stack(v4: &str, v6: &str) -> Addresses {
     Addresses {
         v4: v4.parse().ok(),
         v6: v6.parse().ok(),
@@ -369,19 +372,19 @@ fn network(number: u8, internal: bool, meet: bool) -> Network {
     Network {
         subnets: vec![v4, v6],
         internal,
-        meet,
+        icc: meet,
         local: false,
         encrypted: false,
     }
 }
 
-/// An address of a network, by its host number.
+/// Returns the addresses with this host number in a network.
 pub(crate) fn address_in(network: &str, host: u8) -> Addresses {
     let number = ["ingress", "blue", "red", "inner", "sealed"]
         .iter()
         .position(|n| *n == network)
         .unwrap();
-    both(
+    dual_stack(
         &format!("10.128.{number}.{host}"),
         &format!("fd00:1:0:{}::{host:x}", number + 16),
     )
@@ -392,16 +395,16 @@ pub(crate) fn vip(network: &str, host: u8) -> [IpAddr; 2] {
     [addresses.v4.unwrap().into(), addresses.v6.unwrap().into()]
 }
 
-/// Links, routes and chains of a namespace, in words.
-pub(crate) fn look(namespace: &Namespace) -> Vec<String> {
+/// Lists the links, routes and chains of a namespace.
+pub(crate) fn snapshot(namespace: &Namespace) -> Vec<String> {
     let read = || {
         let mut links = RouteSocket::open().unwrap();
         let mut tables = shoal_overlay_net::nft::NftSocket::open().unwrap();
         let mut found: Vec<String> = links.links().unwrap().into_iter().map(|link| link.name).collect();
-        // The kernel's own routes of a link come a little after it.
+        // Skip the kernel's own routes, which appear shortly after their link.
         let routes = links.routes().unwrap().into_iter().filter(|route| route.ours);
         found.extend(routes.map(|route| format!("{:?}", route.route)));
-        for chain in tables.foreign("nobody's").unwrap() {
+        for chain in tables.foreign_chains("nobody's").unwrap() {
             let rules: Vec<_> = chain.rules.iter().map(|rule| rule.rule.comment.clone()).collect();
             found.push(format!(
                 "{} {} {}: {}",
@@ -416,7 +419,8 @@ pub(crate) fn look(namespace: &Namespace) -> Vec<String> {
     namespace.enter(read).unwrap()
 }
 
-/// The host's link to the machine outside, where it has this number, the addresses of both ends, the way out.
+/// Connects the host to the outside machine, where the link has index `number`. Adds both ends' addresses and
+/// the host's default routes.
 pub(crate) fn uplink(host: &Namespace, outside: &Namespace, number: u32, [own, others]: [[&str; 2]; 2]) {
     let end = |index, name: &str, last| VethEnd {
         index,
@@ -434,7 +438,7 @@ pub(crate) fn uplink(host: &Namespace, outside: &Namespace, number: u32, [own, o
         RouteSocket::open().unwrap().send(&[pair], |()| outside)
     };
     assert_eq!(host.enter(make).unwrap().unwrap(), []);
-    let settle = |link, addresses: [&str; 2], gateway: Option<[&str; 2]>| {
+    let configure = |link, addresses: [&str; 2], gateway: Option<[&str; 2]>| {
         let mut socket = RouteSocket::open().unwrap();
         let mut requests = vec![Request::Up(1), Request::Up(link)];
         for (address, length) in addresses.into_iter().zip([24, 64]) {
@@ -458,11 +462,11 @@ pub(crate) fn uplink(host: &Namespace, outside: &Namespace, number: u32, [own, o
         let failures = socket.send::<()>(&requests, |()| -1).unwrap();
         assert!(failures.is_empty(), "{failures:?}");
     };
-    outside.enter(|| settle(number, others, None)).unwrap();
-    host.enter(|| settle(2, own, Some(others))).unwrap();
+    outside.enter(|| configure(number, others, None)).unwrap();
+    host.enter(|| configure(2, own, Some(others))).unwrap();
 }
 
-/// Listens in a namespace and serves until the test ends.
+/// Runs the test server in a namespace until the test ends.
 pub(crate) fn serve(namespace: &Namespace, port: u16, name: &str) {
     let (tcp, udp) = namespace
         .enter(|| {
@@ -482,37 +486,40 @@ pub(crate) fn serve(namespace: &Namespace, port: u16, name: &str) {
     let udp_name = name.clone();
     tokio::spawn(async move {
         while let Ok((stream, from)) = tcp.accept().await {
-            tokio::spawn(talk(stream, format!("{name} {}\n", from.ip().to_canonical())));
+            tokio::spawn(greet_and_echo(
+                stream,
+                format!("{name} {}\n", from.ip().to_canonical()),
+            ));
         }
     });
     tokio::spawn(async move {
         let mut question = [0; 1500];
         while let Ok((_, from)) = udp.recv_from(&mut question).await {
             let answer = format!("{udp_name} {}\n", from.ip().to_canonical());
-            // Whoever asked may be gone.
+            // The client may be gone.
             let _sent = udp.send_to(answer.as_bytes(), from).await;
         }
     });
 }
 
-async fn talk(mut stream: TcpStream, greeting: String) -> io::Result<()> {
+async fn greet_and_echo(mut stream: TcpStream, greeting: String) -> io::Result<()> {
     stream.write_all(greeting.as_bytes()).await?;
     let (mut read, mut write) = stream.split();
     tokio::io::copy(&mut read, &mut write).await.map(|_bytes| ())
 }
 
-/// A TCP connection out of a namespace, after its greeting was read.
-pub(crate) struct Conversation {
+/// A TCP connection to the test server, with its greeting.
+pub(crate) struct TestConnection {
     stream: tokio::io::BufReader<TcpStream>,
     pub(crate) greeting: String,
 }
 
-impl Conversation {
+impl TestConnection {
     pub(crate) async fn open(from: &Namespace, to: SocketAddr) -> io::Result<Self> {
         Self::connect(Self::socket(from, to)?, to).await
     }
 
-    /// The same from a chosen address and port, which other connections may have too.
+    /// Like `open`, from a given address and port, which other connections may share.
     pub(crate) async fn open_from(from: &Namespace, own: SocketAddr, to: SocketAddr) -> io::Result<Self> {
         let socket = Self::socket(from, to)?;
         socket.set_reuseaddr(true)?;
@@ -530,7 +537,7 @@ impl Conversation {
     }
 
     async fn connect(socket: TcpSocket, to: SocketAddr) -> io::Result<Self> {
-        let opened = tokio::time::timeout(ANSWER, async {
+        let opened = tokio::time::timeout(RESPONSE_TIMEOUT, async {
             let stream = socket.connect(to).await?;
             stream.set_nodelay(true)?;
             let mut stream = tokio::io::BufReader::new(stream);
@@ -544,15 +551,15 @@ impl Conversation {
             .unwrap_or_else(|_elapsed| Err(io::ErrorKind::TimedOut.into()))
     }
 
-    /// Says nothing and waits for something.
+    /// Waits for one byte without sending anything.
     pub(crate) async fn wait(&mut self) -> io::Result<()> {
-        let heard = tokio::time::timeout(DEADLINE, self.stream.read_u8()).await;
-        heard
+        let received = tokio::time::timeout(DEADLINE, self.stream.read_u8()).await;
+        received
             .unwrap_or_else(|_elapsed| Err(io::ErrorKind::TimedOut.into()))
             .map(|_byte| ())
     }
 
-    /// Says something and hears it back.
+    /// Sends a line and checks the echo.
     pub(crate) async fn echo(&mut self) -> io::Result<()> {
         let exchange = async {
             self.stream.get_mut().write_all(b"still here?\n").await?;
@@ -568,8 +575,8 @@ impl Conversation {
     }
 }
 
-impl Conversation {
-    /// Closes the sending direction, and returns the rest of the answer.
+impl TestConnection {
+    /// Half-closes the connection and returns the remaining response.
     pub(crate) async fn finish(mut self) -> io::Result<String> {
         self.stream.get_mut().shutdown().await?;
         let mut rest = String::new();
@@ -577,28 +584,32 @@ impl Conversation {
         Ok(rest)
     }
 
-    /// Says so many bytes and hears them back.
-    pub(crate) async fn echo_much(&mut self, bytes: usize) -> io::Result<()> {
-        let said: Vec<u8> = (0..bytes).map(|n| u8::try_from(n % 251).unwrap()).collect();
+    /// Sends `bytes` bytes and checks the echo.
+    pub(crate) async fn echo_bytes(&mut self, bytes: usize) -> io::Result<()> {
+        let sent: Vec<u8> = (0..bytes).map(|n| u8::try_from(n % 251).unwrap()).collect();
         let (read, mut write) = tokio::io::split(&mut self.stream);
         let mut read = read.take(u64::try_from(bytes).unwrap());
-        let mut heard = Vec::with_capacity(bytes);
-        let exchange = async { tokio::try_join!(write.write_all(&said), read.read_to_end(&mut heard)) };
+        let mut received = Vec::with_capacity(bytes);
+        let exchange = async { tokio::try_join!(write.write_all(&sent), read.read_to_end(&mut received)) };
         let timed = tokio::time::timeout(DEADLINE, exchange).await;
         timed.unwrap_or_else(|_elapsed| Err(io::ErrorKind::TimedOut.into()))?;
-        assert!(heard == said, "{} bytes of {bytes}, or others", heard.len());
+        assert!(
+            received == sent,
+            "the echo differs: {} of {bytes} bytes",
+            received.len()
+        );
         Ok(())
     }
 }
 
-/// What a server says to a TCP connection.
-pub(crate) async fn ask(from: &Namespace, to: impl Into<IpAddr>, port: u16) -> io::Result<String> {
-    let opened = Conversation::open(from, SocketAddr::new(to.into(), port)).await?;
+/// Connects over TCP and returns the server's greeting.
+pub(crate) async fn request_tcp(from: &Namespace, to: impl Into<IpAddr>, port: u16) -> io::Result<String> {
+    let opened = TestConnection::open(from, SocketAddr::new(to.into(), port)).await?;
     Ok(opened.greeting)
 }
 
-/// What a server says to a datagram.
-pub(crate) async fn ask_udp(from: &Namespace, to: impl Into<IpAddr>, port: u16) -> io::Result<String> {
+/// Sends a datagram and returns the server's response.
+pub(crate) async fn request_udp(from: &Namespace, to: impl Into<IpAddr>, port: u16) -> io::Result<String> {
     let to = SocketAddr::new(to.into(), port);
     let local = if to.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" };
     let socket = from.enter(|| std::net::UdpSocket::bind(local)).unwrap()?;
@@ -607,19 +618,19 @@ pub(crate) async fn ask_udp(from: &Namespace, to: impl Into<IpAddr>, port: u16) 
     socket.connect(to).await?;
     socket.send(b"who?").await?;
     let mut answer = [0; 100];
-    let length = tokio::time::timeout(ANSWER, socket.recv(&mut answer))
+    let length = tokio::time::timeout(RESPONSE_TIMEOUT, socket.recv(&mut answer))
         .await
         .unwrap_or_else(|_elapsed| Err(io::ErrorKind::TimedOut.into()))?;
     Ok(String::from_utf8_lossy(&answer[..length]).trim_end().to_owned())
 }
 
 /// Waits for a condition.
-pub(crate) async fn until<F: Future<Output = bool>>(what: &str, mut condition: impl FnMut() -> F) {
+pub(crate) async fn until<F: Future<Output = bool>>(description: &str, mut condition: impl FnMut() -> F) {
     let deadline = tokio::time::Instant::now() + DEADLINE;
     while !condition().await {
         assert!(
             tokio::time::Instant::now() < deadline,
-            "waited in vain until {what}"
+            "timed out waiting until {description}"
         );
         tokio::time::sleep(Duration::from_millis(2)).await;
     }

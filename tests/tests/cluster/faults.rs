@@ -170,9 +170,9 @@ fn slow_and_lossy_paths_are_shown_with_what_would_help() -> Result<()> {
         })
     };
     let _delay = Jitter::start(&lan, "55")?;
-    shown("slow: two", "on nodes that are close")?;
+    shown("slow: two", "on nearby nodes")?;
     drop_from(&lan, TWO, "udp dport 51877 numgen inc mod 5 == 0")?;
-    shown("lossy: two", "look at the links and switches")?;
+    shown("lossy: two", "check the links and switches")?;
     finish(hosts)
 }
 

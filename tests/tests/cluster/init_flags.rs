@@ -55,7 +55,7 @@ fn nodes_use_the_data_path_port_and_managers_the_snapshot_settings() -> Result<(
     join(two, one, "worker")?;
     until("the taken port to be named", PATIENCE, || {
         let node = one.inspect("node", "two")?.to_string();
-        ensure!(node.contains("another program has UDP port 4790"), "{node}");
+        ensure!(node.contains("another program uses UDP port 4790"), "{node}");
         Ok(())
     })?;
     drop(taken);

@@ -97,7 +97,7 @@ fn a_container_without_a_named_network_starts_and_stops_without_other_nodes() ->
         &SLEEP,
     )?;
     let log = host.daemon_log();
-    ensure!(!log.contains("nodes did not answer in time"), "{log}");
+    ensure!(!log.contains("nodes did not respond in time"), "{log}");
     hosts[1].start_daemon()?;
     finish(hosts)
 }

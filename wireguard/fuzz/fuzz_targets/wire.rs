@@ -1,5 +1,5 @@
-//! Any bytes that strangers, peers and the device's own link can send. Run by cargo-fuzz; what is tried stands in
-//! `bodies`, so that the crate's own tests try the same.
+//! The cargo-fuzz target for packets from the network, peers and the TUN device. The logic is in `bodies`,
+//! where the crate's tests share it.
 
 #![no_main]
 

@@ -1,20 +1,20 @@
-//! Takes the settings of a UAPI request, and describes the device for one that asks.
+//! Applies UAPI `set` requests and formats the response to `get`.
 //!
-//! Called by `device` with requests that were checked as a whole: nothing here fails.
+//! Requests are validated beforehand, so nothing here fails.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, PoisonError};
 
-use super::{Control, Entry, Identity, Now};
+use super::{Control, Identity, Now, PeerEntry};
 use crate::allowed::Range;
-use crate::cookies::Marker;
+use crate::cookies::MacKeys;
 use crate::key::Key;
 use crate::uapi::{AllowedIp, PeerSettings, Settings};
 
 impl Control {
-    /// Changes what is named, but for port and mark: those are the sockets'.
+    /// Applies settings, except for the port and mark, which belong to the sockets.
     pub(crate) fn configure(&mut self, settings: Settings, now: Now) {
         if let Some(private) = settings.private_key {
             self.set_private_key(private);
@@ -40,7 +40,7 @@ impl Control {
         let identity = (private != Key::ZERO).then(|| {
             let private = private.clamped();
             let public = private.public();
-            let marker = Marker::new(&public);
+            let marker = MacKeys::new(&public);
             Identity {
                 private,
                 public,
@@ -54,12 +54,12 @@ impl Control {
         self.context.identity = identity;
         for entry in self.peers.values_mut() {
             if self.context.identity.is_some() {
-                entry.begin_anew();
+                entry.rekey();
             } else {
-                entry.end(&self.context);
+                entry.end_sessions(&self.context);
             }
         }
-        // Nobody is a peer of itself.
+        // A device cannot be its own peer.
         if let Some(public) = own(&self.context.identity) {
             self.remove(&public);
         }
@@ -69,7 +69,7 @@ impl Control {
         let Some(mut entry) = self.peers.remove(key) else {
             return;
         };
-        entry.end(&self.context);
+        entry.end_sessions(&self.context);
         let mut allowed = self
             .context
             .shared
@@ -92,13 +92,16 @@ impl Control {
         if own || (settings.update_only && !self.peers.contains_key(key)) {
             return;
         }
-        let entry = self.peers.entry(key.clone()).or_insert_with(|| Entry::new(key));
+        let entry = self
+            .peers
+            .entry(key.clone())
+            .or_insert_with(|| PeerEntry::new(key));
         if let Some(preshared) = settings.preshared_key {
-            // Sessions go on: the next handshake needs it.
+            // Existing sessions continue. The key is used from the next handshake.
             entry.preshared = preshared;
         }
         if let Some(endpoint) = settings.endpoint {
-            entry.peer.is_at(endpoint);
+            entry.peer.set_endpoint(endpoint);
         }
         {
             let mut allowed = self
@@ -129,17 +132,17 @@ impl Control {
         }
         if let Some(seconds) = settings.persistent_keepalive_interval {
             let before = std::mem::replace(&mut entry.keepalive_ms, u64::from(seconds) * 1000);
-            if before == 0 && seconds > 0 && entry.peer.session(now.ms).is_none() && entry.begun.is_none() {
-                entry.begin(&mut self.context, now);
+            if before == 0 && seconds > 0 && entry.peer.session(now.ms).is_none() && entry.pending.is_none() {
+                entry.initiate(&mut self.context, now);
             }
         }
     }
 
-    /// The answer to `get=1`, without its last lines.
+    /// Returns the response to `get=1`, without the trailing `errno` line.
     pub(crate) fn describe(&self, port: u16, mark: u32) -> String {
         let mut text = String::new();
         let mut line = |key: &str, value: &dyn std::fmt::Display| {
-            // A text has room.
+            // Writing to a `String` cannot fail.
             let _always = writeln!(text, "{key}={value}");
         };
         if let Some(identity) = &self.context.identity {
@@ -172,7 +175,7 @@ impl Control {
         text
     }
 
-    /// The allowed IPs of each peer, in order.
+    /// Returns each peer's allowed IPs, sorted.
     pub(super) fn ranges(&self) -> BTreeMap<*const crate::peer::Peer, Vec<Range>> {
         let mut ranges: BTreeMap<_, Vec<Range>> = BTreeMap::new();
         let allowed = self

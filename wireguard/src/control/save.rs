@@ -1,6 +1,6 @@
-//! Peers and sessions on their way to a successor, which goes on with them as if nothing had happened.
+//! Saves and restores peers and sessions, so that a successor can continue without new handshakes.
 //!
-//! Called by `device`, while no thread moves packets.
+//! Called while the worker threads are stopped.
 
 use std::io;
 use std::net::SocketAddr;
@@ -9,18 +9,18 @@ use std::sync::{Arc, PoisonError};
 
 use serde::{Deserialize, Serialize};
 
-use super::{Control, Entry};
+use super::{Control, PeerEntry};
 use crate::allowed::Range;
 use crate::device::shared::Shared;
 use crate::key::Key;
 use crate::noise::Timestamp;
 use crate::session::{SavedSession, Session};
 
-/// All that a device knows.
+/// The saved state of a device.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct SavedControl {
     private: Key,
-    /// Timestamps go on from here.
+    /// The latest timestamp sent.
     stamped: u64,
     peers: Vec<SavedPeer>,
 }
@@ -34,7 +34,7 @@ struct SavedPeer {
     latest: Timestamp,
     allowed: Vec<Range>,
     sessions: Vec<SavedSession>,
-    /// The index of the one that is sent by.
+    /// The index of the session used for sending.
     current: Option<u32>,
     received_bytes: u64,
     sent_bytes: u64,
@@ -42,7 +42,8 @@ struct SavedPeer {
 }
 
 impl Control {
-    /// Everything but handshakes that are not answered yet: those are begun anew. No other thread may use the device.
+    /// Saves everything except pending handshakes, which are restarted. No other thread may be using the
+    /// device.
     pub(crate) fn save(&self, now: u64) -> SavedControl {
         let mut ranges = self.ranges();
         let peers = self.peers.iter().map(|(public, entry)| SavedPeer {
@@ -69,7 +70,7 @@ impl Control {
         }
     }
 
-    /// Goes on with what was saved.
+    /// Restores a saved state.
     pub(crate) fn restore(shared: Arc<Shared>, saved: SavedControl, now: u64) -> io::Result<Self> {
         let mut control = Self::new(shared, now)?;
         control.set_private_key(saved.private);
@@ -82,15 +83,15 @@ impl Control {
 
     fn restore_peer(&mut self, saved: SavedPeer, now: u64) {
         let shared = &self.context.shared;
-        let mut entry = Entry::new(&saved.public);
+        let mut entry = PeerEntry::new(&saved.public);
         entry.preshared = saved.preshared;
         entry.keepalive_ms = saved.keepalive_ms;
         entry.latest = saved.latest;
         let peer = &entry.peer;
         if let Some(endpoint) = saved.endpoint {
-            peer.is_at(endpoint);
+            peer.set_endpoint(endpoint);
         }
-        // Keepalives are counted from here.
+        // Keepalive timers restart now.
         peer.times.sent.store(now, Ordering::Relaxed);
         peer.received_bytes.store(saved.received_bytes, Ordering::Relaxed);
         peer.sent_bytes.store(saved.sent_bytes, Ordering::Relaxed);
@@ -104,7 +105,7 @@ impl Control {
         for session in saved.sessions.into_iter().filter_map(Session::restore) {
             let session = Arc::new(session);
             if saved.current == Some(session.local) {
-                peer.send_by(Some(Arc::clone(&session)));
+                peer.set_session(Some(Arc::clone(&session)));
             }
             sessions.insert(session.local, (Arc::clone(&session), Arc::clone(peer)));
             entry.sessions.push(session);

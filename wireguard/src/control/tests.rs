@@ -1,6 +1,6 @@
-//! What devices do on a simulated clock and network: only messages of handshakes and empty packets travel here.
+//! Tests devices on a simulated clock and network. Only handshake messages and keepalives are exchanged.
 
-use super::{Control, LOAD_MOST, Now, Output};
+use super::{Control, MAX_HANDSHAKE_RATE, Now, Output};
 use crate::device::shared::{Event, Shared};
 use crate::incoming;
 use crate::key::Key;
@@ -22,16 +22,16 @@ struct Node {
     events: Receiver<Event>,
     private: Key,
     at: SocketAddr,
-    /// How much its clock is behind.
+    /// How far the node's wall clock is behind, in nanoseconds.
     behind: u64,
 }
 
-/// Two nodes, and what is on its way between them.
+/// Two nodes and the network between them.
 struct Net {
     nodes: [Node; 2],
     ms: u64,
     tun: OwnedFd,
-    /// Everything that was sent, oldest first.
+    /// All messages sent, oldest first.
     sent: Vec<(SocketAddr, SocketAddr, Vec<u8>)>,
 }
 
@@ -61,7 +61,7 @@ impl Node {
     fn configure(&mut self, text: &str, ms: u64) {
         let now = self.now(ms);
         let Request::Set(settings) = Request::parse(&format!("set=1\n{text}")).unwrap() else {
-            panic!("a request to get");
+            panic!("expected a set request");
         };
         self.control.configure(settings, now);
     }
@@ -72,7 +72,7 @@ impl Node {
 }
 
 impl Net {
-    /// Two nodes that know each other's key; only the first knows where the other is.
+    /// Creates two nodes that know each other's key. Only the first knows the other's endpoint.
     fn new() -> Self {
         let keys = [Key([1; 32]).clamped(), Key([2; 32]).clamped()];
         let nodes = [
@@ -101,7 +101,7 @@ impl Net {
         self.nodes[number].configure(&text, self.ms);
     }
 
-    /// Another process in place of one that is gone, which knows where the other node is.
+    /// Replaces a node with a fresh one that knows the other's endpoint.
     fn restart(&mut self, number: usize, behind: u64) {
         let old = &self.nodes[number];
         self.nodes[number] = Node::new(old.private.clone(), &old.at.to_string());
@@ -113,7 +113,7 @@ impl Net {
         );
     }
 
-    /// Lets some time pass in small steps; messages arrive at once, unless they are lost.
+    /// Advances time in 100 ms steps. Messages arrive immediately unless `arrives` returns false.
     fn run(&mut self, ms: u64, mut arrives: impl FnMut(SocketAddr, &[u8]) -> bool) {
         for step in 0..=ms / 100 {
             if step > 0 {
@@ -134,13 +134,13 @@ impl Net {
 
     fn next(&mut self) -> Option<(SocketAddr, SocketAddr, Vec<u8>)> {
         for node in &mut self.nodes {
-            let outputs = node.control.outputs().into_iter();
-            // What the device does when nothing waited.
+            let outputs = node.control.take_outputs().into_iter();
+            // Like the device with no queued packets, send a keepalive.
             let mut sent = outputs.filter_map(|output| match output {
                 Output::Send(..) => Some(output),
                 Output::Ready(peer) => {
                     let session = peer.session(self.ms).unwrap();
-                    drop(peer.take_waiting());
+                    drop(peer.take_queued());
                     super::keepalive(&peer, &session, self.ms)
                 }
             });
@@ -167,20 +167,20 @@ impl Net {
             segment: buffer.len(),
             from,
         };
-        incoming::take(&node.shared, self.tun.as_fd(), &mut buffer, burst, self.ms);
+        incoming::process_burst(&node.shared, self.tun.as_fd(), &mut buffer, burst, self.ms);
         while let Ok(event) = node.events.try_recv() {
             match event {
                 Event::Ready(peer) => node.control.context.outputs.push(Output::Ready(peer)),
-                Event::Unknown(from) => node.control.unknown(from, node.now(self.ms)),
+                Event::Unknown(from) => node.control.handle_unknown_session(from, node.now(self.ms)),
                 Event::Handshake(..) | Event::Due => {}
             }
         }
     }
 
-    fn want(&mut self, number: usize) {
+    fn queue_packet(&mut self, number: usize) {
         let peer = &self.nodes[number].control.peers.values().next().unwrap().peer;
-        peer.wait(&[0; 30]);
-        peer.want_handshake();
+        peer.enqueue(&[0; 30]);
+        peer.request_handshake();
     }
 
     fn connected(&self) -> bool {
@@ -189,11 +189,11 @@ impl Net {
 }
 
 #[test]
-fn two_nodes_agree_on_a_session_and_renew_it_without_a_gap() {
+fn establishes_and_renews_session_without_gap() {
     let mut net = Net::new();
     net.run(1000, |_, _| true);
-    assert!(net.sent.is_empty(), "nobody has anything to say");
-    net.want(0);
+    assert!(net.sent.is_empty(), "an idle device sends nothing");
+    net.queue_packet(0);
     net.run(0, |_, _| true);
     assert!(net.connected());
     assert_eq!(
@@ -210,7 +210,7 @@ fn two_nodes_agree_on_a_session_and_renew_it_without_a_gap() {
     let first = net.nodes[0].session(net.ms).unwrap().local;
     for second in 0..400 {
         net.run(1000, |_, _| true);
-        // Something goes by all the time.
+        // Keep traffic flowing.
         for node in &net.nodes {
             let session = node
                 .session(net.ms)
@@ -221,23 +221,26 @@ fn two_nodes_agree_on_a_session_and_renew_it_without_a_gap() {
                 .next()
                 .unwrap()
                 .peer
-                .sent(&session, 1, false, net.ms);
+                .record_sent(&session, 1, false, net.ms);
         }
     }
     assert_ne!(net.nodes[0].session(net.ms).unwrap().local, first);
-    let begun = net.sent.iter().filter(|(_, _, message)| message[0] == 1).count();
-    assert!((3..=5).contains(&begun), "{begun} handshakes in 400 s");
+    let initiations = net.sent.iter().filter(|(_, _, message)| message[0] == 1).count();
+    assert!(
+        (3..=5).contains(&initiations),
+        "{initiations} handshakes in 400 s"
+    );
 }
 
 #[test]
-fn two_nodes_that_begin_at_the_same_time_hear_each_other() {
+fn simultaneous_handshakes_connect() {
     let mut net = Net::new();
     net.introduce(1, "endpoint=192.0.2.1:1\n");
-    net.want(0);
-    net.want(1);
+    net.queue_packet(0);
+    net.queue_packet(1);
     net.run(0, |_, _| true);
-    let begun = net.sent.iter().filter(|(_, _, message)| message[0] == 1).count();
-    assert_eq!(begun, 2);
+    let initiations = net.sent.iter().filter(|(_, _, message)| message[0] == 1).count();
+    assert_eq!(initiations, 2);
     let received = |net: &Net| {
         let peers = net.nodes.iter().flat_map(|node| node.control.peers.values());
         let bytes = peers.map(|entry| entry.peer.received_bytes.load(Ordering::Relaxed));
@@ -258,15 +261,15 @@ fn two_nodes_that_begin_at_the_same_time_hear_each_other() {
 }
 
 #[test]
-fn lost_messages_are_repeated_and_silence_ends_it() {
+fn retries_handshakes_then_gives_up() {
     let mut net = Net::new();
-    net.want(0);
+    net.queue_packet(0);
     net.run(4_900, |_, _| false);
     assert_eq!(net.sent.len(), 1);
     net.run(5_000, |_, _| true);
     assert!(net.connected());
     let mut net = Net::new();
-    net.want(0);
+    net.queue_packet(0);
     net.run(200_000, |_, _| false);
     assert!(
         (17..=19).contains(&net.sent.len()),
@@ -276,9 +279,9 @@ fn lost_messages_are_repeated_and_silence_ends_it() {
 }
 
 #[test]
-fn a_node_whose_clock_was_set_back_is_there_again_within_5_seconds() {
+fn reconnects_within_5_seconds_after_clock_is_set_back() {
     let mut net = Net::new();
-    net.want(0);
+    net.queue_packet(0);
     net.run(60_000, |_, _| true);
     let before = net.nodes[1].session(net.ms).unwrap().local;
     net.restart(0, DAY);
@@ -289,13 +292,13 @@ fn a_node_whose_clock_was_set_back_is_there_again_within_5_seconds() {
 }
 
 #[test]
-fn a_node_that_changes_its_key_is_reached_all_the_time() {
+fn stays_reachable_during_key_change() {
     let mut net = Net::new();
-    net.want(0);
+    net.queue_packet(0);
     net.run(60_000, |_, _| true);
     let next = Key([3; 32]).clamped();
     let (now, at) = (net.ms, net.nodes[0].at);
-    // The other one hears of the key first.
+    // The peer learns the new key first.
     let known = format!("public_key={}\nendpoint={at}", next.public().to_hex());
     net.nodes[1].configure(&known, now);
     net.nodes[0].configure(&format!("private_key={}", next.to_hex()), now);
@@ -311,7 +314,7 @@ fn a_node_that_changes_its_key_is_reached_all_the_time() {
     let peer = Arc::clone(&other.control.peers[&old].peer);
     let packet = super::keepalive(&peer, &peer.session(now).unwrap(), now);
     other.control.context.outputs.extend(packet);
-    // Nothing but packets arrives.
+    // Only transport packets arrive.
     net.run(100, |_, message| message[0] == 4);
     assert!(received(&net) > before, "by the old session");
     net.run(6_000, |_, _| true);
@@ -320,22 +323,22 @@ fn a_node_that_changes_its_key_is_reached_all_the_time() {
 }
 
 #[test]
-fn a_node_that_was_restarted_answers_packets_of_old_sessions_with_a_handshake() {
+fn restarted_node_initiates_on_unknown_session() {
     let mut net = Net::new();
-    net.want(0);
+    net.queue_packet(0);
     net.run(60_000, |_, _| true);
     let old = &net.nodes[0];
     net.nodes[0] = Node::new(old.private.clone(), &old.at.to_string());
     net.introduce(0, "endpoint=192.0.2.2:2\n");
     net.run(5_000, |_, _| true);
-    assert!(!net.connected(), "nobody has anything to say");
+    assert!(!net.connected(), "an idle device sends nothing");
     let other = &mut net.nodes[1];
     let peer = Arc::clone(&other.control.peers.values().next().unwrap().peer);
     let packet = super::keepalive(&peer, &peer.session(net.ms).unwrap(), net.ms);
     other.control.context.outputs.extend(packet);
     net.run(100, |_, _| true);
     assert!(net.connected());
-    // Packets from elsewhere are nobody's.
+    // Packets from an unknown address are ignored.
     let before = net.sent.len();
     let packet = [[4, 0, 0, 0].as_slice(), &[9; 36]].concat();
     let (from, to) = ("192.0.2.66:6".parse().unwrap(), net.nodes[0].at);
@@ -345,9 +348,9 @@ fn a_node_that_was_restarted_answers_packets_of_old_sessions_with_a_handshake() 
 }
 
 #[test]
-fn repeated_messages_and_unknown_peers_change_nothing() {
+fn ignores_replays_and_unknown_peers() {
     let mut net = Net::new();
-    net.want(0);
+    net.queue_packet(0);
     net.run(10_000, |_, _| true);
     let all = std::mem::take(&mut net.sent);
     let before: Vec<_> = net
@@ -359,12 +362,12 @@ fn repeated_messages_and_unknown_peers_change_nothing() {
     for (_, to, message) in &all {
         net.deliver(somewhere, *to, message);
     }
-    // Somebody who knows both public keys, and has neither private one.
+    // A stranger who knows both public keys but neither private key.
     let stranger = Key([3; 32]).clamped();
     let (_, first) =
-        crate::noise::begin(&stranger, &net.nodes[1].private.public(), &Key::ZERO, &[255; 12]).unwrap();
+        crate::noise::initiate(&stranger, &net.nodes[1].private.public(), &Key::ZERO, &[255; 12]).unwrap();
     let mut message = [&[1, 0, 0, 0, 1, 2, 3, 4], first.as_slice(), &[0; 32]].concat();
-    crate::cookies::Marker::new(&net.nodes[1].private.public()).sign(&mut message, None);
+    crate::cookies::MacKeys::new(&net.nodes[1].private.public()).sign(&mut message, None);
     let to = net.nodes[1].at;
     net.deliver(somewhere, to, &message);
     for (node, before) in net.nodes.iter().zip(before) {
@@ -372,33 +375,33 @@ fn repeated_messages_and_unknown_peers_change_nothing() {
         let peer = &node.control.peers.values().next().unwrap().peer;
         assert_ne!(peer.endpoint(), Some(somewhere));
     }
-    // An old handshake is answered by a new one, to where the peer is.
+    // A replayed initiation triggers a new handshake with the peer's known endpoint only.
     while let Some((_, to, _)) = net.next() {
         assert_ne!(to, somewhere);
     }
 }
 
 #[test]
-fn under_load_only_proven_addresses_are_heard() {
+fn requires_cookie_under_load() {
     let mut net = Net::new();
     let stranger = Key([3; 32]).clamped();
     let public = net.nodes[1].private.public();
-    let (_, first) = crate::noise::begin(&stranger, &public, &Key::ZERO, &[255; 12]).unwrap();
+    let (_, first) = crate::noise::initiate(&stranger, &public, &Key::ZERO, &[255; 12]).unwrap();
     let mut message = [&[1, 0, 0, 0, 1, 2, 3, 4], first.as_slice(), &[0; 32]].concat();
-    crate::cookies::Marker::new(&public).sign(&mut message, None);
+    crate::cookies::MacKeys::new(&public).sign(&mut message, None);
     let (from, to) = ("192.0.2.66:6".parse().unwrap(), net.nodes[1].at);
     let flood = |net: &mut Net| {
-        for _ in 0..LOAD_MOST {
+        for _ in 0..MAX_HANDSHAKE_RATE {
             net.deliver(from, to, &message);
         }
     };
     flood(&mut net);
-    assert!(net.nodes[1].control.outputs().is_empty());
+    assert!(net.nodes[1].control.take_outputs().is_empty());
     net.deliver(from, to, &message);
-    let outputs = net.nodes[1].control.outputs();
+    let outputs = net.nodes[1].control.take_outputs();
     assert!(matches!(&outputs[..], [Output::Send(to, reply)] if *to == from && reply.len() < message.len()));
-    // A peer is asked for a cookie, and comes with it at its next attempt.
-    net.want(0);
+    // The peer receives a cookie and uses it in its next attempt.
+    net.queue_packet(0);
     net.run(0, |_, _| true);
     assert!(!net.connected());
     for _ in 0..6 {
@@ -415,20 +418,20 @@ fn under_load_only_proven_addresses_are_heard() {
 }
 
 #[test]
-fn a_peer_that_moves_is_followed_and_its_address_is_not_given_away() {
+fn follows_roaming_peer() {
     let mut net = Net::new();
-    net.want(0);
+    net.queue_packet(0);
     net.run(0, |_, _| true);
     let other: SocketAddr = "198.51.100.7:77".parse().unwrap();
     net.nodes[0].at = other;
-    net.want(0);
+    net.queue_packet(0);
     net.run(1000, |_, _| true);
     let peer = &net.nodes[1].control.peers.values().next().unwrap().peer;
     assert_eq!(peer.endpoint(), Some(other));
 }
 
 #[test]
-fn settings_take_effect_and_are_told() {
+fn applies_and_reports_settings() {
     let mut net = Net::new();
     let (one, other) = (Key([5; 32]).to_hex(), Key([6; 32]).to_hex());
     let node = &mut net.nodes[0];
@@ -455,7 +458,7 @@ fn settings_take_effect_and_are_told() {
         allowed(node),
         "05050505050 10.0.0.1/32 10.0.0.2/32 06060606060 10.0.0.3/32"
     );
-    // An address moves to another peer; nobody can take away what is not his.
+    // An allowed IP moves to another peer. A peer cannot remove another peer's range.
     node.configure(
         &format!("public_key={other}\nallowed_ip=10.0.0.1/32\nallowed_ip=-10.0.0.2/32"),
         1,

@@ -1,6 +1,4 @@
-//! A program that configures the device, connected to its UNIX socket.
-//!
-//! It may be slow or hang: nobody waits for it. What it asks for is done by `device`.
+//! A non-blocking UAPI connection, so that a slow client cannot stall the device.
 
 use std::io::{self, Read as _, Write as _};
 use std::os::fd::AsFd as _;
@@ -9,17 +7,17 @@ use std::os::unix::net::UnixStream;
 use rustix::event::{PollFd, PollFlags};
 use rustix::io::Errno;
 
-use crate::uapi::{REQUEST_MOST, Request};
+use crate::uapi::{MAX_REQUEST_LEN, Request};
 
-/// Of one read.
-const PART: usize = 16 << 10;
+/// Size of one read.
+const READ_LEN: usize = 16 << 10;
 
 #[derive(Debug)]
 pub(super) struct Client {
     stream: UnixStream,
     input: Vec<u8>,
     output: Vec<u8>,
-    /// Whether it has said all that it wants to say.
+    /// Whether the client has closed its sending side.
     ended: bool,
 }
 
@@ -34,7 +32,7 @@ impl Client {
         })
     }
 
-    /// What it is waited for.
+    /// Returns the descriptor and events to poll for.
     pub(super) fn poll(&self) -> PollFd<'_> {
         let flags = if self.output.is_empty() {
             PollFlags::IN
@@ -44,13 +42,14 @@ impl Client {
         PollFd::from_borrowed_fd(self.stream.as_fd(), flags)
     }
 
-    /// Takes what it says and answers; whether it is still there. The next request is read once the last answer was.
+    /// Reads requests and writes responses. Returns false when the connection is finished. Reads more only
+    /// after the pending responses are written.
     pub(super) fn serve(&mut self, mut answer: impl FnMut(Request) -> io::Result<String>) -> bool {
         if !self.write() {
             return false;
         }
         while self.output.is_empty() && !self.ended {
-            let mut part = [0; PART];
+            let mut part = [0; READ_LEN];
             match self.stream.read(&mut part) {
                 Ok(0) => self.ended = true,
                 Ok(length) => self.input.extend_from_slice(&part[..length]),
@@ -66,14 +65,14 @@ impl Client {
                 };
                 self.output.extend(reply(answered).into_bytes());
             }
-            if self.input.len() > REQUEST_MOST || !self.write() {
+            if self.input.len() > MAX_REQUEST_LEN || !self.write() {
                 return false;
             }
         }
         !(self.ended && self.output.is_empty())
     }
 
-    /// Writes as much of the answers as there is room for; false if nobody is there.
+    /// Writes as much pending output as possible. Returns false if the client is gone.
     fn write(&mut self) -> bool {
         while !self.output.is_empty() {
             match self.stream.write(&self.output) {
@@ -86,12 +85,12 @@ impl Client {
     }
 }
 
-/// An answer with its last lines. Errors are negative there, as in wireguard-go and as `wg` expects.
+/// Appends the `errno` line to a response. Errors are negative, as in wireguard-go and as `wg` expects.
 fn reply(answered: io::Result<String>) -> String {
     match answered {
         Ok(text) => format!("{text}errno=0\n\n"),
         Err(error) => {
-            tracing::warn!(%error, "a request was refused");
+            tracing::warn!(%error, "rejected a UAPI request");
             let errno = Errno::from_io_error(&error).unwrap_or(Errno::INVAL);
             format!("errno={}\n\n", -errno.raw_os_error())
         }
@@ -101,7 +100,7 @@ fn reply(answered: io::Result<String>) -> String {
 #[cfg(test)]
 mod tests {
     use super::Client;
-    use crate::uapi::{REQUEST_MOST, Request};
+    use crate::uapi::{MAX_REQUEST_LEN, Request};
     use std::io::{Read as _, Write as _};
     use std::os::unix::net::UnixStream;
 
@@ -113,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn requests_are_answered_in_turn_however_they_arrive() {
+    fn handles_fragmented_requests_in_order() {
         let (mut here, there) = UnixStream::pair().unwrap();
         let mut client = Client::new(there).unwrap();
         for byte in b"get=1\n\nset=1\nnonsense=1\n\nget=1\n\nget" {
@@ -130,20 +129,20 @@ mod tests {
     }
 
     #[test]
-    fn who_never_ends_a_request_is_sent_away_and_who_does_not_read_is_not_waited_for() {
+    fn drops_oversized_request_and_does_not_block_on_slow_reader() {
         let (mut here, there) = UnixStream::pair().unwrap();
         let mut client = Client::new(there).unwrap();
         let part = [b'a'; 4096];
-        let mut said = 0;
+        let mut sent = 0;
         while client.serve(answer) {
             here.write_all(&part).unwrap();
-            said += part.len();
-            assert!(said <= REQUEST_MOST + 2 * part.len());
+            sent += part.len();
+            assert!(sent <= MAX_REQUEST_LEN + 2 * part.len());
         }
         let (mut here, there) = UnixStream::pair().unwrap();
         here.set_nonblocking(true).unwrap();
         let mut client = Client::new(there).unwrap();
-        // Until neither side has room for more.
+        // Fill the buffers in both directions.
         while here.write_all(&b"get=1\n\n".repeat(100)).is_ok() {
             assert!(client.serve(answer));
         }

@@ -1,5 +1,5 @@
-//! What the threads of a device share: who may have which address, sessions by their index, and how the threads that move
-//! packets tell the one that makes handshakes.
+//! State shared by a device's threads: allowed IPs, sessions by index, and the event queue from the workers
+//! to the control thread.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -11,45 +11,45 @@ use std::sync::{Arc, RwLock};
 use rustix::event::{EventfdFlags, eventfd};
 use rustix::io::Errno;
 
-use crate::allowed::Allowed;
+use crate::allowed::AllowedIps;
 use crate::peer::Peer;
 use crate::session::Session;
 
-/// Handshakes that wait. A flood costs the sender's own packets, not those of sessions.
-const EVENTS_MOST: usize = 512;
+/// Capacity of the event queue. A handshake flood overflows it without delaying established sessions.
+const MAX_EVENTS: usize = 512;
 
-/// Between two reports of packets that belong to no session.
-const UNKNOWN_MS: u64 = 100;
+/// Minimum interval between reports of packets of unknown sessions.
+const UNKNOWN_INTERVAL_MS: u64 = 100;
 
-/// What a thread that moves packets leaves to others.
+/// An event from a worker for the control thread.
 #[derive(Debug)]
 pub(crate) enum Event {
-    /// A message that is no packet.
+    /// A handshake or cookie message.
     Handshake(SocketAddr, Vec<u8>),
-    /// A peer has shown that it has the keys of a session.
+    /// A peer has confirmed a session.
     Ready(Arc<Peer>),
-    /// Packets of a session that nobody here knows came from this address.
+    /// Packets of an unknown session arrived from this address.
     Unknown(SocketAddr),
     /// A handshake is due.
     Due,
 }
 
-/// Sessions by the index that their packets have, and whose they are.
+/// Sessions and their peers, by local index.
 pub(crate) type Sessions = HashMap<u32, (Arc<Session>, Arc<Peer>)>;
 
 #[derive(Debug)]
 pub(crate) struct Shared {
-    pub(crate) allowed: RwLock<Allowed<Arc<Peer>>>,
+    pub(crate) allowed: RwLock<AllowedIps<Arc<Peer>>>,
     pub(crate) sessions: RwLock<Sessions>,
     events: SyncSender<Event>,
-    /// When unknown packets were reported last.
+    /// When an unknown session was last reported.
     unknown_at: AtomicU64,
     pub(crate) wake: Signal,
 }
 
 impl Shared {
     pub(crate) fn new() -> Result<(Arc<Self>, Receiver<Event>), Errno> {
-        let (events, receiver) = sync_channel(EVENTS_MOST);
+        let (events, receiver) = sync_channel(MAX_EVENTS);
         let shared = Self {
             allowed: RwLock::default(),
             sessions: RwLock::default(),
@@ -60,25 +60,25 @@ impl Shared {
         Ok((Arc::new(shared), receiver))
     }
 
-    /// Leaves something to the thread that makes handshakes. Too much of it is lost: peers try again, and what is due is
-    /// found at the next look.
-    pub(crate) fn tell(&self, event: Event) {
+    /// Sends an event to the control thread. Drops it if the queue is full: peers retry, and the next tick
+    /// finds due handshakes.
+    pub(crate) fn notify(&self, event: Event) {
         if self.events.try_send(event).is_ok() {
             self.wake.raise();
         }
     }
 
-    /// Reports packets of an unknown session, now and then: anybody can send them.
-    pub(crate) fn tell_unknown(&self, from: SocketAddr, now: u64) {
+    /// Reports packets of an unknown session. Rate-limited, because anyone can send them.
+    pub(crate) fn notify_unknown(&self, from: SocketAddr, now: u64) {
         let last = self.unknown_at.load(Ordering::Relaxed);
-        if now.saturating_sub(last) >= UNKNOWN_MS {
+        if now.saturating_sub(last) >= UNKNOWN_INTERVAL_MS {
             self.unknown_at.store(now, Ordering::Relaxed);
-            self.tell(Event::Unknown(from));
+            self.notify(Event::Unknown(from));
         }
     }
 }
 
-/// Wakes a thread that polls.
+/// An eventfd that wakes a polling thread.
 #[derive(Debug)]
 pub(crate) struct Signal(OwnedFd);
 
@@ -88,7 +88,7 @@ impl Signal {
     }
 
     pub(crate) fn raise(&self) {
-        // It fails only when it is raised already, very often.
+        // This fails only if the counter is full, in which case it is already raised.
         let _raised = rustix::io::write(&self.0, &1_u64.to_ne_bytes());
     }
 

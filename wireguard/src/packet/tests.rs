@@ -1,9 +1,9 @@
-//! Segments are held against the rules of IP and TCP, computed here the slow way.
+//! Checks segments against the rules of IP and TCP, using a simple reference implementation.
 
-use super::{LONGEST, OFFLOAD, Outbound, fold, length, pseudo_header, sum};
+use super::{MAX_READ_LEN, Outbound, VNET_HDR_LEN, fold, length, pseudo_header, sum};
 use proptest::prelude::*;
 
-/// A TCP packet, with the checksum field filled as the kernel leaves it for a device that computes checksums.
+/// Returns a TCP packet with the partial checksum that the kernel leaves for an offloading device.
 pub(crate) fn tcp(v6: bool, payload: &[u8], sequence: u32, flags: u8) -> Vec<u8> {
     let ip = if v6 { 40 } else { 20 };
     let mut packet = vec![0; ip + 32];
@@ -32,7 +32,7 @@ pub(crate) fn tcp(v6: bool, payload: &[u8], sequence: u32, flags: u8) -> Vec<u8>
     packet
 }
 
-/// With the header of a TUN device; segments of a size, or none.
+/// Prepends a virtio header that requests segments of `size` bytes, or none if it is 0.
 fn read(packet: &[u8], size: u16) -> Vec<u8> {
     let v6 = packet[0] >> 4 == 6;
     let ip: u16 = if v6 { 40 } else { 20 };
@@ -49,7 +49,7 @@ fn read(packet: &[u8], size: u16) -> Vec<u8> {
     read
 }
 
-/// The sum of a packet whose checksum is right is all ones.
+/// Asserts that the IP and TCP checksums are valid: each sum is all ones.
 pub(crate) fn assert_checksums(packet: &[u8]) {
     let ip = if packet[0] >> 4 == 4 { 20 } else { 40 };
     if ip == 20 {
@@ -75,7 +75,7 @@ fn slow_sum(bytes: &[u8]) -> u32 {
     total
 }
 
-/// All packets that a read becomes.
+/// Returns all packets that result from one read.
 pub(crate) fn written(read: &[u8]) -> Vec<Vec<u8>> {
     let packet = Outbound::parse(read).unwrap();
     let mut room = vec![0; packet.longest()];
@@ -88,11 +88,11 @@ pub(crate) fn written(read: &[u8]) -> Vec<Vec<u8>> {
 }
 
 #[test]
-fn a_stream_is_cut_into_right_segments() {
+fn segments_tcp_stream() {
     let payload: Vec<u8> = (0..5000_u32).map(|n| u8::try_from(n % 251).unwrap()).collect();
     for v6 in [false, true] {
         let ip = if v6 { 40 } else { 20 };
-        // The sequence number and the packet's number both run over; the sender reports a reduced window and its end.
+        // The sequence number and the IP id both wrap, and CWR and FIN are set.
         let whole = tcp(v6, &payload, u32::MAX - 1000, 0x80 | 0x10 | 0x08 | 0x01);
         let segments = written(&read(&whole, 1368));
         assert_eq!(segments.iter().map(Vec::len).max(), Some(ip + 32 + 1368));
@@ -111,7 +111,7 @@ fn a_stream_is_cut_into_right_segments() {
 }
 
 #[test]
-fn a_checksum_that_was_left_to_the_device_is_finished() {
+fn completes_offloaded_checksum() {
     for v6 in [false, true] {
         for payload in [&b"odd"[..], b"even", b""] {
             let packet = tcp(v6, payload, 1, 0x10);
@@ -131,7 +131,7 @@ proptest! {
 
     #[test]
     fn any_read_is_written_or_refused(
-        header in any::<[u8; OFFLOAD]>(),
+        header in any::<[u8; VNET_HDR_LEN]>(),
         first in prop_oneof![Just(0x45_u8), Just(0x60), any::<u8>()],
         small in any::<bool>(),
         mut bytes in proptest::collection::vec(any::<u8>(), 0..300),
@@ -146,7 +146,7 @@ proptest! {
         read.push(first);
         read.append(&mut bytes);
         if let Some(packet) = Outbound::parse(&read) {
-            prop_assert!(packet.longest() <= LONGEST);
+            prop_assert!(packet.longest() <= MAX_READ_LEN);
             let mut room = vec![0; packet.longest()];
             for number in 0..packet.count() {
                 prop_assert!(packet.write(number, &mut room) <= room.len());

@@ -1,6 +1,6 @@
-//! Datagrams of one size that are sent or received by one call (`UDP_SEGMENT`, `UDP_GRO`, Linux 5.0).
+//! Sends and receives equal-sized datagrams with one call (`UDP_SEGMENT` and `UDP_GRO`, Linux 5.0).
 //!
-//! Addresses cross to the kernel as bytes that `socket` writes and reads.
+//! Addresses are raw bytes, which `socket` encodes and parses.
 
 use std::io;
 use std::os::fd::{AsFd, AsRawFd as _};
@@ -8,10 +8,10 @@ use std::ptr;
 
 use super::checked;
 
-/// Room for an address of either family.
-pub(crate) const ADDRESS: usize = 28;
+/// Size of a socket address of either family.
+pub(crate) const ADDRESS_LEN: usize = 28;
 
-/// What goes along with datagrams, as the kernel lays it out: `struct cmsghdr` and a number.
+/// A control message in the kernel's layout: a `struct cmsghdr` and the segment size.
 #[repr(C, align(8))]
 #[derive(Debug, Clone, Copy, Default)]
 struct Control {
@@ -22,29 +22,29 @@ struct Control {
     rest: [u16; 3],
 }
 
-/// Of a `struct cmsghdr`.
+/// Size of `struct cmsghdr`.
 const CONTROL_HEADER: usize = size_of::<usize>() + 2 * size_of::<libc::c_int>();
 
-/// An address as the kernel takes it.
+/// A socket address in the kernel's layout.
 #[repr(C, align(8))]
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct RawAddress {
-    pub(crate) bytes: [u8; ADDRESS],
+    pub(crate) bytes: [u8; ADDRESS_LEN],
     pub(crate) length: usize,
 }
 
-/// What was received.
+/// The result of a receive call.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Received {
     pub(crate) length: usize,
-    /// Of each datagram but the last, which may be shorter.
+    /// The length of each datagram except the last, which may be shorter.
     pub(crate) segment: usize,
     pub(crate) from: RawAddress,
 }
 
-/// An empty message that begins with these bytes and this address.
+/// Builds a `msghdr` with one buffer and an address.
 fn message(address: &mut RawAddress, part: &mut libc::iovec) -> libc::msghdr {
-    // SAFETY: all of its members are numbers and pointers, for which zero is a value.
+    // SAFETY: all members are integers or pointers, for which zero is valid.
     let mut message: libc::msghdr = unsafe { std::mem::zeroed() };
     message.msg_name = (&raw mut address.bytes).cast();
     message.msg_namelen = libc::socklen_t::try_from(address.length).unwrap_or_default();
@@ -53,7 +53,8 @@ fn message(address: &mut RawAddress, part: &mut libc::iovec) -> libc::msghdr {
     message
 }
 
-/// Sends datagrams of this size, the last of which may be shorter. Waits until there is room.
+/// Sends datagrams of `segment` bytes, of which the last may be shorter. Blocks while the send buffer is
+/// full.
 pub(crate) fn send(socket: impl AsFd, mut to: RawAddress, bytes: &[u8], segment: usize) -> io::Result<()> {
     let mut part = libc::iovec {
         iov_base: bytes.as_ptr().cast_mut().cast(),
@@ -71,7 +72,7 @@ pub(crate) fn send(socket: impl AsFd, mut to: RawAddress, bytes: &[u8], segment:
         message.msg_control = (&raw mut control).cast();
         message.msg_controllen = size_of::<Control>() as _;
     }
-    // SAFETY: everything that the message points to lives until the call returns, which writes none of it.
+    // SAFETY: everything that the message points to outlives the call, which writes to none of it.
     let sent = unsafe { libc::sendmsg(socket.as_fd().as_raw_fd(), &raw const message, libc::MSG_NOSIGNAL) };
     if sent < 0 {
         Err(io::Error::last_os_error())
@@ -80,38 +81,38 @@ pub(crate) fn send(socket: impl AsFd, mut to: RawAddress, bytes: &[u8], segment:
     }
 }
 
-/// Receives what has arrived; does not wait.
-pub(crate) fn receive(socket: impl AsFd, room: &mut [u8]) -> io::Result<Received> {
+/// Receives pending datagrams without blocking.
+pub(crate) fn receive(socket: impl AsFd, buffer: &mut [u8]) -> io::Result<Received> {
     let mut from = RawAddress {
-        length: ADDRESS,
+        length: ADDRESS_LEN,
         ..RawAddress::default()
     };
     let mut part = libc::iovec {
-        iov_base: room.as_mut_ptr().cast(),
-        iov_len: room.len(),
+        iov_base: buffer.as_mut_ptr().cast(),
+        iov_len: buffer.len(),
     };
     let mut control = [0_u64; 4];
     let mut message = message(&mut from, &mut part);
     message.msg_control = (&raw mut control).cast();
     message.msg_controllen = size_of_val(&control) as _;
-    // SAFETY: everything that the message points to lives until the call returns and is as long as the message says.
+    // SAFETY: everything that the message points to outlives the call and has the stated length.
     let length = unsafe { libc::recvmsg(socket.as_fd().as_raw_fd(), &raw mut message, libc::MSG_DONTWAIT) };
     let Ok(length) = usize::try_from(length) else {
         return Err(io::Error::last_os_error());
     };
     #[expect(clippy::unnecessary_cast, reason = "its type differs between C libraries")]
-    let controlled = message.msg_controllen as usize;
+    let control_len = message.msg_controllen as usize;
     from.length = usize::try_from(message.msg_namelen)
         .unwrap_or_default()
-        .min(ADDRESS);
+        .min(ADDRESS_LEN);
     Ok(Received {
         length,
-        segment: segment(&control, controlled).unwrap_or(length).max(1),
+        segment: segment(&control, control_len).unwrap_or(length).max(1),
         from,
     })
 }
 
-/// The size of datagrams that came together. Nothing else is asked for, so it is all that comes along.
+/// Returns the GRO segment size. No other control message is enabled, so it is the only one.
 fn segment(control: &[u64; 4], length: usize) -> Option<usize> {
     if length < CONTROL_HEADER + size_of::<libc::c_int>() {
         return None;
@@ -120,7 +121,7 @@ fn segment(control: &[u64; 4], length: usize) -> Option<usize> {
     usize::try_from(i32::from_ne_bytes([size[0], size[1], size[2], size[3]])).ok()
 }
 
-/// An option of a socket whose value is a number.
+/// Sets an integer socket option.
 pub(crate) fn set_option(
     socket: impl AsFd,
     level: libc::c_int,
@@ -129,6 +130,6 @@ pub(crate) fn set_option(
 ) -> io::Result<()> {
     let length = libc::socklen_t::try_from(size_of::<i32>()).unwrap_or_default();
     let value = ptr::from_ref(&value).cast();
-    // SAFETY: the descriptor is open for as long as it is borrowed, and the value lives until the call returns.
+    // SAFETY: the borrowed descriptor is open, and the value outlives the call.
     checked(unsafe { libc::setsockopt(socket.as_fd().as_raw_fd(), level, name, value, length) })
 }

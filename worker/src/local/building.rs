@@ -6,7 +6,7 @@ use super::{LocalService, context::Context, images::reference, refuse};
 use shoal_agent_runtime::image::{Credential, Reference};
 use shoal_api::convert::{Details, status};
 use shoal_api::v1::{self, ErrorCode, image_build_progress::Progress, image_build_request::Request};
-use shoal_builder::{BuildEvent, BuildSpec, Builds, Built, Secret, StepNetwork, read_context};
+use shoal_builder::{BuildEvent, BuildSpec, BuiltImage, ImageBuilder, Secret, StepNetwork, read_context};
 use std::net::IpAddr;
 use std::sync::Arc;
 use tokio::sync::mpsc;
@@ -85,10 +85,10 @@ impl LocalService {
         spec: &BuildSpec,
         context: &Context,
         answers: &mpsc::Sender<Answer>,
-    ) -> Result<Built, Status> {
+    ) -> Result<BuiltImage, Status> {
         let (sender, mut events) = mpsc::channel(QUEUE);
         let steps = self.worker.borrow().as_ref().map(|worker| worker.steps.clone());
-        let builds = Builds {
+        let builds = ImageBuilder {
             runtime: &self.runtime,
             network: steps.as_ref().map(|steps| -> &dyn StepNetwork { steps }),
         };
@@ -97,8 +97,8 @@ impl LocalService {
             while let Some(event) = events.recv().await {
                 let (progress, stderr) = match event {
                     BuildEvent::Status(text) => (Progress::Status(text), false),
-                    BuildEvent::Output(bytes) => (Progress::Output(bytes.into()), false),
-                    BuildEvent::Errors(bytes) => (Progress::Output(bytes.into()), true),
+                    BuildEvent::Stdout(bytes) => (Progress::Output(bytes.into()), false),
+                    BuildEvent::Stderr(bytes) => (Progress::Output(bytes.into()), true),
                 };
                 let progress = v1::ImageBuildProgress {
                     progress: Some(progress),

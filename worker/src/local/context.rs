@@ -178,7 +178,7 @@ impl ContextFiles for Context {
         })
     }
 
-    fn known(&self, paths: &[String]) -> Option<Key> {
+    fn cached_key(&self, paths: &[String]) -> Option<Key> {
         if self.key.is_empty() || self.arrived.initialized() {
             return None;
         }
@@ -187,7 +187,7 @@ impl ContextFiles for Context {
         found
     }
 
-    fn learn(&self, paths: &[String], key: Key) {
+    fn store_key(&self, paths: &[String], key: Key) {
         if self.arrived.get().is_some_and(|arrived| arrived.as_said) {
             self.known.add(Known {
                 context: self.key.clone(),

@@ -9,7 +9,7 @@ use crate::clock;
 use futures::stream::{self, BoxStream};
 use futures::{FutureExt, StreamExt};
 use shoal_agent_runtime::{
-    ChangeKind, CommitError, CommitSpec, ContainerSpec, FileStream, FilesAt, FilesError, Network, PathStat,
+    ChangeKind, CommitError, CommitSpec, ContainerSpec, FileStream, FilesError, FilesRoot, Network, PathStat,
     PinnedImage, PutFiles,
 };
 use shoal_api::convert::{Details, status};
@@ -73,7 +73,7 @@ impl LocalService {
         let put = PutFiles {
             path,
             keep_kinds: options.keep_kinds,
-            own: options.own,
+            chown_to_user: options.own,
         };
         let archive = reader(request, |request| match request.request {
             Some(Request::Data(data)) => Some(data),
@@ -142,7 +142,7 @@ impl LocalService {
             author: request.author,
             message: request.message,
             changes: request.changes,
-            made_with: self.made_with(&target),
+            container_spec: self.made_with(&target),
             without_pause: request.without_pause,
         };
         let service = self.clone();
@@ -179,8 +179,8 @@ impl LocalService {
 impl LocalService {
     /// Where the files of a path are. What a container has mounted is not in its own files while it does not run: then it is
     /// looked for where it comes from.
-    async fn place(&self, target: &Target, path: &str) -> (FilesAt, String) {
-        let in_container = || (FilesAt::from(&target.container), path.to_owned());
+    async fn place(&self, target: &Target, path: &str) -> (FilesRoot, String) {
+        let in_container = || (FilesRoot::from(&target.container), path.to_owned());
         if target.is_running {
             return in_container();
         }
@@ -193,7 +193,7 @@ impl LocalService {
             .filter(|mount| !mount.source.is_empty() && mount.kind != "image");
         let below = held.filter_map(|mount| Some((mount, rest_below(&mount.target, path)?)));
         match below.max_by_key(|(mount, _)| mount.target.len()) {
-            Some((mount, rest)) => (FilesAt::Directory(mount.source.clone().into()), rest),
+            Some((mount, rest)) => (FilesRoot::Directory(mount.source.clone().into()), rest),
             None => in_container(),
         }
     }
@@ -263,8 +263,8 @@ fn refused(error: &FilesError) -> Status {
     let code = match error {
         FilesError::Missing { .. } | FilesError::NotFound(_) => ErrorCode::NotFound,
         FilesError::NotDirectory { .. }
-        | FilesError::Kernel { .. }
-        | FilesError::Path
+        | FilesError::VirtualFs { .. }
+        | FilesError::NulInPath
         | FilesError::Truncated
         | FilesError::Unpack(_) => ErrorCode::Invalid,
         FilesError::Removed(_) => ErrorCode::InUse,
@@ -273,7 +273,7 @@ fn refused(error: &FilesError) -> Status {
     let mut details = Details::of(code, crate::keeper::chain(error));
     if matches!(
         error,
-        FilesError::Missing { .. } | FilesError::NotDirectory { .. } | FilesError::Path
+        FilesError::Missing { .. } | FilesError::NotDirectory { .. } | FilesError::NulInPath
     ) {
         details = details.with_field("path");
     }

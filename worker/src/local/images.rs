@@ -9,7 +9,7 @@ use crate::project_files::is_project_files;
 use futures::{Stream, StreamExt};
 use shoal_agent_runtime::image::{
     Credential, Digest, ImageDetails, ImageRemoveError, ImageSummary, ImportSpec, LoadedImage, LookupError,
-    Reference, Removed,
+    Reference, RemovalEvent,
 };
 use shoal_api::convert::{Details, status};
 use shoal_api::limits::CHUNK_BYTES;
@@ -192,8 +192,8 @@ impl LocalService {
         let mut response = v1::ImageRemoveResponse::default();
         for effect in removed {
             match effect {
-                Removed::Untagged(name) => response.untagged.push(name),
-                Removed::Deleted(digest) => response.deleted.push(digest.to_string()),
+                RemovalEvent::Untagged(name) => response.untagged.push(name),
+                RemovalEvent::Deleted(digest) => response.deleted.push(digest.to_string()),
             }
         }
         Ok(response)
@@ -212,7 +212,7 @@ impl LocalService {
                 is_here.then_some((digest, false))
             }
             Err(_not_a_digest) => {
-                let known = images.known(&reference(&request.reference)?).await;
+                let known = images.resolve_shared(&reference(&request.reference)?).await;
                 let known = known.map_err(|error| refuse(ErrorCode::Internal, &error))?;
                 known.map(|known| (known.digest, known.may_have_moved))
             }

@@ -12,7 +12,7 @@ impl LocalService {
     pub(super) async fn verify_network(&self) -> Result<v1::NetworkVerifyResponse, Status> {
         let (findings, problems) = self.care()?.verify().await.map_err(failed)?;
         let problems = problems.into_iter().map(|problem| v1::NodeProblem {
-            what: problem.what,
+            what: problem.description,
             remedy: problem.remedy,
         });
         Ok(v1::NetworkVerifyResponse {

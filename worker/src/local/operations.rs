@@ -79,7 +79,7 @@ impl LocalService {
         let table = self.runtime.top(&target.container, &request.ps_options).await;
         let table = table.map_err(|error| match error {
             TopError::NotFound(_) | TopError::NotRunning(_) => not_running(&target),
-            TopError::Options(_) | TopError::Refused(_) => refuse(ErrorCode::Invalid, &error),
+            TopError::Options(_) | TopError::PsFailed(_) => refuse(ErrorCode::Invalid, &error),
             TopError::Run(_) => refuse(ErrorCode::Internal, &error),
         })?;
         let processes = table.processes.into_iter();

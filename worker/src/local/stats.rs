@@ -116,7 +116,7 @@ fn numbers(stats: DetailedStats, host_memory: u64, of: v1::ContainerStats) -> v1
             periods: stats.throttling.periods,
             throttled_periods: stats.throttling.throttled_periods,
             throttled: nanos(stats.throttling.throttled),
-            each: stats.each_cpu.into_iter().map(nanos).collect(),
+            each: stats.per_cpu.into_iter().map(nanos).collect(),
         }),
         memory: Some(v1::MemoryStats {
             working_set_bytes: stats.basic.memory.unwrap_or(0),

@@ -8,7 +8,7 @@ use crate::name::task_of;
 use crate::wanted::wanted_images;
 use futures::StreamExt;
 use shoal_agent_runtime::ContainerId;
-use shoal_agent_runtime::image::{Digest, ImageSummary, LookupError, Removed, SaveError, TagError};
+use shoal_agent_runtime::image::{Digest, ImageSummary, LookupError, RemovalEvent, SaveError, TagError};
 use shoal_api::v1::{self, ErrorCode, image_removal::Removal};
 use std::collections::{BTreeMap, BTreeSet};
 use tonic::Status;
@@ -36,7 +36,7 @@ impl LocalService {
         let archive = archive.map_err(|error| {
             let code = match &error {
                 SaveError::Lookup(lookup) => lookup_code(lookup),
-                SaveError::Nothing => ErrorCode::Invalid,
+                SaveError::NoImages => ErrorCode::Invalid,
                 _ => ErrorCode::Internal,
             };
             refuse(code, &error)
@@ -66,8 +66,8 @@ impl LocalService {
         let pruned = pruned.map_err(|error| refuse(ErrorCode::Internal, &error))?;
         let removed = pruned.removed.into_iter().map(|removed| v1::ImageRemoval {
             removal: Some(match removed {
-                Removed::Untagged(name) => Removal::Untagged(name),
-                Removed::Deleted(id) => Removal::Deleted(id.to_string()),
+                RemovalEvent::Untagged(name) => Removal::Untagged(name),
+                RemovalEvent::Deleted(id) => Removal::Deleted(id.to_string()),
             }),
         });
         Ok(v1::ImagePruneResponse {
@@ -94,7 +94,7 @@ impl LocalService {
         &self,
         request: &v1::ContainerPruneRequest,
     ) -> Result<v1::ContainerPruneResponse, Status> {
-        let left = self.runtime.left_logs().await;
+        let left = self.runtime.orphaned_logs().await;
         let left = left.map_err(|error| refuse(ErrorCode::Internal, &error))?;
         let mut pruned = v1::ContainerPruneResponse::default();
         for log in left {
@@ -158,7 +158,7 @@ impl LocalService {
         let mut containers: BTreeMap<String, v1::Container> = listed
             .map(|container| (container.id.clone(), container))
             .collect();
-        let left = self.runtime.left_logs().await;
+        let left = self.runtime.orphaned_logs().await;
         for log in left.map_err(|error| refuse(ErrorCode::Internal, &error))? {
             let id = log.id.to_string();
             containers.entry(id.clone()).or_insert_with(|| v1::Container {

@@ -56,7 +56,7 @@ impl Overlay for Net {
     }
 
     fn delay(&self) -> String {
-        self.delay()
+        self.delay_reason()
     }
 
     fn status(&self) -> watch::Receiver<NetStatus> {

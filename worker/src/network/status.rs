@@ -104,7 +104,10 @@ pub(crate) async fn cdi_devices(runtime: &Runtime) -> Vec<String> {
 /// What about the host takes away from what containers should have.
 pub(crate) async fn host_problems(runtime: &Runtime) -> Vec<NodeProblem> {
     let problems = runtime.problems().await.into_iter();
-    let problems = problems.map(|HostProblem { what, remedy }| NodeProblem { what, remedy });
+    let problems = problems.map(|HostProblem { description, remedy }| NodeProblem {
+        what: description,
+        remedy,
+    });
     problems.collect()
 }
 
@@ -162,14 +165,17 @@ pub(crate) fn encryption(status: &NetStatus) -> Option<NodeEncryption> {
 
 /// Other nodes to which packets do not get through as they should. The worst is told where there are several ways.
 fn paths(status: &NetStatus) -> BTreeMap<IpAddr, PathFault> {
-    let defective = status.defective.iter().map(|(node, defect)| {
+    let defective = status.degraded.iter().map(|(node, defect)| {
         let fault = match defect {
             Defect::Lossy => PathFault::Lossy,
             Defect::Slow => PathFault::Slow,
         };
         (node.ip(), fault)
     });
-    let blocked = status.silent.keys().map(|node| (node.ip(), PathFault::Blocked));
+    let blocked = status
+        .unreachable
+        .keys()
+        .map(|node| (node.ip(), PathFault::Blocked));
     let mut paths = BTreeMap::new();
     for (node, fault) in blocked.chain(defective) {
         let told = paths.entry(node).or_insert(fault);
@@ -225,7 +231,7 @@ fn routes(routes: &[HostRoute]) -> Vec<ipnet::IpNet> {
 
 fn problems(status: &NetStatus) -> Vec<NodeProblem> {
     let all = status.problems.iter().map(|problem| NodeProblem {
-        what: problem.what.clone(),
+        what: problem.description.clone(),
         remedy: problem.remedy.clone(),
     });
     all.take(MOST_PROBLEMS).collect()
@@ -257,7 +263,7 @@ mod tests {
         NetStatus {
             routes: vec![route("10.7.0.0/16"), route("10.0.0.0/8"), route("10.7.0.0/16")],
             problems: vec![Problem {
-                what: "a firewall drops".to_owned(),
+                description: "a firewall drops".to_owned(),
                 remedy: "nft insert".to_owned(),
             }],
             ..NetStatus::default()
@@ -268,10 +274,10 @@ mod tests {
     fn down(status: &mut NetStatus) {
         let why = "no such file".to_owned();
         status.problems.push(Problem {
-            what: format!("containers have no names: {why}"),
+            description: format!("containers have no names: {why}"),
             remedy: "look into the log".to_owned(),
         });
-        status.names = NamesState::Down { why };
+        status.names = NamesState::Down { reason: why };
     }
 
     fn unconfined() -> NodeProblem {

@@ -39,7 +39,7 @@ pub(super) fn network(range: Prefix) -> Option<(NetworkId, Network)> {
     let network = Network {
         subnets: vec![range],
         internal: false,
-        meet: false,
+        icc: false,
         local: false,
         encrypted: false,
     };

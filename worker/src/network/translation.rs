@@ -20,7 +20,9 @@ use shoal_core::dispatcher::{
     NetworkTables, TableEndpoint, TableNames, TableNetwork, TableService, TablesDiff,
 };
 use shoal_core::model::{self, NodeId, ServiceId, TaskId};
-use shoal_overlay_net::desired::{GroupId, Network, NetworkId, NodeNet, PortKey, Revision, Tables, Wire};
+use shoal_overlay_net::desired::{
+    GroupId, Network, NetworkId, NodeNet, PortKey, Revision, Subinterface, Tables,
+};
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -223,7 +225,7 @@ impl Translation {
     }
 
     /// The link of this host that a network's members are on, if they are on one.
-    pub(crate) fn wire(&self, network: &model::NetworkId) -> Result<Option<Wire>, model::WireError> {
+    pub(crate) fn wire(&self, network: &model::NetworkId) -> Result<Option<Subinterface>, model::WireError> {
         let described = self.known.networks.get(network);
         let described = described.and_then(|network| network.wire.as_ref());
         described.map_or(Ok(None), |described| wires::wire(&self.node, described))
@@ -448,7 +450,7 @@ fn translated(network: &TableNetwork) -> Network {
     Network {
         subnets: ranges(network).map(|range| prefix(&range)).collect(),
         internal: network.internal,
-        meet: !network.ingress,
+        icc: !network.ingress,
         local: network.local,
         encrypted: network.encrypted,
     }

@@ -1,8 +1,7 @@
-//! Clients at the streams of the container's first process: what it writes is copied to them, and they are given
-//! where its input goes.
+//! Attaches clients to the streams of the container's init process.
 //!
-//! The copies and the input live in descriptors of the client's: its connection may close, and the container goes on
-//! whatever becomes of the client.
+//! Output is copied to pipes that the client supplies, and the client receives a descriptor for the input.
+//! Neither depends on the connection staying open, and the container keeps running if the client dies.
 
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
@@ -10,7 +9,7 @@ use std::os::fd::{AsFd, OwnedFd};
 use shoal_run_dir::log::Stream;
 use shoal_run_dir::message::{Input, Reply};
 
-use super::container::Failed;
+use super::container::StartFailure;
 use super::{Phase, Shim};
 
 impl Shim {
@@ -19,20 +18,21 @@ impl Shim {
             self.phase,
             Phase::Created | Phase::Starting | Phase::Running { .. }
         ) {
-            self.refuse(id, "the container is not running");
+            self.reject(id, "the container is not running");
             return;
         }
         self.crash_point("shim.attach.1-asked");
-        // A terminal is on its way when the container is created: a connection, and its master over it.
+        // The terminal may still be pending after creation. Receiving it takes two steps: accept the
+        // connection, then receive the master.
         self.receive_console();
         self.receive_console();
         match self.follow(replay, descriptors) {
-            Ok((reply, given)) => {
+            Ok((reply, fds)) => {
                 if let Some(connection) = self.connections.iter().find(|c| c.id == id) {
-                    connection.send_with(&reply, &given);
+                    connection.send_with(&reply, &fds);
                 }
             }
-            Err(error) => self.reply(id, &Failed::runtime(&format!("attaching: {error}")).reply()),
+            Err(error) => self.reply(id, &StartFailure::runtime(&format!("attaching: {error}")).reply()),
         }
     }
 
@@ -40,21 +40,21 @@ impl Shim {
         let pipes: [OwnedFd; 2] = descriptors
             .try_into()
             .map_err(|_other_count| io::Error::from(io::ErrorKind::InvalidInput))?;
-        let (input, mut given) = self.input()?;
+        let (input, mut fds) = self.input()?;
         let mut log_size = 0;
         if replay {
             let files;
             (files, log_size) = self.log.files()?;
-            given.extend(files);
+            fds.extend(files);
         }
         for (stream, pipe) in [Stream::Stdout, Stream::Stderr].into_iter().zip(pipes) {
-            // A stream that has ended has its copy end at once.
+            // If the stream has already ended, dropping the pipe gives the client EOF.
             if let Some(source) = self.sources.iter().find(|source| source.stream() == stream) {
-                let held = if replay { source.held() } else { &[] };
-                self.followers.add(stream, pipe, held)?;
+                let partial_line = if replay { source.partial_line() } else { &[] };
+                self.followers.add(stream, pipe, partial_line)?;
             }
         }
-        Ok((Reply::Attached { input, log_size }, given))
+        Ok((Reply::Attached { input, log_size }, fds))
     }
 
     fn input(&self) -> io::Result<(Input, Vec<OwnedFd>)> {

@@ -1,6 +1,7 @@
-//! The container itself: created by `shoal-spawn`, started through `libcontainer`'s socket, ended by itself.
+//! The container lifecycle: creation by `shoal-spawn`, start through `libcontainer`'s notify socket, and
+//! exit.
 //!
-//! Called by the shim's loop; never enters the container's namespaces.
+//! Driven by the shim's event loop. The shim never enters the container's namespaces.
 
 use std::fs;
 use std::io::{IoSliceMut, Write};
@@ -21,36 +22,36 @@ use shoal_run_dir::message::{FailureKind, Reply};
 use shoal_run_dir::pid::PidRecord;
 use shoal_run_dir::report::Report;
 
-use super::{DRAIN, Phase, Shim};
-use crate::process::{self, Ended};
-use crate::reports::Reports;
+use super::{DRAIN_TIMEOUT, Phase, Shim};
+use crate::process::{self, ChildExit};
+use crate::reports::ReportReader;
 use crate::stream::Source;
 use crate::sys;
 
-/// How a Rust program ends that panicked.
-const PANIC: i32 = 101;
+/// Exit code of a Rust program that panicked.
+const PANIC_EXIT_CODE: i32 = 101;
 
-/// Descriptor numbers that `shoal-spawn` expects.
-pub(super) const REPORT: i32 = 3;
-/// The file system with the container's secrets and configs.
-const PAYLOADS: i32 = 7;
+/// Descriptor number at which `shoal-spawn` expects the report pipe.
+pub(super) const REPORT_FD: i32 = 3;
+/// Descriptor number of the file system with the container's secrets and configs.
+const PAYLOADS_FD: i32 = 7;
 
-/// The first process of the container.
+/// The container's init process.
 #[derive(Debug)]
-pub(super) struct First {
+pub(super) struct InitProcess {
     pub(super) pid: u32,
-    pub(super) handle: OwnedFd,
+    pub(super) pidfd: OwnedFd,
 }
 
-/// Why something could not be started, as `shoal-spawn` said it.
+/// The reason why a container or exec could not be started.
 #[derive(Debug, Clone)]
-pub(super) struct Failed {
+pub(super) struct StartFailure {
     pub(super) kind: FailureKind,
     pub(super) code: i32,
     pub(super) message: String,
 }
 
-impl Failed {
+impl StartFailure {
     pub(super) fn runtime(message: &str) -> Self {
         Self {
             kind: FailureKind::Runtime,
@@ -75,31 +76,31 @@ impl Shim {
             (Phase::New { .. }, _, Some(spawn)) => {
                 self.waiting.push(id);
                 if let Err(error) = self.spawn_container(&spawn, descriptors.next().as_ref()) {
-                    self.create_failed(Failed::runtime(&format!("starting shoal-spawn: {error}")));
+                    self.create_failed(StartFailure::runtime(&format!("starting shoal-spawn: {error}")));
                 }
             }
             (Phase::Creating, ..) => self.waiting.push(id),
-            (Phase::Created | Phase::Starting | Phase::Running { .. }, Some(first), _) => {
-                self.reply(id, &Reply::Created { pid: first.pid });
+            (Phase::Created | Phase::Starting | Phase::Running { .. }, Some(init), _) => {
+                self.reply(id, &Reply::Created { pid: init.pid });
             }
-            _ => self.refuse(id, "the container cannot be created in this state"),
+            _ => self.reject(id, "the container cannot be created in this state"),
         }
     }
 
     fn spawn_container(&mut self, spawn: &OwnedFd, payloads: Option<&OwnedFd>) -> std::io::Result<()> {
         let (reading, report) = pipe_with(PipeFlags::CLOEXEC)?;
         rustix::io::ioctl_fionbio(&reading, true)?;
-        self.reports = Some(Reports::new(reading));
+        self.reports = Some(ReportReader::new(reading));
         self.phase = Phase::Creating;
-        let words = ["shoal-spawn", "create", &self.conf.tag, &self.conf.id];
-        let payloads = payloads.map(|files| (PAYLOADS, files.as_fd()));
+        let args = ["shoal-spawn", "create", &self.conf.tag, &self.conf.id];
+        let payloads = payloads.map(|files| (PAYLOADS_FD, files.as_fd()));
         if self.conf.terminal {
             let listener = UnixListener::bind(layout::CONSOLE)?;
             listener.set_nonblocking(true)?;
             self.console = Some(listener.into());
-            let mut descriptors = vec![(REPORT, report.as_fd())];
+            let mut descriptors = vec![(REPORT_FD, report.as_fd())];
             descriptors.extend(payloads);
-            sys::start(spawn.as_fd(), &words, &descriptors)?;
+            sys::start(spawn.as_fd(), &args, &descriptors)?;
         } else {
             let (out_read, out) = pipe_with(PipeFlags::CLOEXEC)?;
             let (err_read, err) = pipe_with(PipeFlags::CLOEXEC)?;
@@ -107,7 +108,7 @@ impl Shim {
                 rustix::io::ioctl_fionbio(&reading, true)?;
                 self.sources.push(Source::new(reading, stream));
             }
-            let mut streams = vec![(1, out.as_fd()), (2, err.as_fd()), (REPORT, report.as_fd())];
+            let mut streams = vec![(1, out.as_fd()), (2, err.as_fd()), (REPORT_FD, report.as_fd())];
             let input;
             if self.conf.stdin {
                 let writing;
@@ -116,18 +117,19 @@ impl Shim {
                 streams.push((0, input.as_fd()));
             }
             streams.extend(payloads);
-            sys::start(spawn.as_fd(), &words, &streams)?;
+            sys::start(spawn.as_fd(), &args, &streams)?;
         }
         self.crash_point("shim.create.2-spawn-running");
         Ok(())
     }
 
-    /// The terminal arrives in two steps: a connection, and later its master over it.
+    /// Advances receipt of the terminal, which takes two steps: accepting a connection, then receiving the
+    /// master on it.
     pub(super) fn receive_console(&mut self) {
         let Some(socket) = &self.console else { return };
         if let Ok(connection) = rustix::net::accept_with(socket, rustix::net::SocketFlags::CLOEXEC) {
             self.console = Some(connection);
-            let _already_listening_for_one = fs::remove_file(layout::CONSOLE);
+            let _best_effort = fs::remove_file(layout::CONSOLE);
             return;
         }
         let mut bytes = [0; 64];
@@ -152,7 +154,7 @@ impl Shim {
                         ws_xpixel: 0,
                         ws_ypixel: 0,
                     };
-                    // It is a terminal: nothing else would have arrived.
+                    // Cannot fail in practice: the descriptor is a terminal.
                     let _without_size = tcsetwinsize(&master, size);
                 }
                 self.sources.push(Source::new(master, Stream::Stdout));
@@ -163,14 +165,14 @@ impl Shim {
 
     pub(super) fn read_container_reports(&mut self) {
         let Some(reports) = &mut self.reports else { return };
-        let (lines, ended) = (reports.read(), reports.ended());
+        let (lines, ended) = (reports.read(), reports.eof());
         for line in lines {
             match line {
-                Report::Process { pid } if matches!(self.phase, Phase::Creating) => self.created(pid),
+                Report::Process { pid } if matches!(self.phase, Phase::Creating) => self.on_created(pid),
                 Report::Process { .. } => {}
                 Report::Ready => self.ready = true,
                 Report::Failed { kind, code, message } => {
-                    self.failed.get_or_insert(Failed { kind, code, message });
+                    self.failed.get_or_insert(StartFailure { kind, code, message });
                 }
             }
         }
@@ -178,70 +180,73 @@ impl Shim {
             self.reports = None;
             match &self.phase {
                 Phase::Creating => {
-                    let why = self.failed.take().unwrap_or_else(|| self.spawn_died());
-                    self.create_failed(why);
+                    let failure = self.failed.take().unwrap_or_else(|| self.spawn_failure());
+                    self.create_failed(failure);
                 }
-                Phase::Starting if self.failed.is_none() && self.ready => self.started(),
-                // Its first process ends, and the reaper says how.
+                Phase::Starting if self.failed.is_none() && self.ready => self.on_started(),
+                // The init process will exit, and reaping it handles the rest.
                 _ => {}
             }
         }
         if let (Phase::Starting, Some(failed)) = (&self.phase, &self.failed) {
             let reply = failed.reply();
-            self.answer_waiting(&reply);
+            self.reply_to_waiting(&reply);
         }
     }
 
-    /// One of those that make the container. The others hold the report pipe too, so that its end does not tell of one
-    /// that was killed. One that gave up has said why, or leaves it to the one that waits for it.
-    pub(super) fn helper_ended(&mut self, ended: Ended) {
+    /// Handles the exit of a helper process during creation. The other helpers still hold the report pipe, so
+    /// EOF would not reveal that one was killed. A helper that fails cleanly has reported the cause, or
+    /// leaves that to its parent.
+    pub(super) fn helper_ended(&mut self, ended: ChildExit) {
         if ended.code != 0 {
-            // What it had to say comes first.
+            // Prefer the helper's own report.
             self.read_container_reports();
-            let crashed = ended.signal.is_some() || ended.code == PANIC;
+            let crashed = ended.signal.is_some() || ended.code == PANIC_EXIT_CODE;
             if matches!(self.phase, Phase::Creating) && (crashed || self.failed.is_some()) {
-                let why = self.failed.take().unwrap_or_else(|| self.spawn_died());
-                self.create_failed(why);
+                let failure = self.failed.take().unwrap_or_else(|| self.spawn_failure());
+                self.create_failed(failure);
             }
         }
     }
 
-    fn spawn_died(&self) -> Failed {
+    fn spawn_failure(&self) -> StartFailure {
         if self.oom_kills() > 0 {
-            return Failed::runtime("the container's memory limit is too small to start anything: raise it");
+            return StartFailure::runtime(
+                "the container's memory limit is too small to start anything: raise it",
+            );
         }
-        Failed::runtime("shoal-spawn was killed")
+        StartFailure::runtime("shoal-spawn was killed")
     }
 
-    fn created(&mut self, pid: u32) {
+    fn on_created(&mut self, pid: u32) {
         self.crash_point("shim.create.3-process-known");
         let recorded = process::pid(pid)
             .ok_or(std::io::ErrorKind::InvalidData.into())
-            .and_then(|known| Ok(pidfd_open(known, PidfdFlags::empty())?))
-            .and_then(|handle| {
-                PidRecord::of(pid)?
+            .and_then(|child| Ok(pidfd_open(child, PidfdFlags::empty())?))
+            .and_then(|pidfd| {
+                PidRecord::for_pid(pid)?
                     .write(Path::new(layout::INIT_PID))
-                    .map(|()| handle)
+                    .map(|()| pidfd)
             });
         match recorded {
-            Ok(handle) => {
-                self.init = Some(First { pid, handle });
+            Ok(pidfd) => {
+                self.init = Some(InitProcess { pid, pidfd });
                 self.phase = Phase::Created;
                 self.crash_point("shim.create.4-recorded");
-                self.answer_waiting(&Reply::Created { pid });
+                self.reply_to_waiting(&Reply::Created { pid });
                 if let Some(ended) = self.unclaimed.iter().find(|ended| ended.pid == pid).copied() {
                     self.container_ended(ended);
                 }
                 self.unclaimed = Vec::new();
             }
-            Err(error) => self.create_failed(Failed::runtime(&format!(
+            Err(error) => self.create_failed(StartFailure::runtime(&format!(
                 "recording the container's process: {error}"
             ))),
         }
     }
 
-    /// Nothing of a container that could not be created stays alive.
-    fn create_failed(&mut self, why: Failed) {
+    /// Kills all processes of a container whose creation failed, and records the failure.
+    fn create_failed(&mut self, failure: StartFailure) {
         for member in fs::read_to_string(self.conf.cgroup.join("cgroup.procs"))
             .unwrap_or_default()
             .lines()
@@ -250,17 +255,17 @@ impl Shim {
                 let _gone_already = kill_process(pid, Signal::KILL);
             }
         }
-        self.answer_waiting(&why.reply());
+        self.reply_to_waiting(&failure.reply());
         let record = ExitRecord {
-            code: why.code,
+            code: failure.code,
             signal: None,
             oom_kills: self.oom_kills(),
             reason: ExitReason::NeverStarted,
-            message: why.message,
+            message: failure.message,
             at_ns: process::now_ns(),
         };
         self.phase = Phase::Ending {
-            until: Instant::now() + DRAIN,
+            until: Instant::now() + DRAIN_TIMEOUT,
             record,
         };
     }
@@ -277,45 +282,46 @@ impl Shim {
                         self.crash_point("shim.start.2-released");
                     }
                     Err(error) => {
-                        let why = Failed::runtime(&format!("releasing the container's program: {error}"));
-                        self.answer_waiting(&why.reply());
+                        let failure =
+                            StartFailure::runtime(&format!("releasing the container's program: {error}"));
+                        self.reply_to_waiting(&failure.reply());
                     }
                 }
             }
             (Phase::Starting, _) => self.waiting.push(id),
-            (Phase::Running { at_ns }, Some(first)) => {
+            (Phase::Running { at_ns }, Some(init)) => {
                 self.reply(
                     id,
                     &Reply::Started {
-                        pid: first.pid,
+                        pid: init.pid,
                         at_ns: *at_ns,
                     },
                 );
             }
-            _ => self.refuse(id, "the container cannot be started in this state"),
+            _ => self.reject(id, "the container cannot be started in this state"),
         }
     }
 
-    fn started(&mut self) {
+    fn on_started(&mut self) {
         let at_ns = process::now_ns();
         self.phase = Phase::Running { at_ns };
-        // Only the display of the start time suffers where it cannot be written.
+        // A failed write only affects the displayed start time.
         let temporary = format!("{}.new", layout::STARTED);
         let _display_only =
             fs::write(&temporary, at_ns.to_string()).and_then(|()| fs::rename(&temporary, layout::STARTED));
         self.crash_point("shim.start.3-recorded");
-        if let Some(pid) = self.init.as_ref().map(|first| first.pid) {
-            self.answer_waiting(&Reply::Started { pid, at_ns });
+        if let Some(pid) = self.init.as_ref().map(|init| init.pid) {
+            self.reply_to_waiting(&Reply::Started { pid, at_ns });
         }
     }
 
-    pub(super) fn container_ended(&mut self, ended: Ended) {
+    pub(super) fn container_ended(&mut self, ended: ChildExit) {
         self.crash_point("shim.exit.1-ended");
-        // On a busy machine `shoal-spawn` may hold the report pipe longer than a short program runs.
+        // On a busy host, a short-lived program can exit before `shoal-spawn` closes the report pipe.
         if matches!(self.phase, Phase::Starting) && self.ready && self.failed.is_none() {
-            self.started();
+            self.on_started();
         }
-        self.answer_waiting(&Failed::runtime("the container ended before its program ran").reply());
+        self.reply_to_waiting(&StartFailure::runtime("the container ended before its program ran").reply());
         let mut record = ExitRecord {
             code: ended.code,
             signal: ended.signal,
@@ -333,17 +339,17 @@ impl Shim {
                 ..record
             };
         }
-        let _the_last_record_counts = record.write(Path::new(layout::ENDING));
+        let _provisional = record.write(Path::new(layout::ENDING));
         self.crash_point("shim.exit.2-noted");
         self.init = None;
         self.stdin = None;
         self.phase = Phase::Ending {
-            until: Instant::now() + DRAIN,
+            until: Instant::now() + DRAIN_TIMEOUT,
             record,
         };
     }
 
-    /// The log is complete: now the end may be known.
+    /// Flushes the log and then writes the final exit record.
     pub(super) fn finish(&mut self) {
         let at_ns = process::now_ns();
         for mut source in std::mem::take(&mut self.sources) {
@@ -354,15 +360,15 @@ impl Shim {
         }
         self.crash_point("shim.exit.3-drained");
         if let Phase::Ending { record, .. } = &self.phase {
-            // Where there is no room for it, what was noted says the same. If that fails too, the daemon finds
-            // `ending`, or a shim that is gone.
-            let _ending_says_it_too = record
+            // If the disk is full, rename the provisional record, which has the same content. If that fails
+            // too, the daemon reads `ending` or detects the dead shim.
+            let _best_effort = record
                 .write(Path::new(layout::EXIT))
                 .or_else(|_full| fs::rename(layout::ENDING, layout::EXIT));
         }
         self.crash_point("shim.exit.4-recorded");
-        self.phase = Phase::Over {
-            until: Instant::now() + DRAIN,
+        self.phase = Phase::Exited {
+            until: Instant::now() + DRAIN_TIMEOUT,
         };
     }
 
@@ -377,13 +383,13 @@ impl Shim {
         count.and_then(|count| count.trim().parse().ok()).unwrap_or(0)
     }
 
-    fn answer_waiting(&mut self, reply: &Reply) {
+    fn reply_to_waiting(&mut self, reply: &Reply) {
         for id in std::mem::take(&mut self.waiting) {
             self.reply(id, reply);
         }
     }
 
-    pub(super) fn refuse(&self, id: u64, message: &str) {
+    pub(super) fn reject(&self, id: u64, message: &str) {
         self.reply(
             id,
             &Reply::Failed {

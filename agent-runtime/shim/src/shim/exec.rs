@@ -1,7 +1,7 @@
-//! Execs: started by `shoal-spawn` as our children, one for each connection.
+//! Exec processes, which `shoal-spawn` starts as children of the shim, at most one per connection.
 //!
-//! Their streams belong to the daemon, who made them; here they are started, signalled and reaped. An exec whose
-//! connection closes is killed: nobody is left who could see it.
+//! The daemon owns their streams; the shim only starts, signals and reaps them. An exec is killed when its
+//! connection closes.
 
 use std::os::fd::{AsFd, OwnedFd};
 
@@ -10,31 +10,31 @@ use rustix::process::{Signal, kill_process, kill_process_group};
 use shoal_run_dir::message::{FailureKind, Reply};
 use shoal_run_dir::report::Report;
 
-use super::container::{Failed, REPORT};
+use super::container::{REPORT_FD, StartFailure};
 use super::{Phase, Shim};
-use crate::process::{self, Ended};
-use crate::reports::Reports;
+use crate::process::{self, ChildExit};
+use crate::reports::ReportReader;
 use crate::sys;
 
 /// Descriptor numbers that `shoal-spawn` expects.
-const REQUEST: i32 = 4;
-const CONTAINER: i32 = 5;
-const CONSOLE: i32 = 6;
+const REQUEST_FD: i32 = 4;
+const CONTAINER_FD: i32 = 5;
+const CONSOLE_FD: i32 = 6;
 
-/// One exec.
+/// The state of one exec.
 #[derive(Debug)]
 pub(super) struct Exec {
     pub(super) connection: u64,
-    pub(super) reports: Option<Reports>,
+    pub(super) reports: Option<ReportReader>,
     pid: Option<u32>,
     ready: bool,
-    failed: Option<Failed>,
-    ended: Option<Ended>,
+    failed: Option<StartFailure>,
+    ended: Option<ChildExit>,
     abandoned: bool,
 }
 
 impl Exec {
-    fn is_unnamed(&self) -> bool {
+    fn awaits_pid(&self) -> bool {
         self.pid.is_none() && self.reports.is_some()
     }
 }
@@ -42,11 +42,11 @@ impl Exec {
 impl Shim {
     pub(super) fn exec(&mut self, id: u64, descriptors: Vec<OwnedFd>) {
         if !matches!(self.phase, Phase::Running { .. }) {
-            self.refuse(id, "the container is not running");
+            self.reject(id, "the container is not running");
             return;
         }
         if self.execs.iter().any(|e| e.connection == id) {
-            self.refuse(id, "this connection has an exec already");
+            self.reject(id, "this connection has an exec already");
             return;
         }
         self.crash_point("shim.exec.1-asked");
@@ -62,48 +62,48 @@ impl Shim {
             }),
             Err(error) => self.reply(
                 id,
-                &Failed::runtime(&format!("starting shoal-spawn: {error}")).reply(),
+                &StartFailure::runtime(&format!("starting shoal-spawn: {error}")).reply(),
             ),
         }
         self.crash_point("shim.exec.2-spawn-running");
     }
 
-    fn spawn_exec(&self, descriptors: &[OwnedFd]) -> std::io::Result<Reports> {
+    fn spawn_exec(&self, descriptors: &[OwnedFd]) -> std::io::Result<ReportReader> {
         let incomplete = || std::io::Error::from(std::io::ErrorKind::InvalidInput);
-        let first = self.init.as_ref().ok_or_else(incomplete)?;
+        let init = self.init.as_ref().ok_or_else(incomplete)?;
         let (reading, report) = pipe_with(PipeFlags::CLOEXEC)?;
         rustix::io::ioctl_fionbio(&reading, true)?;
-        let words = ["shoal-spawn", "exec", &self.conf.tag, &self.conf.id];
+        let args = ["shoal-spawn", "exec", &self.conf.tag, &self.conf.id];
         let fixed = |request: &OwnedFd| -> std::io::Result<[(i32, OwnedFd); 3]> {
             Ok([
-                (REPORT, report.try_clone()?),
-                (REQUEST, request.try_clone()?),
-                (CONTAINER, first.handle.try_clone()?),
+                (REPORT_FD, report.try_clone()?),
+                (REQUEST_FD, request.try_clone()?),
+                (CONTAINER_FD, init.pidfd.try_clone()?),
             ])
         };
-        let (program, mut given) = match descriptors {
+        let (program, mut fds) = match descriptors {
             [program, request, console] => {
-                let mut given = Vec::from(fixed(request)?);
-                given.push((CONSOLE, console.try_clone()?));
-                (program, given)
+                let mut fds = Vec::from(fixed(request)?);
+                fds.push((CONSOLE_FD, console.try_clone()?));
+                (program, fds)
             }
             [program, request, input, output, error] => {
-                let mut given = Vec::from(fixed(request)?);
+                let mut fds = Vec::from(fixed(request)?);
                 for (number, stream) in [(0, input), (1, output), (2, error)] {
-                    given.push((number, stream.try_clone()?));
+                    fds.push((number, stream.try_clone()?));
                 }
-                (program, given)
+                (program, fds)
             }
             _ => return Err(incomplete()),
         };
-        let borrowed: Vec<_> = given.iter().map(|(number, fd)| (*number, fd.as_fd())).collect();
-        sys::start(program.as_fd(), &words, &borrowed)?;
-        given.clear();
-        Ok(Reports::new(reading))
+        let borrowed: Vec<_> = fds.iter().map(|(number, fd)| (*number, fd.as_fd())).collect();
+        sys::start(program.as_fd(), &args, &borrowed)?;
+        fds.clear();
+        Ok(ReportReader::new(reading))
     }
 
     pub(super) fn read_exec_reports(&mut self) {
-        let mut known = false;
+        let mut got_pid = false;
         for exec in &mut self.execs {
             let Some(reports) = &mut exec.reports else {
                 continue;
@@ -113,16 +113,16 @@ impl Shim {
                     Report::Process { pid } => {
                         exec.pid = Some(pid);
                         exec.ended = self.unclaimed.iter().find(|ended| ended.pid == pid).copied();
-                        known = true;
+                        got_pid = true;
                     }
                     Report::Ready => exec.ready = true,
                     Report::Failed { kind, code, message } => {
-                        exec.failed.get_or_insert(Failed { kind, code, message });
+                        exec.failed.get_or_insert(StartFailure { kind, code, message });
                     }
                 }
             }
         }
-        if known {
+        if got_pid {
             self.crash_point("shim.exec.3-process-known");
             for exec in self
                 .execs
@@ -132,20 +132,22 @@ impl Shim {
                 exec.pid.into_iter().for_each(|pid| kill(pid, Signal::KILL));
             }
         }
-        self.settle_execs();
+        self.update_execs();
     }
 
-    /// Tells clients what has become of their execs, and forgets the ones that are over.
-    fn settle_execs(&mut self) {
+    /// Replies to clients whose exec has started, failed or exited, and removes finished execs.
+    fn update_execs(&mut self) {
         let mut replies = Vec::new();
         self.execs.retain_mut(|exec| {
             let started = exec.reports.is_none();
-            if !started && exec.reports.as_ref().is_some_and(Reports::ended) {
+            if !started && exec.reports.as_ref().is_some_and(ReportReader::eof) {
                 exec.reports = None;
                 let failed = match exec.failed.take() {
                     Some(failed) => Some(failed),
                     None if exec.ready => None,
-                    None => Some(Failed::runtime("the process was killed before its program ran")),
+                    None => Some(StartFailure::runtime(
+                        "the process was killed before its program ran",
+                    )),
                 };
                 if let Some(failed) = failed {
                     replies.push((exec.connection, failed.reply()));
@@ -169,23 +171,23 @@ impl Shim {
         for (connection, reply) in replies {
             self.reply(connection, &reply);
         }
-        if !matches!(self.phase, Phase::Creating) && !self.execs.iter().any(Exec::is_unnamed) {
+        if !matches!(self.phase, Phase::Creating) && !self.execs.iter().any(Exec::awaits_pid) {
             self.unclaimed.clear();
         }
     }
 
-    /// Whether the child was an exec's process, or may have been: one that is killed can be over before `shoal-spawn`
-    /// has had the time to name it.
-    pub(super) fn exec_ended(&mut self, ended: Ended) -> bool {
+    /// Handles a child's exit. Returns whether the child was, or may have been, an exec: a process can exit
+    /// before `shoal-spawn` reports its PID.
+    pub(super) fn exec_ended(&mut self, ended: ChildExit) -> bool {
         let Some(exec) = self.execs.iter_mut().find(|e| e.pid == Some(ended.pid)) else {
-            let unnamed = self.execs.iter().any(Exec::is_unnamed);
-            if unnamed {
+            let awaits_pid = self.execs.iter().any(Exec::awaits_pid);
+            if awaits_pid {
                 self.unclaimed.push(ended);
             }
-            return unnamed;
+            return awaits_pid;
         };
         exec.ended = Some(ended);
-        self.settle_execs();
+        self.update_execs();
         true
     }
 
@@ -195,7 +197,7 @@ impl Shim {
             .iter()
             .find(|e| e.connection == id && e.ended.is_none());
         let Some(pid) = exec.and_then(|e| e.pid).and_then(process::pid) else {
-            self.refuse(id, "this connection has no running exec");
+            self.reject(id, "this connection has no running exec");
             return;
         };
         match sys::kill(pid, signal) {
@@ -227,7 +229,7 @@ impl Shim {
     }
 }
 
-/// An exec leads a session and a group of its own; it is our child and not reaped, so the pid is its own.
+/// Signals an exec and its process group. The exec is an unreaped child, so its PID cannot have been reused.
 fn kill(pid: u32, signal: Signal) {
     if let Some(pid) = process::pid(pid) {
         let _no_group_yet = kill_process_group(pid, signal);
@@ -238,38 +240,38 @@ fn kill(pid: u32, signal: Signal) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::shim::tests::{answer, shim};
+    use crate::shim::tests::{recv_reply, shim};
 
     #[test]
-    fn an_exec_that_is_over_before_it_is_named_has_its_end_told() {
-        let folder = tempfile::tempdir().unwrap();
-        let (mut shim, daemon) = shim(&folder);
+    fn reports_exit_of_exec_that_ends_before_its_pid_is_known() {
+        let dir = tempfile::tempdir().unwrap();
+        let (mut shim, daemon) = shim(&dir);
         shim.phase = Phase::Running { at_ns: 1 };
         let (reading, report) = pipe_with(PipeFlags::NONBLOCK).unwrap();
         shim.execs.push(Exec {
             connection: 1,
-            reports: Some(Reports::new(reading)),
+            reports: Some(ReportReader::new(reading)),
             pid: None,
             ready: false,
             failed: None,
             ended: None,
             abandoned: false,
         });
-        let ended = |pid, code| Ended {
+        let ended = |pid, code| ChildExit {
             pid,
             code,
             signal: None,
         };
-        // The helper and the command itself, before the helper's words were read.
+        // Both the helper and the command exit before the helper's report is read.
         assert!(shim.exec_ended(ended(70, 0)) && shim.exec_ended(ended(71, 7)));
         let lines = Report::Process { pid: 71 }.encode() + &Report::Ready.encode();
         rustix::io::write(&report, lines.as_bytes()).unwrap();
         drop(report);
         shim.read_exec_reports();
         for expect in [Reply::ExecStarted { pid: 71 }, Reply::ExecEnded { code: 7 }] {
-            assert_eq!(answer(&daemon), expect);
+            assert_eq!(recv_reply(&daemon), expect);
         }
         assert!(shim.execs.is_empty() && shim.unclaimed.is_empty());
-        assert!(!shim.exec_ended(ended(72, 0)), "nobody waits for it");
+        assert!(!shim.exec_ended(ended(72, 0)), "no exec is waiting for a PID");
     }
 }

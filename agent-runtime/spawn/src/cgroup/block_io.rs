@@ -1,20 +1,20 @@
-//! Weights and limits of block devices, as files of the container's cgroup and what is written to them.
+//! Translates block I/O weights and limits into cgroup file writes.
 //!
-//! `libcgroups` would write them too, but it knows no weights of single devices on v1, and on v2 it computes a weight in
-//! numbers that are too small for it.
+//! `libcgroups` is not used because it lacks per-device weights on v1, and on v2 it scales weights in an
+//! integer type that is too small.
 
 use oci_spec::runtime::{LinuxBlockIo, LinuxThrottleDevice};
 
-/// The files of one version of control groups.
-struct Names {
-    /// Weights by the scheduler that knows them as they are given.
+/// The file names for one cgroup version.
+struct FileNames {
+    /// Candidate weight files, in order of preference.
     weight: &'static [&'static str],
     weight_device: &'static [&'static str],
-    /// Each with what stands before the number.
+    /// Limit files, each with the prefix of its value.
     limits: [(&'static str, &'static str); 4],
 }
 
-const V1: Names = Names {
+const V1: FileNames = FileNames {
     weight: &["blkio.weight", "blkio.bfq.weight"],
     weight_device: &["blkio.weight_device", "blkio.bfq.weight_device"],
     limits: [
@@ -25,9 +25,9 @@ const V1: Names = Names {
     ],
 };
 
-const V2: Names = Names {
-    weight: &["io.bfq.weight", SCALED],
-    weight_device: &["io.bfq.weight", SCALED],
+const V2: FileNames = FileNames {
+    weight: &["io.bfq.weight", SCALED_WEIGHT_FILE],
+    weight_device: &["io.bfq.weight", SCALED_WEIGHT_FILE],
     limits: [
         ("io.max", "rbps="),
         ("io.max", "wbps="),
@@ -36,47 +36,48 @@ const V2: Names = Names {
     ],
 };
 
-/// Its weights go from 1 to 10000.
-const SCALED: &str = "io.weight";
+/// The weight file whose range is 1 to 10000, so that weights must be scaled.
+const SCALED_WEIGHT_FILE: &str = "io.weight";
 
-/// What is to be written, in this order. As with Docker, weights are passed over where the kernel knows none.
+/// Returns the (file, value) pairs to write, in order. As in Docker, weights are skipped if the kernel does
+/// not support them.
 pub(super) fn files(
     io: &LinuxBlockIo,
     v2: bool,
     exists: impl Fn(&str) -> bool,
 ) -> Vec<(&'static str, String)> {
     let names = if v2 { V2 } else { V1 };
-    let known = |files: &[&'static str]| files.iter().copied().find(|file| exists(file));
-    let mut all = Vec::new();
-    if let (Some(file), Some(weight)) = (known(names.weight), io.weight()) {
-        all.push((file, scaled(file, weight).to_string()));
+    let first_existing = |files: &[&'static str]| files.iter().copied().find(|file| exists(file));
+    let mut writes = Vec::new();
+    if let (Some(file), Some(weight)) = (first_existing(names.weight), io.weight()) {
+        writes.push((file, scale_weight(file, weight).to_string()));
     }
     for device in io.weight_device().iter().flatten() {
-        if let (Some(file), Some(weight)) = (known(names.weight_device), device.weight()) {
-            let weight = scaled(file, weight);
-            all.push((file, format!("{}:{} {weight}", device.major(), device.minor())));
+        if let (Some(file), Some(weight)) = (first_existing(names.weight_device), device.weight()) {
+            let weight = scale_weight(file, weight);
+            writes.push((file, format!("{}:{} {weight}", device.major(), device.minor())));
         }
     }
-    let given = [
+    let throttles = [
         io.throttle_read_bps_device(),
         io.throttle_write_bps_device(),
         io.throttle_read_iops_device(),
         io.throttle_write_iops_device(),
     ];
-    for ((file, key), devices) in names.limits.into_iter().zip(given) {
+    for ((file, key), devices) in names.limits.into_iter().zip(throttles) {
         let line = |device: &LinuxThrottleDevice| {
             format!("{}:{} {key}{}", device.major(), device.minor(), device.rate())
         };
-        all.extend(devices.iter().flatten().map(|device| (file, line(device))));
+        writes.extend(devices.iter().flatten().map(|device| (file, line(device))));
     }
-    all
+    writes
 }
 
-/// As runc does it, from 10 to 1000 onto 1 to 10000.
-fn scaled(file: &str, weight: u16) -> u64 {
+/// Scales a weight from 10..=1000 to 1..=10000 if `file` requires it, as runc does.
+fn scale_weight(file: &str, weight: u16) -> u64 {
     let weight = u64::from(weight);
     match file {
-        SCALED => 1 + weight.saturating_sub(10) * 9999 / 990,
+        SCALED_WEIGHT_FILE => 1 + weight.saturating_sub(10) * 9999 / 990,
         _ => weight,
     }
 }
@@ -104,17 +105,17 @@ mod tests {
         io
     }
 
-    fn check(v2: bool, there: &[&str], expect: &[&str]) {
-        let found = files(&block_io(), v2, |file| there.contains(&file));
+    fn check(v2: bool, existing: &[&str], expect: &[&str]) {
+        let found = files(&block_io(), v2, |file| existing.contains(&file));
         let found: Vec<_> = found
             .iter()
             .map(|(file, value)| format!("{file} {value}"))
             .collect();
-        assert_eq!(found, expect, "{there:?}");
+        assert_eq!(found, expect, "{existing:?}");
     }
 
     #[test]
-    fn each_version_and_scheduler_has_its_own_files() {
+    fn selects_files_by_cgroup_version_and_scheduler() {
         let limits_v1 = [
             "blkio.throttle.read_bps_device 8:16 1",
             "blkio.throttle.write_bps_device 8:16 2",

@@ -1,7 +1,7 @@
-//! The limits of a container on cgroup v1, written straight into its directories.
+//! Fast path that writes a container's limits directly to its cgroup v1 directories.
 //!
-//! `libcgroups` would write the same, but it finds every controller anew by reading and checking `/proc`, again and
-//! again. What it knows and this does not is left to it: see [`covers`].
+//! `libcgroups` writes the same values, but parses `/proc` again for every controller. It remains the
+//! fallback for limits that are not handled here: see [`supports`].
 
 use std::fs;
 use std::path::Path;
@@ -9,57 +9,59 @@ use std::path::Path;
 use oci_spec::runtime::{LinuxCpu, LinuxDeviceCgroup, LinuxMemory, LinuxResources};
 use shoal_run_dir::request::Cgroup;
 
-use super::missing;
+use super::missing_controller;
 use crate::devices;
-use crate::failure::{Doing, Failure};
+use crate::failure::{Context, Failure};
 
-/// Whether these limits are only such as [`apply`] knows: devices, memory and how it is swapped, cpus and their shares.
-pub(super) fn covers(resources: &LinuxResources) -> bool {
+/// Returns whether [`apply`] handles all of these limits: devices, memory, swap, cpusets and CPU shares.
+pub(super) fn supports(resources: &LinuxResources) -> bool {
     let memory = resources.memory().as_ref().map(|memory| {
-        let mut known = LinuxMemory::default();
-        known
+        let mut supported = LinuxMemory::default();
+        supported
             .set_limit(memory.limit())
             .set_swap(memory.swap())
             .set_swappiness(memory.swappiness())
             .set_disable_oom_killer(memory.disable_oom_killer());
-        known == *memory
+        supported == *memory
     });
     let cpu = resources.cpu().as_ref().map(|cpu| {
-        let mut known = LinuxCpu::default();
-        known.set_shares(cpu.shares()).set_cpus(cpu.cpus().clone());
-        known == *cpu
+        let mut supported = LinuxCpu::default();
+        supported.set_shares(cpu.shares()).set_cpus(cpu.cpus().clone());
+        supported == *cpu
     });
-    let mut known = LinuxResources::default();
-    known
+    let mut supported = LinuxResources::default();
+    supported
         .set_devices(resources.devices().clone())
         .set_memory(*resources.memory())
         .set_cpu(resources.cpu().clone());
-    known == *resources && memory.unwrap_or(true) && cpu.unwrap_or(true)
+    supported == *resources && memory.unwrap_or(true) && cpu.unwrap_or(true)
 }
 
-/// Sets them on directories that are new, and have no limits yet.
+/// Applies the limits to newly created directories that have none yet.
 pub(super) fn apply(cgroup: &Cgroup, resources: &LinuxResources) -> Result<(), Failure> {
-    if let Some(place) = cgroup.directory("devices") {
-        allow_devices(&place, resources.devices().as_deref().unwrap_or_default())?;
+    if let Some(dir) = cgroup.directory("devices") {
+        allow_devices(&dir, resources.devices().as_deref().unwrap_or_default())?;
     } else {
-        return Err(missing("devices"));
+        return Err(missing_controller("devices"));
     }
     if let Some(memory) = resources.memory() {
-        let place = cgroup.directory("memory").ok_or_else(|| missing("memory"))?;
-        // The limit of both together may not be below that of memory alone, so it comes second.
+        let dir = cgroup
+            .directory("memory")
+            .ok_or_else(|| missing_controller("memory"))?;
+        // The memory+swap limit must not be below the memory limit, so it is written second.
         for (name, value) in [
             ("memory.limit_in_bytes", memory.limit()),
             ("memory.memsw.limit_in_bytes", memory.swap()),
         ] {
             if let Some(value) = value.filter(|value| *value != 0) {
-                write(&place, name, &value.to_string())?;
+                write(&dir, name, &value.to_string())?;
             }
         }
         if let Some(percent) = memory.swappiness() {
-            write(&place, "memory.swappiness", &percent.to_string())?;
+            write(&dir, "memory.swappiness", &percent.to_string())?;
         }
         if memory.disable_oom_killer() == Some(true) {
-            write(&place, "memory.oom_control", "1")?;
+            write(&dir, "memory.oom_control", "1")?;
         }
     }
     if let Some(cpu) = resources.cpu() {
@@ -68,28 +70,30 @@ pub(super) fn apply(cgroup: &Cgroup, resources: &LinuxResources) -> Result<(), F
             ("cpuset", "cpuset.cpus", cpu.cpus().clone()),
         ] {
             if let Some(value) = value {
-                let place = cgroup.directory(controller).ok_or_else(|| missing(controller))?;
-                write(&place, name, &value)?;
+                let dir = cgroup
+                    .directory(controller)
+                    .ok_or_else(|| missing_controller(controller))?;
+                write(&dir, name, &value)?;
             }
         }
     }
     Ok(())
 }
 
-fn allow_devices(place: &Path, rules: &[LinuxDeviceCgroup]) -> Result<(), Failure> {
-    for rule in devices::with_always(rules) {
+fn allow_devices(dir: &Path, rules: &[LinuxDeviceCgroup]) -> Result<(), Failure> {
+    for rule in devices::with_defaults(rules) {
         let name = if rule.allow() {
             "devices.allow"
         } else {
             "devices.deny"
         };
-        write(place, name, &rule.to_string())?;
+        write(dir, name, &rule.to_string())?;
     }
     Ok(())
 }
 
-fn write(place: &Path, name: &str, value: &str) -> Result<(), Failure> {
-    fs::write(place.join(name), value).doing(format_args!("setting {name} to {value}"))
+fn write(dir: &Path, name: &str, value: &str) -> Result<(), Failure> {
+    fs::write(dir.join(name), value).context(format_args!("setting {name} to {value}"))
 }
 
 #[cfg(test)]
@@ -97,7 +101,7 @@ mod tests {
     use oci_spec::runtime::{LinuxCpu, LinuxDeviceCgroup, LinuxMemory, LinuxResources};
     use shoal_run_dir::request::{Cgroup, Hierarchy};
 
-    use super::{apply, covers};
+    use super::{apply, supports};
 
     fn resources() -> LinuxResources {
         let mut denied = LinuxDeviceCgroup::default();
@@ -119,22 +123,22 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_known_here_is_left_to_the_library() {
-        assert!(covers(&resources()) && covers(&LinuxResources::default()));
+    fn unsupported_limits_fall_back_to_libcgroups() {
+        assert!(supports(&resources()) && supports(&LinuxResources::default()));
         let mut with_cpu = resources();
         let mut cpu = LinuxCpu::default();
         cpu.set_idle(Some(1));
         with_cpu.set_cpu(Some(cpu));
-        assert!(!covers(&with_cpu));
+        assert!(!supports(&with_cpu));
         let mut with_reservation = resources();
         let mut memory = LinuxMemory::default();
         memory.set_reservation(Some(1));
         with_reservation.set_memory(Some(memory));
-        assert!(!covers(&with_reservation));
+        assert!(!supports(&with_reservation));
     }
 
     #[test]
-    fn limits_go_into_the_directories_of_their_controllers() {
+    fn writes_limits_to_controller_directories() {
         let root = tempfile::tempdir().unwrap();
         let hierarchy = |name: &str| Hierarchy {
             mount_point: root.path().join(name),
@@ -145,8 +149,8 @@ mod tests {
             v2: false,
             hierarchies: ["devices", "cpu", "cpuset", "memory"].map(hierarchy).to_vec(),
         };
-        for place in cgroup.directories() {
-            std::fs::create_dir_all(place).unwrap();
+        for dir in cgroup.directories() {
+            std::fs::create_dir_all(dir).unwrap();
         }
         apply(&cgroup, &resources()).unwrap();
         let read = |name: &str| std::fs::read_to_string(root.path().join(name)).unwrap();

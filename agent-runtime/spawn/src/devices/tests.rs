@@ -1,11 +1,11 @@
-//! The program is run by a small interpreter of the instructions that it uses, and loaded into the kernel.
+//! Tests of the device filter, in a small BPF interpreter and in the kernel.
 
 use oci_spec::runtime::{LinuxDeviceCgroup, LinuxDeviceCgroupBuilder, LinuxDeviceType};
 
 use std::fs;
 use std::os::fd::AsFd;
 
-use super::{compile, with_always};
+use super::{compile, with_defaults};
 use crate::sys;
 
 fn rule(
@@ -64,7 +64,7 @@ fn run(program: &[u64], context: [u32; 3]) -> u64 {
 }
 
 #[test]
-fn what_is_allowed_is_what_the_rules_say() {
+fn program_matches_rules() {
     let program = compile(&docker_like()).unwrap();
     let (block, character) = (1_u32, 2_u32);
     let (m, r, w) = (1_u32, 2_u32, 4_u32);
@@ -91,8 +91,8 @@ fn what_is_allowed_is_what_the_rules_say() {
 }
 
 #[test]
-fn every_container_has_terminals_and_may_make_device_files() {
-    let program = compile(&with_always(&docker_like()[..1])).unwrap();
+fn default_rules_allow_terminals_and_mknod() {
+    let program = compile(&with_defaults(&docker_like()[..1])).unwrap();
     let (m, r, w) = (1_u32, 2_u32, 4_u32);
     assert_eq!(run(&program, [(r | w) << 16 | 2, 136, 0]), 1);
     assert_eq!(run(&program, [m << 16 | 1, 8, 0]), 1);
@@ -100,16 +100,16 @@ fn every_container_has_terminals_and_may_make_device_files() {
 }
 
 #[test]
-fn rules_that_are_not_exceptions_are_refused() {
+fn rejects_deny_rule_after_exceptions() {
     let mut rules = docker_like();
     rules.push(rule(false, LinuxDeviceType::C, Some(1), Some(5), "rwm"));
     assert!(compile(&rules).is_err());
 }
 
-/// In the kernel, on whatever cgroup v2 there is: the verifier takes the program, and a member of the cgroup opens
-/// what it may and nothing else.
+/// Checks on the host's cgroup v2 mount that the verifier accepts the program and that a member of the cgroup
+/// can open only allowed devices.
 #[test]
-fn the_kernel_enforces_it() {
+fn kernel_enforces_program() {
     assert!(
         rustix::process::geteuid().is_root(),
         "loading a program needs root"
@@ -119,14 +119,14 @@ fn the_kernel_enforces_it() {
         .lines()
         .filter(|line| line.contains(" - cgroup2 "))
         .find_map(|line| line.split(' ').nth(4));
-    let place = std::path::Path::new(v2.expect("a cgroup2 mount"))
+    let cgroup_dir = std::path::Path::new(v2.expect("a cgroup2 mount"))
         .join(format!("shoal-devices-{}", std::process::id()));
-    fs::create_dir(&place).unwrap();
-    let directory = fs::File::open(&place).unwrap();
+    fs::create_dir(&cgroup_dir).unwrap();
+    let directory = fs::File::open(&cgroup_dir).unwrap();
     sys::attach_device_program(directory.as_fd(), &compile(&docker_like()).unwrap()).unwrap();
     let run = |script: &str| {
-        let _alone = crate::report::tests::STARTING.lock();
-        let join = format!("echo $$ > {}/cgroup.procs && {script}", place.display());
+        let _guard = crate::report::tests::SPAWN_LOCK.lock();
+        let join = format!("echo $$ > {}/cgroup.procs && {script}", cgroup_dir.display());
         std::process::Command::new("sh")
             .args(["-c", &join])
             .status()
@@ -135,5 +135,5 @@ fn the_kernel_enforces_it() {
     };
     assert!(run("true < /dev/null"));
     assert!(!run("true < /dev/zero"));
-    fs::remove_dir(&place).unwrap();
+    fs::remove_dir(&cgroup_dir).unwrap();
 }

@@ -1,6 +1,4 @@
-//! Loading and attaching the device filter of a cgroup v2.
-//!
-//! Called while a container is created; a filter that does not attach stops the creation.
+//! Loads the BPF device filter and attaches it to a v2 cgroup.
 
 use std::io;
 use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd};
@@ -9,12 +7,13 @@ const BPF_PROG_LOAD: libc::c_int = 5;
 const BPF_PROG_ATTACH: libc::c_int = 8;
 const BPF_PROG_TYPE_CGROUP_DEVICE: u32 = 15;
 const BPF_CGROUP_DEVICE: u32 = 6;
-/// Another filter further up keeps its say: all of them have to agree.
+/// Keeps the filters of ancestor cgroups in effect: all filters must allow an access.
 const BPF_F_ALLOW_MULTI: u32 = 2;
-/// The license is asked for by helpers that this program does not call.
+/// Required by the kernel, but only checked for GPL-only helpers, which the program does not call.
 const LICENSE: &std::ffi::CStr = c"Apache-2.0";
 
-/// The fields of `union bpf_attr` that `BPF_PROG_LOAD` reads; the kernel takes shorter ones than its own.
+/// The prefix of `union bpf_attr` that `BPF_PROG_LOAD` needs. The kernel accepts a shorter structure than its
+/// own.
 #[repr(C)]
 struct LoadArguments {
     kind: u32,
@@ -35,7 +34,7 @@ struct AttachArguments {
     flags: u32,
 }
 
-/// Loads a device program and attaches it to a cgroup v2 directory. It stays for as long as the cgroup does.
+/// Loads a device program and attaches it to a v2 cgroup, where it stays until the cgroup is removed.
 pub(crate) fn attach_device_program(cgroup: BorrowedFd<'_>, instructions: &[u64]) -> io::Result<()> {
     let load = LoadArguments {
         kind: BPF_PROG_TYPE_CGROUP_DEVICE,
@@ -46,7 +45,7 @@ pub(crate) fn attach_device_program(cgroup: BorrowedFd<'_>, instructions: &[u64]
         log_size: 0,
         log_buffer: 0,
     };
-    // SAFETY: the arguments, the instructions and the license live across the call.
+    // SAFETY: the arguments, the instructions and the license outlive the call.
     let result = unsafe {
         libc::syscall(
             libc::SYS_bpf,
@@ -59,7 +58,7 @@ pub(crate) fn attach_device_program(cgroup: BorrowedFd<'_>, instructions: &[u64]
     if number < 0 {
         return Err(io::Error::last_os_error());
     }
-    // SAFETY: the kernel has just made this descriptor for us.
+    // SAFETY: the descriptor is new and has no other owner.
     let program = unsafe { OwnedFd::from_raw_fd(number) };
     let attach = AttachArguments {
         target: cgroup.as_raw_fd().cast_unsigned(),
@@ -67,7 +66,7 @@ pub(crate) fn attach_device_program(cgroup: BorrowedFd<'_>, instructions: &[u64]
         kind: BPF_CGROUP_DEVICE,
         flags: BPF_F_ALLOW_MULTI,
     };
-    // SAFETY: the arguments live across the call and name open descriptors.
+    // SAFETY: the arguments outlive the call and refer to open descriptors.
     match unsafe {
         libc::syscall(
             libc::SYS_bpf,

@@ -1,6 +1,4 @@
-//! Changing what a mount may do, and whom it tells of later mounts: mount_setattr(2).
-//!
-//! Called for mounts that are not attached yet; nothing here decides anything.
+//! A wrapper for mount_setattr(2), used to set the flags and propagation of detached mounts.
 
 use std::io;
 use std::os::fd::{AsRawFd, BorrowedFd};
@@ -17,10 +15,10 @@ struct MountAttributes {
     user_namespace: u64,
 }
 
-/// What becomes of a mount; what is not named stays as it is.
+/// Attributes to set on a mount. Those that are `false` or `None` stay unchanged.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct MountChange {
-    /// Whether the mounts below it change as well.
+    /// Whether to apply the change to submounts too.
     pub(crate) recursive: bool,
     pub(crate) read_only: bool,
     pub(crate) no_suid: bool,
@@ -29,7 +27,7 @@ pub(crate) struct MountChange {
     pub(crate) propagation: Option<Propagation>,
 }
 
-/// Changes the mount that a descriptor of open_tree(2) stands for.
+/// Applies `change` to a mount returned by open_tree(2).
 pub(crate) fn change_mount(tree: BorrowedFd<'_>, change: MountChange) -> io::Result<()> {
     let flags = [
         (change.read_only, libc::MOUNT_ATTR_RDONLY),
@@ -37,7 +35,7 @@ pub(crate) fn change_mount(tree: BorrowedFd<'_>, change: MountChange) -> io::Res
         (change.no_devices, libc::MOUNT_ATTR_NODEV),
         (change.no_exec, libc::MOUNT_ATTR_NOEXEC),
     ];
-    let set = flags.iter().filter(|(wanted, _)| *wanted);
+    let set = flags.iter().filter(|(enabled, _)| *enabled);
     let attributes = MountAttributes {
         set: set.fold(0, |all, (_, flag)| all | *flag),
         propagation: change.propagation.map_or(0, |propagation| match propagation {
@@ -48,7 +46,7 @@ pub(crate) fn change_mount(tree: BorrowedFd<'_>, change: MountChange) -> io::Res
         ..MountAttributes::default()
     };
     let recursive = if change.recursive { libc::AT_RECURSIVE } else { 0 };
-    // SAFETY: the path is empty and ends in NUL, the structure is as large as is said, and the kernel only reads both.
+    // SAFETY: the path is NUL-terminated, the size matches the structure, and the kernel only reads both.
     let result = unsafe {
         libc::syscall(
             libc::SYS_mount_setattr,

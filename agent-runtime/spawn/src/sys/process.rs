@@ -1,6 +1,6 @@
-//! Processes: clone, signals, limits, the seccomp filter, `execve`.
+//! System call wrappers for processes: clone, signals, resource limits, seccomp and `execve`.
 //!
-//! One operation a block, each with the reason why it is sound; nothing here decides anything.
+//! Each unsafe block contains one operation. The module holds no policy.
 
 use std::ffi::CString;
 use std::io;
@@ -10,9 +10,9 @@ use std::time::{Duration, Instant};
 
 use rustix::process::Pid;
 
-/// The child becomes a sibling: a child of our parent, the shim.
+/// Makes the new process a child of our parent, the shim.
 pub(crate) const CLONE_PARENT: u64 = libc::CLONE_PARENT as u64;
-/// Linux 5.7.
+/// Starts the child in a given v2 cgroup. Needs Linux 5.7.
 const CLONE_INTO_CGROUP: u64 = 0x2_0000_0000;
 
 /// `struct clone_args` of `linux/sched.h`, as of Linux 5.7.
@@ -32,8 +32,8 @@ struct CloneArgs {
     cgroup: u64,
 }
 
-/// Like fork: `None` in the child. With a cgroup v2 directory the child starts in it, which spares the grace period
-/// that a move costs.
+/// Forks with `clone3`. Returns `None` in the child. If `cgroup` is given, the child starts in it, which
+/// avoids the RCU grace period of a migration.
 pub(crate) fn clone_process(flags: u64, cgroup: Option<BorrowedFd<'_>>) -> io::Result<Option<Pid>> {
     let mut arguments = CloneArgs {
         flags,
@@ -46,8 +46,8 @@ pub(crate) fn clone_process(flags: u64, cgroup: Option<BorrowedFd<'_>>) -> io::R
         arguments.flags |= CLONE_INTO_CGROUP;
         arguments.cgroup = u64::try_from(directory.as_raw_fd()).unwrap_or_default();
     }
-    // SAFETY: without CLONE_VM and without a stack this is fork; the process has one thread, so the child finds every
-    // lock of the C library free.
+    // SAFETY: without `CLONE_VM` or a stack this is a fork. The process is single-threaded, so no libc lock
+    // is held in the child.
     let result = unsafe { libc::syscall(libc::SYS_clone3, &raw mut arguments, size_of::<CloneArgs>()) };
     match i32::try_from(result) {
         Ok(0) => Ok(None),
@@ -56,46 +56,46 @@ pub(crate) fn clone_process(flags: u64, cgroup: Option<BorrowedFd<'_>>) -> io::R
     }
 }
 
-/// A child of our own, `None` in it: where the filter is loaded already, which lets no `clone3` through.
+/// Forks without `clone3`, which the loaded seccomp filter blocks. Returns `None` in the child.
 pub(crate) fn fork() -> io::Result<Option<Pid>> {
-    // SAFETY: the process has one thread, so the child finds every lock of the C library free.
+    // SAFETY: the process is single-threaded, so no libc lock is held in the child.
     match unsafe { libc::fork() } {
         -1 => Err(io::Error::last_os_error()),
         pid => Ok(Pid::from_raw(pid)),
     }
 }
 
-/// Ends this process at once: nothing of what its parent had begun is written or run again.
+/// Exits immediately, without running exit handlers or flushing buffers.
 pub(crate) fn exit(code: i32) -> ! {
-    // SAFETY: runs nothing, and does not return.
+    // SAFETY: `_exit` runs no user code and does not return.
     unsafe { libc::_exit(code) }
 }
 
-/// Sends any signal, real-time ones included; a process that has ended is no error.
+/// Sends any signal, including real-time signals. Errors, such as an exited process, are ignored.
 pub(crate) fn kill(process: Pid, signal: i32) {
-    // SAFETY: the kernel checks both numbers.
+    // SAFETY: the kernel validates both arguments.
     unsafe { libc::kill(process.as_raw_nonzero().get(), signal) };
 }
 
-/// Blocks every signal that may be waited for: all but those that the kernel raises for a fault of our own.
+/// Blocks all signals except those raised by faults.
 pub(crate) fn block_signals() {
-    let set = awaited();
-    // SAFETY: the set is initialised; the old mask is not asked for.
+    let set = waitable_signals();
+    // SAFETY: the set is initialised, and the old mask may be null.
     unsafe { libc::sigprocmask(libc::SIG_SETMASK, &raw const set, ptr::null_mut()) };
 }
 
-/// Waits for the next of the blocked signals; none if something else woke us.
+/// Waits for a blocked signal. Returns `None` if the wait was interrupted.
 pub(crate) fn next_signal() -> Option<i32> {
-    let set = awaited();
-    // SAFETY: the set is initialised; what else is known of the signal is not asked for.
+    let set = waitable_signals();
+    // SAFETY: the set is initialised, and the info pointer may be null.
     let number = unsafe { libc::sigwaitinfo(&raw const set, ptr::null_mut()) };
     (number > 0).then_some(number)
 }
 
-fn awaited() -> libc::sigset_t {
+fn waitable_signals() -> libc::sigset_t {
     // SAFETY: an all-zero sigset_t is valid storage, and sigfillset fills it below.
     let mut set: libc::sigset_t = unsafe { std::mem::zeroed() };
-    // SAFETY: the set is ours.
+    // SAFETY: the pointer refers to a local set.
     unsafe { libc::sigfillset(&raw mut set) };
     for fault in [
         libc::SIGBUS,
@@ -105,19 +105,19 @@ fn awaited() -> libc::sigset_t {
         libc::SIGSYS,
         libc::SIGTRAP,
     ] {
-        // SAFETY: the set is ours, the signal exists.
+        // SAFETY: the set is initialised and the signal is valid.
         unsafe { libc::sigdelset(&raw mut set, fault) };
     }
     set
 }
 
-/// What is seen of this process in a list of processes: its name, and in the place of what it was called with, this.
-/// Without a readable `/proc` it stays as it was.
+/// Sets the name and command line shown in process listings. The command line stays unchanged if `/proc` is
+/// not readable.
 pub(crate) fn set_command_line(text: &str) {
     let name = CString::new(text).unwrap_or_default();
-    let _only_a_name = rustix::thread::set_name(&name);
+    let _best_effort = rustix::thread::set_name(&name);
     let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
-    // The name, in parentheses, may hold anything; the fields after it start with the third.
+    // The command name in parentheses may contain any character. Field 3 is the first one after it.
     let after_name = stat.rsplit_once(')').map_or("", |(_, rest)| rest);
     let mut fields = after_name
         .split_ascii_whitespace()
@@ -125,30 +125,32 @@ pub(crate) fn set_command_line(text: &str) {
     let (Some(Some(start)), Some(Some(end))) = (fields.nth(48 - 3), fields.next()) else {
         return;
     };
-    let room = end.saturating_sub(start);
-    if start == 0 || room <= text.len() {
+    let capacity = end.saturating_sub(start);
+    if start == 0 || capacity <= text.len() {
         return;
     }
-    let place = ptr::with_exposed_provenance_mut::<u8>(start);
-    // SAFETY: the kernel put our arguments there, on the stack, and nothing refers to them any more.
-    unsafe { ptr::write_bytes(place, 0, room) };
-    // SAFETY: as above, and the text is shorter than the room.
-    unsafe { ptr::copy_nonoverlapping(text.as_ptr(), place, text.len()) };
+    let arg_area = ptr::with_exposed_provenance_mut::<u8>(start);
+    // SAFETY: the range is the argument area on the stack, and nothing refers to it any more.
+    unsafe { ptr::write_bytes(arg_area, 0, capacity) };
+    // SAFETY: as above, and `text` is shorter than `capacity`.
+    unsafe { ptr::copy_nonoverlapping(text.as_ptr(), arg_area, text.len()) };
 }
 
-/// A mount namespace of our own.
+/// Moves this process into a new mount namespace.
 pub(crate) fn unshare_mounts() -> io::Result<()> {
     // SAFETY: unsharing mounts does not touch the descriptor table or memory.
     unsafe { rustix::thread::unshare_unsafe(rustix::thread::UnshareFlags::NEWNS) }.map_err(Into::into)
 }
 
-/// Default dispositions and an empty mask: Rust ignores SIGPIPE, and the daemon may have blocked others.
+/// Restores default signal dispositions and an empty mask. Rust ignores SIGPIPE, and the daemon may have
+/// blocked other signals.
 pub(crate) fn reset_signals() {
-    // By the kernel's own call: glibc refuses to touch 32 and 33, which its posix_spawn has left ignored in whatever
-    // it started. `struct sigaction` of the kernel is four words at most, and all zeroes is SIG_DFL.
+    // Use the raw system call: glibc refuses to change signals 32 and 33, which its `posix_spawn` leaves
+    // ignored in the child. The kernel's `struct sigaction` has at most four words, and all zeroes means
+    // `SIG_DFL`.
     let default = [0u64; 4];
     for number in 1..=64 {
-        // SAFETY: the structure is ours and large enough; KILL and STOP are refused, which is right.
+        // SAFETY: the structure is large enough. The call harmlessly fails for SIGKILL and SIGSTOP.
         unsafe {
             libc::syscall(
                 libc::SYS_rt_sigaction,
@@ -161,20 +163,20 @@ pub(crate) fn reset_signals() {
     }
     // SAFETY: an all-zero sigset_t is valid storage, and sigemptyset fills it below.
     let mut none: libc::sigset_t = unsafe { std::mem::zeroed() };
-    // SAFETY: the set is ours.
+    // SAFETY: the pointer refers to a local set.
     unsafe { libc::sigemptyset(&raw mut none) };
-    // SAFETY: the set was filled above; the old mask is not asked for.
+    // SAFETY: the set is initialised, and the old mask may be null.
     unsafe { libc::sigprocmask(libc::SIG_SETMASK, &raw const none, ptr::null_mut()) };
 }
 
-/// Sets a resource limit; without `CAP_SYS_RESOURCE` a hard limit above the inherited one is lowered to it.
+/// Sets a resource limit. Without `CAP_SYS_RESOURCE`, the hard limit is clamped to the inherited one.
 pub(crate) fn set_rlimit(resource: u32, soft: u64, hard: u64) -> io::Result<()> {
-    let wanted = libc::rlimit64 {
+    let requested = libc::rlimit64 {
         rlim_cur: soft,
         rlim_max: hard,
     };
-    // SAFETY: the structure lives across the call; no old limit is asked for.
-    if unsafe { libc::prlimit64(0, resource, &raw const wanted, ptr::null_mut()) } == 0 {
+    // SAFETY: the structure outlives the call, and the old limit may be null.
+    if unsafe { libc::prlimit64(0, resource, &raw const requested, ptr::null_mut()) } == 0 {
         return Ok(());
     }
     let error = io::Error::last_os_error();
@@ -185,7 +187,7 @@ pub(crate) fn set_rlimit(resource: u32, soft: u64, hard: u64) -> io::Result<()> 
         rlim_cur: 0,
         rlim_max: 0,
     };
-    // SAFETY: the structure lives across the call; no new limit is set.
+    // SAFETY: the structure outlives the call, and the new limit may be null.
     if unsafe { libc::prlimit64(0, resource, ptr::null(), &raw mut inherited) } != 0 {
         return Err(io::Error::last_os_error());
     }
@@ -194,21 +196,22 @@ pub(crate) fn set_rlimit(resource: u32, soft: u64, hard: u64) -> io::Result<()> 
         rlim_cur: soft.min(hard),
         rlim_max: hard,
     };
-    // SAFETY: as the first call.
+    // SAFETY: as for the first call.
     match unsafe { libc::prlimit64(0, resource, &raw const lowered, ptr::null_mut()) } {
         0 => Ok(()),
         _ => Err(io::Error::last_os_error()),
     }
 }
 
-/// Closes every descriptor from this one on but one, whoever takes it for open: for one that uses none of them any more.
-pub(crate) fn close_from_but(first: u32, kept: BorrowedFd<'_>) -> io::Result<()> {
-    let kept = kept.as_raw_fd().unsigned_abs();
-    for (from, to) in [(first, kept.saturating_sub(1)), (first.max(kept + 1), u32::MAX)] {
+/// Closes all descriptors from `first` on except `keep`, regardless of their owners. The caller must never
+/// use or drop them again.
+pub(crate) fn close_from_except(first: u32, keep: BorrowedFd<'_>) -> io::Result<()> {
+    let keep = keep.as_raw_fd().unsigned_abs();
+    for (from, to) in [(first, keep.saturating_sub(1)), (first.max(keep + 1), u32::MAX)] {
         if from > to {
             continue;
         }
-        // SAFETY: its caller goes on with system calls only, and ends without giving up what it owned.
+        // SAFETY: the caller only makes system calls afterwards and exits without running destructors.
         if unsafe { libc::syscall(libc::SYS_close_range, from, to, 0) } != 0 {
             return Err(io::Error::last_os_error());
         }
@@ -216,9 +219,9 @@ pub(crate) fn close_from_but(first: u32, kept: BorrowedFd<'_>) -> io::Result<()>
     Ok(())
 }
 
-/// Marks every descriptor from this one on close-on-exec.
+/// Marks all descriptors from `first` on as close-on-exec.
 pub(crate) fn close_on_exec_from(first: u32) -> io::Result<()> {
-    // SAFETY: sets a flag of descriptors, closes none.
+    // SAFETY: only sets a flag; no descriptor is closed.
     match unsafe { libc::syscall(libc::SYS_close_range, first, u32::MAX, libc::CLOSE_RANGE_CLOEXEC) } {
         0 => Ok(()),
         _ => Err(io::Error::last_os_error()),
@@ -245,7 +248,7 @@ pub(crate) fn load_seccomp(program: &[u8], flags: u32) -> io::Result<()> {
         len: length,
         filter: filter.as_mut_ptr(),
     };
-    // SAFETY: the header points to `length` instructions that live across the call; the kernel copies them.
+    // SAFETY: the header points to `length` instructions that outlive the call, and the kernel copies them.
     match unsafe {
         libc::syscall(
             libc::SYS_seccomp,
@@ -259,8 +262,8 @@ pub(crate) fn load_seccomp(program: &[u8], flags: u32) -> io::Result<()> {
     }
 }
 
-/// How long a program may be open for writing somewhere before it is refused.
-const BUSY: Duration = Duration::from_secs(1);
+/// How long `execve` is retried while it fails with `ETXTBSY`.
+const TEXT_BUSY_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A program with its arguments and environment, ready for `execve`.
 #[derive(Debug)]
@@ -271,9 +274,9 @@ pub(crate) struct Program {
 }
 
 impl Program {
-    /// `None` if a word holds a NUL byte.
+    /// Returns `None` if any string contains a NUL byte.
     pub(crate) fn new(path: &str, arguments: &[String], environment: &[String]) -> Option<Self> {
-        let words = |texts: &[String]| {
+        let to_cstrings = |texts: &[String]| {
             texts
                 .iter()
                 .map(|t| CString::new(t.as_bytes()).ok())
@@ -281,29 +284,31 @@ impl Program {
         };
         Some(Self {
             path: CString::new(path).ok()?,
-            arguments: words(arguments)?,
-            environment: words(environment)?,
+            arguments: to_cstrings(arguments)?,
+            environment: to_cstrings(environment)?,
         })
     }
 
-    /// Becomes the program; returns only with an error. A file that the daemon has just written is still open in a process
-    /// that it happened to start meanwhile, until that one has become its own program: that is waited for.
+    /// Executes the program. Returns only on error.
+    ///
+    /// Retries on `ETXTBSY`: if the daemon forked while writing the file, the child holds it open for writing
+    /// until its own `execve`.
     pub(crate) fn execute(&self) -> io::Error {
-        let pointers = |words: &[CString]| -> Vec<*const libc::c_char> {
-            words.iter().map(|w| w.as_ptr()).chain([ptr::null()]).collect()
+        let pointers = |strings: &[CString]| -> Vec<*const libc::c_char> {
+            strings.iter().map(|w| w.as_ptr()).chain([ptr::null()]).collect()
         };
         let (arguments, environment) = (pointers(&self.arguments), pointers(&self.environment));
         let start = Instant::now();
         loop {
-            // SAFETY: both arrays end in a null pointer and point to strings that live in `self`.
+            // SAFETY: both arrays are null-terminated and point to strings owned by `self`.
             unsafe { libc::execve(self.path.as_ptr(), arguments.as_ptr(), environment.as_ptr()) };
             let error = io::Error::last_os_error();
-            if error.kind() != io::ErrorKind::ExecutableFileBusy || start.elapsed() > BUSY {
+            if error.kind() != io::ErrorKind::ExecutableFileBusy || start.elapsed() > TEXT_BUSY_TIMEOUT {
                 return error;
             }
             #[expect(
                 clippy::disallowed_methods,
-                reason = "nothing tells when the last writer is gone"
+                reason = "no event signals that the last writer has closed the file"
             )]
             std::thread::sleep(Duration::from_millis(1));
         }

@@ -1,4 +1,4 @@
-//! Archives that Docker loads although something in them is unusual.
+//! Tests of unusual archives that Docker accepts.
 
 use serde_json::{Value, json};
 
@@ -27,7 +27,7 @@ fn named(mut entry: Value, name: &str) -> Value {
     entry
 }
 
-/// An archive of the image `app:1` with this configuration, of this media type.
+/// Returns an archive of the image `app:1` with the given config and config media type.
 fn with_config(config: &Value, media_type: &str) -> Vec<u8> {
     let (config, layer) = (bytes(config), layer());
     let manifest = bytes(&json!({"schemaVersion": 2, "mediaType": MANIFEST,
@@ -43,7 +43,7 @@ async fn details(case: &str, config: &Value, media_type: &str) -> ImageDetails {
 }
 
 #[tokio::test]
-async fn signatures_beside_an_image_are_passed_over() {
+async fn skips_signature_artifacts() {
     let (image, bundle) = (oci_image(&[layer()], gzip), b"{}".to_vec());
     let signature = bytes(
         &json!({"schemaVersion": 2, "mediaType": MANIFEST, "artifactType": "application/x-signature",
@@ -65,26 +65,23 @@ async fn signatures_beside_an_image_are_passed_over() {
         loaded("signed", oci_layout(&json!({"manifests": entries}), &blobs)).await;
     assert_eq!(digests, [Digest::of(&image.manifest)]);
     assert_eq!(images.list().await.expect("list").len(), 1);
-    // Alone it is no image, and the refusal says so.
+    // A signature alone is rejected as not being an image.
     let scratch = tempfile::tempdir().expect("temporary directory");
     let alone = oci_layout(&json!({"manifests": [entries[1]]}), &blobs);
-    let refused = load(&open(scratch.path()).await, alone)
+    let error = load(&open(scratch.path()).await, alone)
         .await
         .expect_err("refused");
-    assert!(
-        super::chain(&refused).contains("not that of an image"),
-        "{refused:?}"
-    );
+    assert!(super::chain(&error).contains("not that of an image"), "{error:?}");
 }
 
 #[tokio::test]
-async fn images_that_only_one_of_the_lists_names_are_found() {
+async fn finds_images_listed_only_in_manifest_json() {
     let second = TarBuilder::new().file("second", b"2").end();
     let pair = [oci_image(&[layer()], gzip), oci_image(&[second], gzip)];
-    let place = |bytes: &[u8]| format!("blobs/sha256/{}", Digest::of(bytes).hex());
+    let blob_path = |bytes: &[u8]| format!("blobs/sha256/{}", Digest::of(bytes).hex());
     let saved: Vec<Value> = pair
         .iter()
-        .map(|image| json!({"Config": place(&image.config), "RepoTags": null, "Layers": [place(&image.blobs[0])]}))
+        .map(|image| json!({"Config": blob_path(&image.config), "RepoTags": null, "Layers": [blob_path(&image.blobs[0])]}))
         .collect();
     for (case, manifests) in [
         ("one of two", json!([descriptor(MANIFEST, &pair[0].manifest)])),
@@ -98,11 +95,11 @@ async fn images_that_only_one_of_the_lists_names_are_found() {
             .file("manifest.json", &bytes(&json!(saved)));
         for image in &pair {
             for blob in [&image.manifest, &image.config, &image.blobs[0]] {
-                archive = archive.file(&place(blob), blob);
+                archive = archive.file(&blob_path(blob), blob);
             }
         }
         let (_scratch, _images, digests) = loaded(case, archive.end()).await;
-        // Under the digests that they were saved by.
+        // Both keep their original manifest digests.
         assert_eq!(
             digests,
             [0, 1].map(|n: usize| Digest::of(&pair[n].manifest)),
@@ -112,7 +109,7 @@ async fn images_that_only_one_of_the_lists_names_are_found() {
 }
 
 #[tokio::test]
-async fn an_image_for_other_processors_loads_and_says_so() {
+async fn loads_image_for_other_architecture() {
     let layer = layer();
     for architecture in ["386", "s390x"] {
         let config = bytes(&json!({"architecture": architecture, "os": "linux",
@@ -123,7 +120,7 @@ async fn an_image_for_other_processors_loads_and_says_so() {
         );
         let mut ours = descriptor(MANIFEST, &manifest);
         ours["platform"] = json!({"os": "linux", "architecture": architecture});
-        // Listed, but not saved.
+        // Listed in the index but absent from the archive.
         let mut missing = descriptor(MANIFEST, b"elsewhere");
         missing["platform"] =
             json!({"os": "linux", "architecture": crate::image::platform::host().architecture});
@@ -143,7 +140,7 @@ async fn an_image_for_other_processors_loads_and_says_so() {
 }
 
 #[tokio::test]
-async fn configurations_of_careless_tools_are_read_as_docker_reads_them() {
+async fn accepts_nonconforming_configs_like_docker() {
     let rootfs = json!({"type": "layers", "diff_ids": [Digest::of(&layer()).to_string()]});
     let host = crate::image::platform::host().architecture;
     let plain = json!({"architecture": host, "os": "linux", "rootfs": rootfs, "config": {"Cmd": ["a"]}});

@@ -1,10 +1,8 @@
-//! The sled database under the records: durable writes, room to write on a full disk, and a fresh start after a
-//! failure.
+//! A wrapper around sled with durable writes that survives a full disk.
 //!
-//! sled refuses everything after the first failed write, so a disk that was full for a moment would stop the store
-//! until a restart. Here the database is opened anew for the next write, and reads are served from a copy in memory
-//! meanwhile (all records of a node are a few hundred kilobytes). A ballast file gives its room to removals when
-//! nothing else is free: removing images is how a full disk gets room again.
+//! After one failed write, sled rejects all operations until it is reopened. This wrapper reopens it on the
+//! next write and serves reads from an in-memory copy (a few hundred kilobytes). A ballast file is deleted to
+//! make room for removals on a full disk, since removing images is how space is recovered.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -13,18 +11,18 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use super::RecordError;
 use crate::content::disk::{DiskError, DiskResult, free_bytes, is_full};
-use crate::reopening::{self, ROOM_BYTES, wait_until_released};
+use crate::reopening::{self, MIN_FREE_BYTES, wait_until_released};
 use crate::sled_sync::SledSync;
 
-/// sled's default cache is 1 GiB; all records of a node are a few hundred kilobytes.
+/// sled's cache size. The default is 1 GiB, but all records take only a few hundred kilobytes.
 const CACHE_BYTES: u64 = 2 << 20;
 
-/// Given up by removals on a full disk.
+/// Size of the ballast file.
 const BALLAST_BYTES: u64 = 2 << 20;
 
 type Contents = BTreeMap<Vec<u8>, Vec<u8>>;
 
-/// A change of several records.
+/// A batch of insertions and removals.
 #[derive(Debug, Default)]
 pub(super) struct Batch(Vec<(Vec<u8>, Option<Vec<u8>>)>);
 
@@ -38,19 +36,19 @@ impl Batch {
     }
 }
 
-/// An open database that opens itself again.
+/// A database that reopens itself after a failed write.
 #[derive(Debug)]
 pub(super) struct Database {
     path: PathBuf,
     ballast: PathBuf,
-    open: Mutex<Open>,
+    state: Mutex<State>,
 }
 
 #[derive(Debug)]
-struct Open {
-    /// None after a failed write, until the next one.
+struct State {
+    /// `None` from a failed write until the next write.
     db: Option<(sled::Db, SledSync)>,
-    /// What is durable in it.
+    /// In-memory copy of the durable records.
     contents: Contents,
 }
 
@@ -58,14 +56,14 @@ impl Database {
     pub(super) fn open(path: &Path) -> Result<Self, RecordError> {
         let db = open(path)?;
         let contents = read_all(path, &db.0)?;
-        let open = Mutex::new(Open {
+        let state = Mutex::new(State {
             db: Some(db),
             contents,
         });
         let database = Self {
             path: path.to_owned(),
             ballast: path.with_extension("ballast"),
-            open,
+            state,
         };
         database.restore_ballast();
         Ok(database)
@@ -75,25 +73,27 @@ impl Database {
         self.lock().contents.get(key.as_bytes()).cloned()
     }
 
-    /// The records whose key starts with `prefix`, by key.
+    /// Returns the records whose key starts with `prefix`, sorted by key.
     pub(super) fn scan(&self, prefix: &str) -> Vec<(Vec<u8>, Vec<u8>)> {
-        let open = self.lock();
-        let from = open.contents.range(prefix.as_bytes().to_vec()..);
-        let found = from.take_while(|(key, _)| key.starts_with(prefix.as_bytes()));
-        found.map(|(key, value)| (key.clone(), value.clone())).collect()
+        let state = self.lock();
+        let from = state.contents.range(prefix.as_bytes().to_vec()..);
+        let matching = from.take_while(|(key, _)| key.starts_with(prefix.as_bytes()));
+        matching
+            .map(|(key, value)| (key.clone(), value.clone()))
+            .collect()
     }
 
-    /// Applies changes and makes them durable. Refuses beforehand what the disk has no room for.
+    /// Applies a batch durably. Fails without writing if the disk is nearly full.
     pub(super) fn apply(&self, batch: Batch) -> Result<(), RecordError> {
-        if free_bytes(&self.path)? < ROOM_BYTES {
+        if free_bytes(&self.path)? < MIN_FREE_BYTES {
             return Err(DiskError::new("write", &self.path, rustix::io::Errno::NOSPC).into());
         }
         self.write(batch)
     }
 
-    /// Applies changes that free room elsewhere, on a full disk too.
+    /// Applies a batch that will free space, deleting the ballast if the disk is nearly full.
     pub(super) fn apply_removal(&self, batch: Batch) -> Result<(), RecordError> {
-        if free_bytes(&self.path)? < ROOM_BYTES {
+        if free_bytes(&self.path)? < MIN_FREE_BYTES {
             match std::fs::remove_file(&self.ballast) {
                 Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
                 result => result.on("remove", &self.ballast)?,
@@ -102,35 +102,36 @@ impl Database {
         self.write(batch)
     }
 
-    /// Makes the ballast again once there is room. Without it removals on a full disk may fail, nothing else.
+    /// Recreates the ballast file if there is enough space. On failure, only removals on a full disk are
+    /// affected.
     pub(super) fn restore_ballast(&self) {
         let size = std::fs::metadata(&self.ballast)
             .map(|metadata| metadata.len())
             .unwrap_or(0);
-        let room = free_bytes(&self.path).unwrap_or(0);
-        if size == BALLAST_BYTES || room < 4 * BALLAST_BYTES {
+        let free = free_bytes(&self.path).unwrap_or(0);
+        if size == BALLAST_BYTES || free < 4 * BALLAST_BYTES {
             return;
         }
         let flags = rustix::fs::FallocateFlags::empty();
-        let made = File::create(&self.ballast)
+        let created = File::create(&self.ballast)
             .and_then(|file| Ok(rustix::fs::fallocate(&file, flags, 0, BALLAST_BYTES)?))
             .on("create", &self.ballast);
-        if let Err(error) = made {
+        if let Err(error) = created {
             tracing::debug!(
                 error = &error as &dyn std::error::Error,
-                "the image store has no reserve for removals on a full disk"
+                "cannot create the image store's ballast file"
             );
         }
     }
 
     fn write(&self, batch: Batch) -> Result<(), RecordError> {
-        let mut open = self.lock();
-        if open.db.is_none() {
+        let mut state = self.lock();
+        if state.db.is_none() {
             wait_until_released(&self.path);
             let db = self::open(&self.path)?;
-            // A write that failed may have reached the disk after all.
-            open.contents = read_all(&self.path, &db.0)?;
-            open.db = Some(db);
+            // A failed write may still have reached the disk.
+            state.contents = read_all(&self.path, &db.0)?;
+            state.db = Some(db);
         }
         let mut changes = sled::Batch::default();
         for (key, value) in &batch.0 {
@@ -139,30 +140,30 @@ impl Database {
                 None => changes.remove(key.as_slice()),
             }
         }
-        let written = open.db.as_mut().map_or(Ok(()), |(db, sync)| {
+        let written = state.db.as_mut().map_or(Ok(()), |(db, sync)| {
             db.apply_batch(changes)?;
             sync.flush(db)
         });
         if let Err(source) = written {
-            open.db = None;
-            return Err(failed(&self.path, source));
+            state.db = None;
+            return Err(to_record_error(&self.path, source));
         }
         for (key, value) in batch.0 {
             match value {
-                Some(value) => open.contents.insert(key, value),
-                None => open.contents.remove(&key),
+                Some(value) => state.contents.insert(key, value),
+                None => state.contents.remove(&key),
             };
         }
         Ok(())
     }
 
-    fn lock(&self) -> MutexGuard<'_, Open> {
-        self.open.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl Drop for Database {
-    /// Whoever opens it next finds it free.
+    /// Waits until the file lock is released, so that the database can be reopened at once.
     fn drop(&mut self) {
         self.lock().db = None;
         wait_until_released(&self.path);
@@ -175,7 +176,7 @@ fn read_all(path: &Path, db: &sled::Db) -> Result<Contents, RecordError> {
         .map(|entry| entry.map(|(key, value)| (key.to_vec(), value.to_vec())));
     entries
         .collect::<sled::Result<Contents>>()
-        .map_err(|source| failed(path, source))
+        .map_err(|source| to_record_error(path, source))
 }
 
 fn open(path: &Path) -> Result<(sled::Db, SledSync), RecordError> {
@@ -186,11 +187,11 @@ fn open(path: &Path) -> Result<(sled::Db, SledSync), RecordError> {
                 path: path.to_owned(),
             }
         }
-        source => failed(path, source),
+        source => to_record_error(path, source),
     })
 }
 
-fn failed(path: &Path, source: sled::Error) -> RecordError {
+fn to_record_error(path: &Path, source: sled::Error) -> RecordError {
     match source {
         sled::Error::Io(source) if is_full(&source) => DiskError::new("write", path, source).into(),
         source => RecordError::Database {
@@ -206,23 +207,23 @@ mod tests {
     use std::process::Command;
     use std::sync::atomic::{AtomicBool, Ordering};
 
-    /// Until its exec, a process that is being started holds copies of all files, and with them their locks.
+    /// A forked child holds copies of all descriptors, and thus their locks, until it calls `exec`.
     #[test]
-    fn it_opens_again_beside_processes_that_are_started() {
+    fn reopens_while_processes_are_spawned() {
         let scratch = tempfile::tempdir().expect("temporary directory");
-        let ended = AtomicBool::new(false);
+        let done = AtomicBool::new(false);
         std::thread::scope(|scope| {
             scope.spawn(|| {
-                while !ended.load(Ordering::Relaxed) {
+                while !done.load(Ordering::Relaxed) {
                     assert!(Command::new("true").status().expect("true").success());
                 }
             });
             let opened: Vec<_> = (0..100)
                 .map(|_| Database::open(&scratch.path().join("meta")).map(drop))
                 .collect();
-            ended.store(true, Ordering::Relaxed);
+            done.store(true, Ordering::Relaxed);
             for result in opened {
-                result.expect("free after the last one was dropped");
+                result.expect("the lock should be released on drop");
             }
         });
     }

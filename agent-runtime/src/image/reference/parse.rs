@@ -1,63 +1,63 @@
-//! The grammar of an image reference, `[registry[:port]/]name[:tag][@digest]`, and Docker's completion of it.
+//! Parses `[registry[:port]/]name[:tag][@digest]` and fills in Docker's defaults.
 //!
-//! Called for every reference that comes in. By hand, although `oci-spec` has a parser: that one keeps a compiled
-//! regular expression of seven megabytes for as long as the daemon runs.
+//! Written by hand because the `oci-spec` parser keeps a 7 MB compiled regular expression in memory for the
+//! life of the daemon.
 
-/// Docker Hub, which is meant where no registry is named, and its former name.
+/// Docker Hub, the default registry, and its legacy name.
 const HUB: &str = "docker.io";
 const HUB_LEGACY: &str = "index.docker.io";
-/// Where Docker Hub keeps the images without an owner.
+/// Docker Hub's namespace for official images.
 const HUB_OFFICIAL: &str = "library";
 const DEFAULT_TAG: &str = "latest";
 
-/// Bytes of a repository's name, as registries bound it.
-const MAX_REPOSITORY: usize = 255;
-/// Bytes of a tag.
-const MAX_TAG: usize = 128;
+/// Maximum length of a repository name, as enforced by registries.
+const MAX_REPOSITORY_LEN: usize = 255;
+/// Maximum length of a tag.
+const MAX_TAG_LEN: usize = 128;
 
-/// A reference taken apart and completed. The digest is as it was given.
+/// The components of a reference, with defaults filled in. The digest is not validated.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Parts<'a> {
+pub(super) struct ParsedReference<'a> {
     pub(super) registry: &'a str,
     pub(super) repository: String,
     pub(super) tag: Option<&'a str>,
     pub(super) digest: Option<&'a str>,
 }
 
-/// Takes a reference apart, or says what is wrong with it.
-pub(super) fn parse(text: &str) -> Result<Parts<'_>, &'static str> {
+/// Splits a reference into its components, or returns the reason why it is invalid.
+pub(super) fn parse(text: &str) -> Result<ParsedReference<'_>, &'static str> {
     if text.is_empty() {
-        return Err("there is no name");
+        return Err("the name is empty");
     }
-    let (named, digest) = match text.split_once('@') {
-        Some((named, digest)) => (named, Some(digest)),
+    let (name_and_tag, digest) = match text.split_once('@') {
+        Some((name_and_tag, digest)) => (name_and_tag, Some(digest)),
         None => (text, None),
     };
     // A colon before a slash belongs to the registry's port.
-    let (name, tag) = match named.rsplit_once(':') {
+    let (name, tag) = match name_and_tag.rsplit_once(':') {
         Some((name, tag)) if !tag.contains('/') => (name, Some(tag)),
-        _ => (named, None),
+        _ => (name_and_tag, None),
     };
     if tag.is_some_and(|tag| !is_tag(tag)) {
-        return Err("the tag is not one");
+        return Err("invalid tag");
     }
     let (registry, rest) = split_registry(name)?;
     if rest.bytes().any(|byte| byte.is_ascii_uppercase()) {
         return Err("the name must be lowercase");
     }
     if !rest.split('/').all(is_component) {
-        return Err("the name is not one");
+        return Err("invalid repository name");
     }
     let repository = if registry == HUB && !rest.contains('/') {
         format!("{HUB_OFFICIAL}/{rest}")
     } else {
         rest.to_owned()
     };
-    if repository.len() > MAX_REPOSITORY {
+    if repository.len() > MAX_REPOSITORY_LEN {
         return Err("the name is longer than 255 characters");
     }
     let implied = digest.is_none().then_some(DEFAULT_TAG);
-    Ok(Parts {
+    Ok(ParsedReference {
         registry,
         repository,
         tag: tag.or(implied),
@@ -65,12 +65,12 @@ pub(super) fn parse(text: &str) -> Result<Parts<'_>, &'static str> {
     })
 }
 
-/// The first part is a registry where it looks like a host: a dot, a port, or `localhost`.
+/// Splits off the first component if it looks like a host: it contains a dot or a port, or is `localhost`.
 fn split_registry(name: &str) -> Result<(&str, &str), &'static str> {
     match name.split_once('/') {
         Some((host, rest)) if host.contains(['.', ':']) || host == "localhost" => {
             if !is_host(host) {
-                return Err("the registry is not a host");
+                return Err("invalid registry host");
             }
             Ok((if host == HUB_LEGACY { HUB } else { host }, rest))
         }
@@ -101,7 +101,8 @@ fn is_host(text: &str) -> bool {
     name.split('.').all(label) && port.is_none_or(digits)
 }
 
-/// Runs of lowercase letters and digits, between them one dot, one or two underscores, or any number of hyphens.
+/// Returns whether `text` is runs of lowercase letters and digits, separated by one dot, one or two
+/// underscores, or any number of hyphens.
 fn is_component(text: &str) -> bool {
     let plain = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit();
     let bounded =
@@ -113,10 +114,12 @@ fn is_component(text: &str) -> bool {
 }
 
 fn is_tag(text: &str) -> bool {
-    let word = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'_';
-    text.len() <= MAX_TAG
-        && text.bytes().next().is_some_and(word)
-        && text.bytes().all(|byte| word(byte) || matches!(byte, b'.' | b'-'))
+    let is_word_char = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'_';
+    text.len() <= MAX_TAG_LEN
+        && text.bytes().next().is_some_and(is_word_char)
+        && text
+            .bytes()
+            .all(|byte| is_word_char(byte) || matches!(byte, b'.' | b'-'))
 }
 
 #[cfg(test)]
@@ -126,10 +129,10 @@ mod tests {
     use super::parse;
 
     proptest! {
-        /// What `oci-spec` makes of it, except that names in capitals, registries with an underscore, and digests
-        /// that are none are refused.
+        /// The result matches `oci-spec`, except for uppercase names, invalid registry hosts and malformed
+        /// digests.
         #[test]
-        fn says_what_the_library_says(text in "[abA0._:/-]{0,12}(:[aA0._-]{0,3})?(@sha256:0{63,65})?") {
+        fn matches_oci_spec_parser(text in "[abA0._:/-]{0,12}(:[aA0._-]{0,3})?(@sha256:0{63,65})?") {
             let theirs = oci_spec::distribution::Reference::try_from(text.as_str()).ok();
             match (parse(&text), theirs) {
                 (Ok(ours), Some(theirs)) => {

@@ -1,27 +1,26 @@
-//! Tests of exec'd processes.
-//! The first process comes from the same builder, so that the two can be compared.
+//! Tests of the exec process builder, compared with the main process from the same spec.
 
 use super::*;
 use crate::exec::{ExecSpec, TerminalSize};
 
-fn world() -> World {
-    World::with(|world| {
-        world.spec.tty = true;
-        world.spec.init = true;
-        world.spec.workdir = Some("/srv".into());
-        world.spec.env = vec![("A".into(), "1".into())];
-        world.spec.limits.ulimits = vec![Ulimit {
+fn fixture() -> Fixture {
+    Fixture::with(|fixture| {
+        fixture.spec.tty = true;
+        fixture.spec.init = true;
+        fixture.spec.workdir = Some("/srv".into());
+        fixture.spec.env = vec![("A".into(), "1".into())];
+        fixture.spec.limits.ulimits = vec![Ulimit {
             name: "core".into(),
             soft: 0,
             hard: 0,
         }];
-        world.spec.no_new_privileges = true;
-        world.spec.oom_score_adj = Some(7);
+        fixture.spec.no_new_privileges = true;
+        fixture.spec.oom_score_adj = Some(7);
     })
 }
 
 fn exec(change: fn(&mut ExecSpec), user: Option<&ResolvedUser>) -> Result<FinalProcess, SpecError> {
-    let world = world();
+    let fixture = fixture();
     let mut spec = ExecSpec {
         args: words("id -u"),
         env: Vec::new(),
@@ -34,29 +33,29 @@ fn exec(change: fn(&mut ExecSpec), user: Option<&ResolvedUser>) -> Result<FinalP
     change(&mut spec);
     build_exec(&ExecInputs {
         exec: &spec,
-        spec: &world.spec,
-        image: &world.image,
-        first: &world.built().process,
+        spec: &fixture.spec,
+        image: &fixture.image,
+        main_process: &fixture.built().process,
         user,
-        known: world.kernel.capabilities,
+        available_caps: fixture.kernel.capabilities,
     })
 }
 
 #[test]
-fn an_exec_is_confined_as_the_first_process() {
+fn exec_has_same_confinement_as_main_process() {
     let path = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
     let expect = FinalProcess {
         args: words("id -u"),
         env: words(&format!("{path} HOSTNAME=box A=1 HOME=/root")),
         init: false,
         terminal: false,
-        ..world().built().process
+        ..fixture().built().process
     };
     assert_eq!(exec(|_| (), None).unwrap(), expect);
 }
 
 #[test]
-fn an_exec_may_be_someone_else_somewhere_else() {
+fn exec_overrides_user_and_workdir() {
     let app = ResolvedUser {
         uid: 1000,
         gid: 5,
@@ -97,14 +96,14 @@ fn an_exec_may_be_someone_else_somewhere_else() {
 }
 
 #[test]
-fn a_privileged_exec_has_every_capability_and_the_containers_other_limits() {
-    let first = world().built().process;
-    let known = world().kernel.capabilities.bits();
+fn privileged_exec_gets_all_capabilities_but_keeps_other_limits() {
+    let first = fixture().built().process;
+    let available = fixture().kernel.capabilities.bits();
     let root = exec(|spec| spec.privileged = true, None).unwrap();
-    assert_ne!(first.capabilities.effective, known);
+    assert_ne!(first.capabilities.effective, available);
     assert_eq!(
         (root.capabilities.effective, root.capabilities.bounding),
-        (known, known)
+        (available, available)
     );
     assert!(root.seccomp && root.no_new_privileges);
     let app = ResolvedUser {
@@ -116,6 +115,6 @@ fn a_privileged_exec_has_every_capability_and_the_containers_other_limits() {
     let other = exec(|spec| spec.privileged = true, Some(&app)).unwrap();
     assert_eq!(
         (other.capabilities.effective, other.capabilities.bounding),
-        (0, known)
+        (0, available)
     );
 }

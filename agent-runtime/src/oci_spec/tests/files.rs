@@ -1,4 +1,4 @@
-//! The files that a network gives a container: its names and whom it asks for others.
+//! Tests of the generated `/etc/hostname`, `/etc/hosts` and `/etc/resolv.conf`.
 
 use super::*;
 
@@ -8,21 +8,21 @@ fn files_follow_the_network_and_the_spec() {
         hosts: "10.0.0.1 box".to_owned(),
         resolv_conf: "nameserver 1.1.1.1\nsearch a\noptions ndots:1\n".to_owned(),
     };
-    let of = |change: fn(&mut World)| {
-        let world = World::with(change);
-        network_files(&world.spec, &world.host, &files)
+    let generate = |change: fn(&mut Fixture)| {
+        let fixture = Fixture::with(change);
+        network_files(&fixture.spec, &fixture.host, &files)
     };
-    let plain = of(|_| ()).unwrap();
+    let plain = generate(|_| ()).unwrap();
     assert_eq!(
         (plain.hostname.as_str(), plain.hosts.as_str()),
         ("box\n", "10.0.0.1 box\n")
     );
     assert_eq!(plain.resolv_conf, files.resolv_conf);
-    let own = of(|world| {
-        world.spec.network = Network::None;
-        world.spec.dns.servers = words("9.9.9.9 ::1");
-        world.spec.dns.search = words("x y");
-        world.spec.dns.extra_hosts = vec![("db".into(), "10.1.2.3".into())];
+    let own = generate(|fixture| {
+        fixture.spec.network = Network::None;
+        fixture.spec.dns.servers = words("9.9.9.9 ::1");
+        fixture.spec.dns.search = words("x y");
+        fixture.spec.dns.extra_hosts = vec![("db".into(), "10.1.2.3".into())];
     })
     .unwrap();
     assert!(own.hosts.starts_with("127.0.0.1\tlocalhost\n") && own.hosts.ends_with("10.1.2.3\tdb\n"));
@@ -30,12 +30,12 @@ fn files_follow_the_network_and_the_spec() {
         own.resolv_conf,
         "options ndots:1\nnameserver 9.9.9.9\nnameserver ::1\nsearch x y\n"
     );
-    let private = of(|world| {
-        world.spec.network = Network::Private;
-        world.spec.hostname = Some("web".into());
-        world.spec.addresses = vec![[10, 7, 0, 3].into(), "fd00::3".parse().unwrap()];
-        world.spec.dns.servers = words("9.9.9.9");
-        world.spec.dns.extra_hosts = vec![("db".into(), "10.1.2.3".into())];
+    let private = generate(|fixture| {
+        fixture.spec.network = Network::Private;
+        fixture.spec.hostname = Some("web".into());
+        fixture.spec.addresses = vec![[10, 7, 0, 3].into(), "fd00::3".parse().unwrap()];
+        fixture.spec.dns.servers = words("9.9.9.9");
+        fixture.spec.dns.extra_hosts = vec![("db".into(), "10.1.2.3".into())];
     })
     .unwrap();
     assert!(private.hosts.starts_with("127.0.0.1\tlocalhost\n::1\tlocalhost"));
@@ -48,42 +48,43 @@ fn files_follow_the_network_and_the_spec() {
         private.resolv_conf,
         "search a\nnameserver 127.0.0.11\noptions ndots:1\n"
     );
-    let refused = |change: fn(&mut World), field: &str| assert_eq!(of(change).unwrap_err().field, field);
-    refused(
-        |world| world.spec.addresses = vec![[10, 7, 0, 3].into()],
+    let check_error =
+        |change: fn(&mut Fixture), field: &str| assert_eq!(generate(change).unwrap_err().field, field);
+    check_error(
+        |fixture| fixture.spec.addresses = vec![[10, 7, 0, 3].into()],
         "addresses",
     );
-    refused(
-        |world| world.spec.dns.servers = words("dns.example"),
+    check_error(
+        |fixture| fixture.spec.dns.servers = words("dns.example"),
         "dns.servers[0]",
     );
-    refused(
-        |world| world.spec.dns.search = vec!["a\nnameserver 6.6.6.6".into()],
+    check_error(
+        |fixture| fixture.spec.dns.search = vec!["a\nnameserver 6.6.6.6".into()],
         "dns.search[0]",
     );
-    refused(
-        |world| world.spec.dns.extra_hosts = vec![("a b".into(), "1.2.3.4".into())],
+    check_error(
+        |fixture| fixture.spec.dns.extra_hosts = vec![("a b".into(), "1.2.3.4".into())],
         "dns.extra_hosts[0]",
     );
-    refused(
-        |world| world.spec.dns.extra_hosts = vec![("a".into(), "here".into())],
+    check_error(
+        |fixture| fixture.spec.dns.extra_hosts = vec![("a".into(), "here".into())],
         "dns.extra_hosts[0]",
     );
 }
 
 #[test]
-fn a_private_network_asks_one_resolver_whatever_the_host_says() {
+fn private_network_uses_only_embedded_resolver() {
     let check = |host: &str, search: &str, options: &str, expect: &str| {
         let files = HostFiles {
             hosts: String::new(),
             resolv_conf: host.to_owned(),
         };
-        let world = World::with(|world| {
-            world.spec.network = Network::Private;
-            world.spec.dns.search = words(search);
-            world.spec.dns.options = words(options);
+        let fixture = Fixture::with(|fixture| {
+            fixture.spec.network = Network::Private;
+            fixture.spec.dns.search = words(search);
+            fixture.spec.dns.options = words(options);
         });
-        let found = network_files(&world.spec, &world.host, &files).unwrap();
+        let found = network_files(&fixture.spec, &fixture.host, &files).unwrap();
         assert_eq!(found.resolv_conf, expect, "{host:?} {search:?} {options:?}");
     };
     let resolver = "nameserver 127.0.0.11\n";

@@ -1,7 +1,7 @@
 //! Pushes to registries with strict front ends, redirects, separate upload servers and limited logins.
 
-use super::demands::{honest, image_digest, pull_into};
-use super::server::{Answer, Request, Server};
+use super::challenges::{image_digest, pull_into, serve_image};
+use super::server::{MockRequest, MockResponse, MockServer};
 use super::{chain, layers, open, open_with};
 use crate::fixtures::docker_save;
 use crate::image::tests::load;
@@ -15,7 +15,7 @@ fn login() -> Credential {
     }
 }
 
-async fn push(registry: &Server) -> Result<(), String> {
+async fn push(registry: &MockServer) -> Result<(), String> {
     let scratch = tempfile::tempdir().expect("temporary directory");
     let images = open(scratch.path(), "none").await;
     let name = format!("{}/app:1", registry.address);
@@ -27,30 +27,30 @@ async fn push(registry: &Server) -> Result<(), String> {
     pushed.map(drop).map_err(|error| chain(&error))
 }
 
-fn status(code: u16) -> Answer {
-    Answer(code, Vec::new(), Vec::new())
+fn status(code: u16) -> MockResponse {
+    MockResponse(code, Vec::new(), Vec::new())
 }
 
-fn with_header(code: u16, header: String) -> Answer {
-    Answer(code, vec![header], Vec::new())
+fn with_header(code: u16, header: String) -> MockResponse {
+    MockResponse(code, vec![header], Vec::new())
 }
 
-fn demand_password() -> Answer {
+fn basic_challenge() -> MockResponse {
     with_header(401, "www-authenticate: Basic realm=\"test\"".to_owned())
 }
 
-fn demand_token(own: &str) -> Answer {
+fn bearer_challenge(address: &str) -> MockResponse {
     let challenge =
-        format!("www-authenticate: Bearer realm=\"http://{own}/token\",scope=\"repository:app:pull\"");
+        format!("www-authenticate: Bearer realm=\"http://{address}/token\",scope=\"repository:app:pull\"");
     with_header(401, challenge)
 }
 
-fn token(text: &str) -> Answer {
-    Answer(200, Vec::new(), format!("{{\"token\":{text:?}}}").into_bytes())
+fn token(text: &str) -> MockResponse {
+    MockResponse(200, Vec::new(), format!("{{\"token\":{text:?}}}").into_bytes())
 }
 
-/// The responses of an empty registry that accepts everything.
-fn accept(request: &Request) -> Answer {
+/// Returns the response of an empty registry that accepts everything.
+fn accept(request: &MockRequest) -> MockResponse {
     match request.method.as_str() {
         "HEAD" => status(404),
         "POST" => with_header(202, "location: /v2/app/blobs/uploads/1?state=a".to_owned()),
@@ -59,13 +59,13 @@ fn accept(request: &Request) -> Answer {
     }
 }
 
-fn puts(server: &Server) -> Vec<Request> {
+fn puts(server: &MockServer) -> Vec<MockRequest> {
     let mut requests = server.requests();
     requests.retain(|request| request.method == "PUT");
     requests
 }
 
-fn assert_anonymous(server: &Server) {
+fn assert_anonymous(server: &MockServer) {
     let requests = server.requests();
     assert!(
         !requests.is_empty() && requests.iter().all(|request| request.authorization.is_none()),
@@ -74,11 +74,11 @@ fn assert_anonymous(server: &Server) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_push_asks_for_both_rights_and_states_every_length() {
-    let registry = Server::start(|own, request| match request.path.as_str() {
+async fn push_requests_both_scopes_and_sets_content_length() {
+    let registry = MockServer::start(|address, request| match request.path.as_str() {
         "/token?scope=repository%3Aapp%3Apull%2Cpush&account=ada" => token("write"),
         path if path.starts_with("/token") => token("none"),
-        _ if request.authorization.as_deref() != Some("Bearer write") => demand_token(own),
+        _ if request.authorization.as_deref() != Some("Bearer write") => bearer_challenge(address),
         _ if request.method != "HEAD" && request.length.is_none() => status(411),
         _ => accept(request),
     })
@@ -92,14 +92,14 @@ async fn a_push_asks_for_both_rights_and_states_every_length() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_body_is_sent_again_after_a_redirect_or_an_expired_token() {
+async fn resends_body_after_redirect_or_expired_token() {
     for redirect in [301, 307, 308] {
-        let registry = Server::start(move |own, request| match request.path.as_str() {
+        let registry = MockServer::start(move |address, request| match request.path.as_str() {
             path if path.starts_with("/token") => token("write"),
             path if request.method == "PUT" && !path.starts_with("/moved") => {
                 with_header(redirect, format!("location: /moved{path}"))
             }
-            _ if request.method == "PUT" && request.count == 1 => demand_token(own),
+            _ if request.method == "PUT" && request.count == 1 => bearer_challenge(address),
             _ => accept(request),
         })
         .await;
@@ -113,13 +113,13 @@ async fn a_body_is_sent_again_after_a_redirect_or_an_expired_token() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_login_that_may_only_pull_is_named() {
-    for refusal in [401, 403] {
-        let registry = Server::start(move |own, request| match request.method.as_str() {
+async fn reports_login_without_push_access() {
+    for denied_status in [401, 403] {
+        let registry = MockServer::start(move |address, request| match request.method.as_str() {
             "GET" if request.path.starts_with("/token") => token("read"),
             "HEAD" if request.authorization.is_some() => status(200),
-            "PUT" if refusal == 403 => status(403),
-            _ => demand_token(own),
+            "PUT" if denied_status == 403 => status(403),
+            _ => bearer_challenge(address),
         })
         .await;
         let error = push(&registry).await.expect_err("denied");
@@ -132,13 +132,14 @@ async fn a_login_that_may_only_pull_is_named() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_upload_server_gets_no_login() {
-    let demands: [fn(&str) -> Answer; 3] = [|_| status(201), |_| demand_password(), demand_token];
-    for (index, demand) in demands.into_iter().enumerate() {
-        let uploads = Server::start(move |own, _| demand(own)).await;
+async fn upload_server_gets_no_login() {
+    let responders: [fn(&str) -> MockResponse; 3] =
+        [|_| status(201), |_| basic_challenge(), bearer_challenge];
+    for (index, respond) in responders.into_iter().enumerate() {
+        let uploads = MockServer::start(move |address, _| respond(address)).await;
         let location = format!("location: http://{}/upload", uploads.address);
-        let registry = Server::start(move |_, request| match request.method.as_str() {
-            _ if request.authorization.is_none() => demand_password(),
+        let registry = MockServer::start(move |_, request| match request.method.as_str() {
+            _ if request.authorization.is_none() => basic_challenge(),
             "POST" => with_header(202, location.clone()),
             _ => accept(request),
         })
@@ -152,19 +153,19 @@ async fn an_upload_server_gets_no_login() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_server_that_redirects_to_itself_gets_no_login() {
-    let store = Server::start(|_, request| match request.path.strip_prefix("/first") {
+async fn redirect_target_gets_no_login() {
+    let store = MockServer::start(|_, request| match request.path.strip_prefix("/first") {
         Some(path) => with_header(302, format!("location: {path}")),
         None if request.path == "/token" => token("read"),
-        None => honest(request),
+        None => serve_image(request),
     })
     .await;
     let first = format!("location: http://{}/first", store.address);
-    let registry = Server::start(move |own, request| match request.path.as_str() {
+    let registry = MockServer::start(move |address, request| match request.path.as_str() {
         path if path.starts_with("/token") => with_header(307, format!("{first}/token")),
-        _ if request.authorization.is_none() => demand_token(own),
+        _ if request.authorization.is_none() => bearer_challenge(address),
         path if path.contains("/blobs/") => with_header(307, format!("{first}{path}")),
-        _ => honest(request),
+        _ => serve_image(request),
     })
     .await;
     let scratch = tempfile::tempdir().expect("temporary directory");
@@ -173,31 +174,28 @@ async fn a_server_that_redirects_to_itself_gets_no_login() {
         identity_token: "refresh".to_owned(),
         ..login()
     };
-    let refused = pull_into(&images, &registry.address, Some(&identity))
+    let result = pull_into(&images, &registry.address, Some(&identity))
         .await
         .pulled;
-    assert!(
-        refused
-            .expect_err("refused")
-            .contains("to which no login is sent")
-    );
+    assert!(result.expect_err("refused").contains("to which no login is sent"));
     let outcome = pull_into(&images, &registry.address, Some(&login())).await;
     assert_eq!(outcome.pulled, Ok(image_digest()));
     assert_anonymous(&store);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_redirect_loop_ends() {
-    let registry = Server::start(|_, request| with_header(308, format!("location: {}", request.path))).await;
+async fn stops_redirect_loop() {
+    let registry =
+        MockServer::start(|_, request| with_header(308, format!("location: {}", request.path))).await;
     let error = push(&registry).await.expect_err("a loop");
     assert!(error.contains("redirects more than 10 times"), "{error}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn registries_and_downloads_use_the_proxy_but_loopback_does_not() {
-    let proxy = Server::start(|_, request| match request.method.as_str() {
+    let proxy = MockServer::start(|_, request| match request.method.as_str() {
         "CONNECT" => status(403),
-        _ => honest(request),
+        _ => serve_image(request),
     })
     .await;
     let scratch = tempfile::tempdir().expect("temporary directory");
@@ -207,7 +205,7 @@ async fn registries_and_downloads_use_the_proxy_but_loopback_does_not() {
         ..RegistrySettings::default()
     };
     let images = open_with(scratch.path(), settings).await;
-    let local = Server::start(|_, request| honest(request)).await;
+    let local = MockServer::start(|_, request| serve_image(request)).await;
     assert_eq!(
         pull_into(&images, &local.address, None).await.pulled,
         Ok(image_digest())

@@ -1,4 +1,4 @@
-//! An HTTP server on loopback whose answers a test decides, one request at a time.
+//! A mock HTTP server on loopback whose responses come from a test's closure.
 
 use std::sync::{Arc, Mutex};
 
@@ -6,9 +6,9 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsAcceptor;
 
-/// A request as it came.
+/// A request that the server received.
 #[derive(Debug, Clone)]
-pub(super) struct Request {
+pub(super) struct MockRequest {
     pub(super) method: String,
     /// Path and query.
     pub(super) path: String,
@@ -16,62 +16,65 @@ pub(super) struct Request {
     /// The value of `Content-Length`.
     pub(super) length: Option<usize>,
     pub(super) body: String,
-    /// How often the path was asked for, this time included.
+    /// Number of requests for this path so far, including this one.
     pub(super) count: usize,
 }
 
-/// Status, further header lines, and body.
-pub(super) struct Answer(pub(super) u16, pub(super) Vec<String>, pub(super) Vec<u8>);
+/// Status, additional header lines and body.
+pub(super) struct MockResponse(pub(super) u16, pub(super) Vec<String>, pub(super) Vec<u8>);
 
-type Seen = Arc<Mutex<Vec<Request>>>;
+type RequestLog = Arc<Mutex<Vec<MockRequest>>>;
 
-pub(super) struct Server {
+pub(super) struct MockServer {
     pub(super) address: String,
-    seen: Seen,
+    seen: RequestLog,
     task: tokio::task::JoinHandle<()>,
 }
 
-impl Drop for Server {
+impl Drop for MockServer {
     fn drop(&mut self) {
         self.task.abort();
     }
 }
 
-impl Server {
-    /// `answer` gets the server's own address with each request.
-    pub(super) async fn start(answer: impl Fn(&str, &Request) -> Answer + Send + Sync + 'static) -> Self {
-        Self::start_as(None, answer).await
+impl MockServer {
+    /// Starts a server. `handler` receives the server's address and each request.
+    pub(super) async fn start(
+        handler: impl Fn(&str, &MockRequest) -> MockResponse + Send + Sync + 'static,
+    ) -> Self {
+        Self::start_as(None, handler).await
     }
 
-    /// One that speaks TLS.
-    pub(super) async fn start_secure(
+    /// Starts a TLS server.
+    pub(super) async fn start_tls(
         tls: rustls::ServerConfig,
-        answer: impl Fn(&str, &Request) -> Answer + Send + Sync + 'static,
+        handler: impl Fn(&str, &MockRequest) -> MockResponse + Send + Sync + 'static,
     ) -> Self {
-        Self::start_as(Some(TlsAcceptor::from(Arc::new(tls))), answer).await
+        Self::start_as(Some(TlsAcceptor::from(Arc::new(tls))), handler).await
     }
 
     async fn start_as(
         tls: Option<TlsAcceptor>,
-        answer: impl Fn(&str, &Request) -> Answer + Send + Sync + 'static,
+        handler: impl Fn(&str, &MockRequest) -> MockResponse + Send + Sync + 'static,
     ) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("bind");
         let address = listener.local_addr().expect("address").to_string();
-        let (seen, answer): (Seen, _) = (Arc::default(), Arc::new(answer));
-        let (requests, own) = (Arc::clone(&seen), address.clone());
+        let (seen, handler): (RequestLog, _) = (Arc::default(), Arc::new(handler));
+        let (requests, own_address) = (Arc::clone(&seen), address.clone());
         let task = tokio::spawn(async move {
             while let Ok((socket, _)) = listener.accept().await {
-                let (requests, answer, own) = (Arc::clone(&requests), Arc::clone(&answer), own.clone());
+                let (requests, handler, own_address) =
+                    (Arc::clone(&requests), Arc::clone(&handler), own_address.clone());
                 let tls = tls.clone();
                 tokio::spawn(async move {
-                    accept(socket, tls, &requests, |request| answer(&own, request)).await;
+                    accept(socket, tls, &requests, |request| handler(&own_address, request)).await;
                 });
             }
         });
         Self { address, seen, task }
     }
 
-    pub(super) fn requests(&self) -> Vec<Request> {
+    pub(super) fn requests(&self) -> Vec<MockRequest> {
         self.seen.lock().expect("lock").clone()
     }
 }
@@ -79,20 +82,21 @@ impl Server {
 async fn accept(
     socket: TcpStream,
     tls: Option<TlsAcceptor>,
-    seen: &Seen,
-    answer: impl Fn(&Request) -> Answer,
+    seen: &RequestLog,
+    handler: impl Fn(&MockRequest) -> MockResponse,
 ) {
     let Some(tls) = tls else {
-        // A client that hangs up is its own business.
-        return drop(serve(socket, seen, answer).await);
+        // Ignore errors from a client that disconnects.
+        return drop(serve(socket, seen, handler).await);
     };
     match tls.accept(socket).into_fallible().await {
-        Ok(socket) => drop(serve(socket, seen, answer).await),
+        Ok(socket) => drop(serve(socket, seen, handler).await),
         Err((_, socket)) => hang_up(socket).await,
     }
 }
 
-/// Ends a connection so that the other side reads why: with bytes left unread the kernel would reset it.
+/// Closes a connection gracefully so that the client can read the TLS alert. With unread data, the kernel
+/// would send a reset.
 async fn hang_up(mut socket: TcpStream) {
     drop(socket.shutdown().await);
     drop(tokio::io::copy(&mut socket, &mut tokio::io::sink()).await);
@@ -112,8 +116,8 @@ pub(super) async fn read_head(socket: &mut (impl AsyncRead + Unpin)) -> std::io:
 
 async fn serve(
     mut socket: impl AsyncRead + AsyncWrite + Unpin,
-    seen: &Seen,
-    answer: impl Fn(&Request) -> Answer,
+    seen: &RequestLog,
+    handler: impl Fn(&MockRequest) -> MockResponse,
 ) -> std::io::Result<()> {
     let head = read_head(&mut socket).await?;
     let header = |name: &str| {
@@ -125,10 +129,10 @@ async fn serve(
     let length = header("content-length").map(|length| length.parse().expect("length"));
     let mut body = vec![0; length.unwrap_or(0)];
     socket.read_exact(&mut body).await?;
-    let mut words = head.split(' ').map(str::to_owned);
-    let mut request = Request {
-        method: words.next().expect("method"),
-        path: words.next().expect("path"),
+    let mut tokens = head.split(' ').map(str::to_owned);
+    let mut request = MockRequest {
+        method: tokens.next().expect("method"),
+        path: tokens.next().expect("path"),
         authorization: header("authorization"),
         length,
         body: String::from_utf8_lossy(&body).into_owned(),
@@ -136,10 +140,10 @@ async fn serve(
     };
     {
         let mut seen = seen.lock().expect("lock");
-        request.count += seen.iter().filter(|known| known.path == request.path).count();
+        request.count += seen.iter().filter(|earlier| earlier.path == request.path).count();
         seen.push(request.clone());
     }
-    let Answer(status, headers, body) = answer(&request);
+    let MockResponse(status, headers, body) = handler(&request);
     let headers: String = headers.iter().map(|line| format!("{line}\r\n")).collect();
     let length = body.len();
     let start =

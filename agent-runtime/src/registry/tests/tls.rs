@@ -1,4 +1,4 @@
-//! Registries with certificates that only their folder makes good, and folders with files that are no good.
+//! Tests of registries with private CAs or client certificates, and of invalid certificate files.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -9,25 +9,25 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::WebPkiClientVerifier;
 use rustls::{RootCertStore, ServerConfig};
 
-use super::demands::{honest, image_digest, pull_into};
-use super::server::{Answer, Server};
+use super::challenges::{image_digest, pull_into, serve_image};
+use super::server::{MockResponse, MockServer};
 use super::{open, open_with};
 use crate::image::{Images, RegistrySettings};
 
-/// A CA, or a certificate that signs itself.
+/// A self-signed CA certificate.
 struct Authority {
     certificate: Certificate,
     issuer: Issuer<'static, KeyPair>,
     key_pem: String,
 }
 
-/// A certificate that an `Authority` signed.
-struct Signed {
+/// A certificate signed by an `Authority`.
+struct SignedCert {
     certificate: Certificate,
     key: KeyPair,
 }
 
-/// For this host's loopback address, until the end of a year.
+/// Returns parameters for a 127.0.0.1 certificate that is valid until the end of `last_year`.
 fn params(name: &str, last_year: i32) -> CertificateParams {
     let mut params = CertificateParams::new(["127.0.0.1".to_owned()]).expect("names");
     params.distinguished_name.push(DnType::CommonName, name);
@@ -48,18 +48,22 @@ impl Authority {
         }
     }
 
-    fn sign(&self, name: &str, last_year: i32) -> Signed {
+    fn sign(&self, name: &str, last_year: i32) -> SignedCert {
         let key = KeyPair::generate().expect("key");
         let certificate = params(name, last_year).signed_by(&key, &self.issuer);
-        Signed {
+        SignedCert {
             certificate: certificate.expect("certificate"),
             key,
         }
     }
 }
 
-/// A server with this certificate; `clients` signs those of the clients that it lets in, if only some.
-async fn serve(certificate: &CertificateDer<'static>, key: &KeyPair, clients: Option<&Authority>) -> Server {
+/// Starts a TLS registry. If `clients` is given, it requires a client certificate from that CA.
+async fn serve(
+    certificate: &CertificateDer<'static>,
+    key: &KeyPair,
+    clients: Option<&Authority>,
+) -> MockServer {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let builder = ServerConfig::builder_with_provider(Arc::clone(&provider));
     let builder = builder.with_safe_default_protocol_versions().expect("versions");
@@ -75,27 +79,27 @@ async fn serve(certificate: &CertificateDer<'static>, key: &KeyPair, clients: Op
     let chain: Vec<CertificateDer<'static>> = vec![certificate.clone()];
     let key = PrivateKeyDer::try_from(key.serialize_der()).expect("key");
     let config = builder.with_single_cert(chain, key).expect("configuration");
-    Server::start_secure(config, |_, request| honest(request)).await
+    MockServer::start_tls(config, |_, request| serve_image(request)).await
 }
 
-/// A node with a folder for one registry.
+/// An image store with a certificate directory for one registry.
 struct Node {
     _scratch: tempfile::TempDir,
-    folder: PathBuf,
+    certs_dir: PathBuf,
     images: Images,
 }
 
 impl Node {
-    async fn new(registry: &Server) -> Self {
+    async fn new(registry: &MockServer) -> Self {
         Self::with_mirrors(registry, &[]).await
     }
 
-    /// The folder is for `server`.
-    async fn with_mirrors(server: &Server, mirrors: &[String]) -> Self {
+    /// Creates a store whose certificate directory is for `server`.
+    async fn with_mirrors(server: &MockServer, mirrors: &[String]) -> Self {
         let scratch = tempfile::tempdir().expect("temporary directory");
         let certs = scratch.path().join("certs.d");
-        let folder = certs.join(&server.address);
-        std::fs::create_dir_all(&folder).expect("folder");
+        let certs_dir = certs.join(&server.address);
+        std::fs::create_dir_all(&certs_dir).expect("folder");
         let registries = RegistrySettings {
             certs_dirs: vec![scratch.path().join("none"), certs],
             mirrors: mirrors.iter().map(|text| text.parse().expect(text)).collect(),
@@ -104,48 +108,48 @@ impl Node {
         Self {
             images: open_with(scratch.path(), registries).await,
             _scratch: scratch,
-            folder,
+            certs_dir,
         }
     }
 
     fn write(&self, name: &str, text: &str) {
-        std::fs::write(self.folder.join(name), text).expect("write");
+        std::fs::write(self.certs_dir.join(name), text).expect("write");
     }
 
-    fn write_client(&self, client: &Signed) {
+    fn write_client(&self, client: &SignedCert) {
         self.write("client.cert", &client.certificate.pem());
         self.write("client.key", &client.key.serialize_pem());
     }
 
-    async fn fails(&self, registry: &Server, expect: &[&str]) {
+    async fn fails(&self, registry: &MockServer, expect: &[&str]) {
         let pulled = pull_into(&self.images, &registry.address, None).await.pulled;
         let error = pulled.expect_err("expected a failure");
-        for words in expect {
-            assert!(error.contains(words), "expected {words:?}: {error}");
+        for expected in expect {
+            assert!(error.contains(expected), "expected {expected:?}: {error}");
         }
     }
 
-    async fn succeeds(&self, registry: &Server) {
+    async fn succeeds(&self, registry: &MockServer) {
         let pulled = pull_into(&self.images, &registry.address, None).await.pulled;
         assert_eq!(pulled, Ok(image_digest()));
     }
 }
 
-fn file(folder: &Path, name: &str) -> String {
-    folder.join(name).display().to_string()
+fn file(certs_dir: &Path, name: &str) -> String {
+    certs_dir.join(name).display().to_string()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_registry_is_trusted_once_its_ca_is_in_its_folder() {
+async fn trusts_registry_once_its_ca_is_installed() {
     let (company, other) = (Authority::new("company", 2999), Authority::new("other", 2999));
-    let own = company.sign("registry", 2999);
-    let registry = serve(own.certificate.der(), &own.key, None).await;
+    let server_cert = company.sign("registry", 2999);
+    let registry = serve(server_cert.certificate.der(), &server_cert.key, None).await;
     let node = Node::new(&registry).await;
-    let ca = file(&node.folder, "ca.crt");
+    let ca = file(&node.certs_dir, "ca.crt");
     node.write("ca.crt", &other.certificate.pem());
     node.fails(&registry, &["not accepted with", &ca, "UnknownIssuer"])
         .await;
-    // Changed files are read again, and a bundle may have others beside it.
+    // Changed files are reloaded, and a bundle may contain other CAs too.
     let expired = Authority::new("company", 2020);
     node.write("ca.crt", &expired.certificate.pem());
     node.fails(&registry, &[&format!("{ca} (expired on 2020-12-31)")])
@@ -158,11 +162,11 @@ async fn a_registry_is_trusted_once_its_ca_is_in_its_folder() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_mirror_is_of_use_as_soon_as_its_ca_is_in_its_folder() {
+async fn uses_mirror_once_its_ca_is_installed() {
     let company = Authority::new("company", 2999);
-    let own = company.sign("mirror", 2999);
-    let mirror = serve(own.certificate.der(), &own.key, None).await;
-    let registry = Server::start(|_, _| Answer(404, Vec::new(), Vec::new())).await;
+    let server_cert = company.sign("mirror", 2999);
+    let mirror = serve(server_cert.certificate.der(), &server_cert.key, None).await;
+    let registry = MockServer::start(|_, _| MockResponse(404, Vec::new(), Vec::new())).await;
     let address = format!("{}=https://{}", registry.address, mirror.address);
     let node = Node::with_mirrors(&mirror, &[address]).await;
     node.write("ca.crt", &Authority::new("other", 2999).certificate.pem());
@@ -172,34 +176,37 @@ async fn a_mirror_is_of_use_as_soon_as_its_ca_is_in_its_folder() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_certificate_that_signs_itself_is_its_own_ca() {
-    // As Docker's manual has it made: it may sign others too.
-    let own = Authority::new("registry", 2999);
-    let key = KeyPair::from_pem(&own.key_pem).expect("key");
-    let registry = serve(own.certificate.der(), &key, None).await;
+async fn trusts_installed_self_signed_certificate() {
+    // As in Docker's documentation, the certificate is also a CA.
+    let server_cert = Authority::new("registry", 2999);
+    let key = KeyPair::from_pem(&server_cert.key_pem).expect("key");
+    let registry = serve(server_cert.certificate.der(), &key, None).await;
     let node = Node::new(&registry).await;
-    node.write("domain.crt", &own.certificate.pem());
+    node.write("domain.crt", &server_cert.certificate.pem());
     node.succeeds(&registry).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_registry_gets_the_client_certificate_that_it_wants() {
+async fn sends_matching_client_certificate() {
     let (company, other) = (Authority::new("company", 2999), Authority::new("other", 2999));
-    let own = company.sign("registry", 2999);
-    let registry = serve(own.certificate.der(), &own.key, Some(&company)).await;
+    let server_cert = company.sign("registry", 2999);
+    let registry = serve(server_cert.certificate.der(), &server_cert.key, Some(&company)).await;
     let node = Node::new(&registry).await;
-    let [cert, key] = ["client.cert", "client.key"].map(|name| file(&node.folder, name));
+    let [cert, key] = ["client.cert", "client.key"].map(|name| file(&node.certs_dir, name));
     node.write("ca.crt", &company.certificate.pem());
     node.fails(
         &registry,
-        &["wants a client certificate", &node.folder.display().to_string()],
+        &[
+            "wants a client certificate",
+            &node.certs_dir.display().to_string(),
+        ],
     )
     .await;
     node.write("client.cert", &company.sign("node", 2999).certificate.pem());
     node.fails(&registry, &[&cert, "expected its key beside it"])
         .await;
     node.write("client.key", &company.sign("another", 2999).key.serialize_pem());
-    node.fails(&registry, &[&key, "does not fit the certificate in", &cert])
+    node.fails(&registry, &[&key, "does not match the certificate in", &cert])
         .await;
     node.write_client(&company.sign("node", 2020));
     node.fails(
@@ -209,7 +216,7 @@ async fn a_registry_gets_the_client_certificate_that_it_wants() {
     .await;
     node.write_client(&company.sign("node", 2999));
     node.succeeds(&registry).await;
-    // Of several, the one that fits is sent.
+    // Of several client certificates, the one from the accepted CA is sent.
     node.write_client(&other.sign("node", 2999));
     let second = company.sign("node", 2999);
     node.write("second.cert", &second.certificate.pem());
@@ -222,14 +229,14 @@ fn sign_with_openssl(curve: &str, hash: &str, key: &KeyPair) -> (String, Certifi
     let scratch = tempfile::tempdir().expect("temporary directory");
     let path = |name| scratch.path().join(name);
     std::fs::write(path("key"), key.serialize_pem()).expect("write");
-    for words in [
+    for args in [
         format!("-newkey ec -pkeyopt ec_paramgen_curve:{curve} -nodes -subj /CN=ca -keyout ca.key -out ca"),
         "-CA ca -CAkey ca.key -key key -subj /CN=registry -out cert -addext subjectAltName=IP:127.0.0.1 \
          -addext basicConstraints=CA:FALSE"
             .to_owned(),
     ] {
         let mut openssl = std::process::Command::new("openssl");
-        openssl.args(["req", "-x509", hash]).args(words.split(' '));
+        openssl.args(["req", "-x509", hash]).args(args.split(' '));
         let output = openssl
             .current_dir(scratch.path())
             .output()
@@ -241,7 +248,7 @@ fn sign_with_openssl(curve: &str, hash: &str, key: &KeyPair) -> (String, Certifi
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_ca_may_use_p521_or_sha512() {
+async fn accepts_ca_with_p521_or_sha512() {
     let key = KeyPair::generate().expect("key");
     for (curve, hash) in [
         ("P-521", "-sha512"),
@@ -255,20 +262,21 @@ async fn a_ca_may_use_p521_or_sha512() {
         // The same name with another key.
         node.write("ca.crt", &sign_with_openssl(curve, hash, &key).0);
         node.fails(&registry, &["BadSignature"]).await;
-        // As Notepad saves it.
+        // With a BOM and CRLF, as Notepad saves it.
         node.write("ca.crt", &format!("\u{feff}{}", ca.replace('\n', "\r\n")));
         node.succeeds(&registry).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_insecure_registry_may_speak_tls_or_redirect_to_it() {
-    let own = Authority::new("unknown", 2999).sign("registry", 2020);
-    let secure = serve(own.certificate.der(), &own.key, None).await;
+async fn insecure_registry_may_use_tls_or_redirect_to_it() {
+    let server_cert = Authority::new("unknown", 2999).sign("registry", 2020);
+    let secure = serve(server_cert.certificate.der(), &server_cert.key, None).await;
     let target = format!("location: https://{}", secure.address);
-    let plain =
-        Server::start(move |_, request| Answer(308, vec![format!("{target}{}", request.path)], Vec::new()))
-            .await;
+    let plain = MockServer::start(move |_, request| {
+        MockResponse(308, vec![format!("{target}{}", request.path)], Vec::new())
+    })
+    .await;
     for registry in [&secure, &plain] {
         let scratch = tempfile::tempdir().expect("temporary directory");
         let images = open(scratch.path(), &registry.address).await;

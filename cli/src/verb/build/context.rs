@@ -11,7 +11,7 @@ use crate::{
 use anyhow::{Context as _, Result};
 use sha2::{Digest as _, Sha256};
 use shoal_api::limits::STREAM_CHUNKS;
-use shoal_dockerfile::{FileContent, FileEntry, Ignore, Key};
+use shoal_dockerfile::{FileContent, FileEntry, IgnorePatterns, Key};
 use std::{
     fs::{self, File, Metadata},
     io::{self, Read, Write},
@@ -36,7 +36,7 @@ pub(super) enum Files {
 #[derive(Debug)]
 pub(super) struct Context {
     pub(super) root: PathBuf,
-    pub(super) ignore: Ignore,
+    pub(super) ignore: IgnorePatterns,
 }
 
 /// What standard input has where it stands in a context's place.
@@ -189,7 +189,7 @@ impl Context {
                 })?;
             }
             // Something in a directory that is left out may be taken back in.
-            if metadata.is_dir() && (!ignored || self.ignore.takes_back()) {
+            if metadata.is_dir() && (!ignored || self.ignore.has_exceptions()) {
                 self.walk(&path, visit)?;
             }
         }
@@ -250,7 +250,7 @@ mod tests {
         }
         let context = Context {
             root: directory.path().to_owned(),
-            ignore: Ignore::parse("x", b"*.log\nout\n!out/deep/keep").unwrap(),
+            ignore: IgnorePatterns::parse("x", b"*.log\nout\n!out/deep/keep").unwrap(),
         };
         let (upload, stream) = Files::Directory(context).send(Vec::new(), None, |data| data);
         let chunks: Vec<Vec<u8>> = stream.collect().await;

@@ -13,7 +13,7 @@ use crate::{
 };
 use anyhow::{Context as _, Result};
 use shoal_api::v1::{self, image_build_progress::Progress, image_build_request::Request};
-use shoal_dockerfile::{Dockerfile, Ignore, MAX_FILE_BYTES, Options, Platform, Source, parse};
+use shoal_dockerfile::{Dockerfile, IgnorePatterns, MAX_FILE_BYTES, Options, Platform, Source, parse};
 use std::{
     collections::{BTreeMap, BTreeSet},
     io::{Read, Write},
@@ -126,18 +126,18 @@ pub(super) fn read_bounded(source: impl Read) -> std::io::Result<Vec<u8>> {
 }
 
 /// The ignore file of this Dockerfile, else that of the directory.
-fn read_ignore(root: &Path, dockerfile: &str) -> Result<Ignore> {
+fn read_ignore(root: &Path, dockerfile: &str) -> Result<IgnorePatterns> {
     for path in [
         PathBuf::from(format!("{dockerfile}.dockerignore")),
         root.join(".dockerignore"),
     ] {
         match std::fs::read(&path) {
-            Ok(bytes) => return Ok(Ignore::parse(&path.display().to_string(), &bytes)?),
+            Ok(bytes) => return Ok(IgnorePatterns::parse(&path.display().to_string(), &bytes)?),
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
             Err(error) => return Err(error).with_context(|| format!("cannot read {}", path.display())),
         }
     }
-    Ok(Ignore::default())
+    Ok(IgnorePatterns::default())
 }
 
 /// Build arguments as they are given: `NAME=VALUE`, or `NAME` for that of the environment.

@@ -1,53 +1,54 @@
-//! Chains of other tools, as far as it matters whether they let packets of ours pass.
+//! Dumps other tools' chains, to find out whether they block our packets.
 //!
-//! Their rules are not understood, but for those that stop everything and those that accept everything of a link.
+//! Only two kinds of rules are recognized: those that stop all packets and those that accept all packets on a
+//! link.
 
-use super::{Named, RuleState, read_base, read_rule, read_verdict};
+use super::{RuleLocation, RuleState, read_base, read_rule, read_verdict};
 use crate::netlink::{Attributes, NetlinkError, attributes, u32_be};
 use crate::nft::wire::{self, nft};
 use crate::nft::{ChainType, Family, Hook, NftSocket, TableFamily, TableName, Verdict};
 
-/// A chain of another tool's.
+/// A chain that belongs to another tool.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ForeignChain {
-    /// `ip`, `ip6` or `inet`, as the kernel numbers them.
+    /// The kernel's number for `ip`, `ip6` or `inet`.
     pub family: u8,
-    /// The table.
+    /// The table's name.
     pub table: String,
-    /// The chain.
+    /// The chain's name.
     pub chain: String,
-    /// The hook, for base chains that filter.
+    /// The hook, if this is a base chain of type filter.
     pub hook: Option<Hook>,
-    /// Whether what reaches the end is dropped.
+    /// Whether the policy is drop.
     pub drops: bool,
-    /// Whether only the process that made its table may change it.
+    /// Whether the table has the `owner` flag, so that only its creator can change it.
     pub owned: bool,
-    /// In their order.
+    /// The rules in order.
     pub rules: Vec<ForeignRule>,
 }
 
-/// A rule of another tool's, or of ours in its chain.
+/// A rule in another tool's chain. It may be one that Shoal inserted.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ForeignRule {
-    /// Comment and number.
+    /// The comment and handle.
     pub rule: RuleState,
-    /// Whether it drops or refuses every packet, with no condition.
+    /// Whether the rule unconditionally drops or rejects.
     pub stops_all: bool,
-    /// The way by which it accepts every packet.
-    pub accepts: Option<Way>,
+    /// The link and direction for which the rule accepts all packets.
+    pub accepts: Option<LinkMatch>,
 }
 
-/// A way of packets by a link.
+/// A match on a packet's input or output link.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Way {
-    /// They come in by it.
+pub enum LinkMatch {
+    /// Matches `iifname`.
     In(String),
-    /// They go out by it.
+    /// Matches `oifname`.
     Out(String),
 }
 
 impl ForeignChain {
-    /// Its table; `None` for tables that see no IP packets.
+    /// Returns the chain's table, or `None` if that table sees no IP packets.
     pub(crate) fn table_name(&self) -> Option<TableName> {
         let families = [Family::V4.into(), Family::V6.into(), TableFamily::Inet];
         let family = families
@@ -59,8 +60,8 @@ impl ForeignChain {
 }
 
 impl NftSocket {
-    /// The chains of all tables whose names do not begin with `ours`, with their rules.
-    pub fn foreign(&mut self, ours: &str) -> Result<Vec<ForeignChain>, NetlinkError> {
+    /// Dumps the chains and rules of all tables whose names do not start with `ours`.
+    pub fn foreign_chains(&mut self, ours: &str) -> Result<Vec<ForeignChain>, NetlinkError> {
         let header = wire::header(0, 0);
         let mut chains = self.0.dump(
             nft(wire::NFT_MSG_GETCHAIN),
@@ -79,7 +80,9 @@ impl NftSocket {
                     return;
                 };
                 let list = attributes(list);
-                if let Some(named) = Named::of_rule(&list).filter(|named| !named.table.starts_with(ours)) {
+                if let Some(named) =
+                    RuleLocation::of_rule(&list).filter(|named| !named.table.starts_with(ours))
+                {
                     let (table, chain) = (named.table.to_owned(), named.chain.to_owned());
                     let rule = ForeignRule {
                         rule: read_rule(&list),
@@ -91,11 +94,11 @@ impl NftSocket {
             },
         )?;
         for (family, table, chain, rule) in rules {
-            let home = chains
+            let parent = chains
                 .iter_mut()
                 .find(|c| (c.family, &c.table, &c.chain) == (family, &table, &chain));
-            if let Some(home) = home {
-                home.rules.push(rule);
+            if let Some(parent) = parent {
+                parent.rules.push(rule);
             }
         }
         let owned = self.0.dump(
@@ -114,7 +117,7 @@ impl NftSocket {
     }
 }
 
-/// The family and name of a table that has the flag `owner`.
+/// Returns the family and name of a table if it has the `owner` flag.
 fn read_owned_table(body: &[u8]) -> Option<(u8, String)> {
     let (header, list) = body.split_first_chunk::<4>()?;
     let flags = attributes(list).get(wire::NFTA_TABLE_FLAGS).and_then(u32_be)?;
@@ -142,7 +145,7 @@ fn read_foreign(body: &[u8], ours: &str) -> Option<ForeignChain> {
     })
 }
 
-/// A rule whose every expression only counts or logs before it drops or refuses.
+/// Returns whether a rule drops or rejects unconditionally, apart from counting and logging.
 fn stops_all(list: &Attributes<'_>) -> bool {
     let expressions = list.clone().get(wire::NFTA_RULE_EXPRESSIONS).unwrap_or_default();
     for (_, expression) in attributes(expressions) {
@@ -150,7 +153,7 @@ fn stops_all(list: &Attributes<'_>) -> bool {
         let data = attributes(fields.clone().get(wire::NFTA_EXPR_DATA).unwrap_or_default());
         match fields.text(wire::NFTA_EXPR_NAME) {
             Some("counter" | "log") => {}
-            // The `iptables` program writes some of its rules with its own old parts.
+            // `iptables-nft` writes some rules with xtables compatibility expressions.
             Some("match") if data.clone().text(1) == Some("comment") => {}
             Some("target") => return data.text(1) == Some("REJECT"),
             Some("reject") => return true,
@@ -164,8 +167,8 @@ fn stops_all(list: &Attributes<'_>) -> bool {
     false
 }
 
-/// A rule whose only condition is a link, and that does nothing but count, log and accept.
-fn accepts(list: &Attributes<'_>) -> Option<Way> {
+/// Returns the link match of a rule that has no other condition and only counts, logs and accepts.
+fn accepts(list: &Attributes<'_>) -> Option<LinkMatch> {
     let expressions = list.clone().get(wire::NFTA_RULE_EXPRESSIONS)?;
     let (mut kind, mut link) = (None, None);
     for (_, expression) in attributes(expressions) {
@@ -177,7 +180,7 @@ fn accepts(list: &Attributes<'_>) -> Option<Way> {
             "cmp" if kind.is_some() && link.is_none() => {
                 data.clone().get(2).and_then(u32_be).filter(|how| *how == 0)?;
                 let name = attributes(data.get(3)?).get(wire::NFTA_DATA_VALUE)?;
-                // Without the zero behind it, it is the beginning of many names.
+                // Without a trailing NUL, the name is a wildcard prefix.
                 let (name, _) = name.split_at_checked(name.iter().position(|byte| *byte == 0)?)?;
                 link = Some(String::from_utf8_lossy(name).into_owned());
             }
@@ -185,8 +188,8 @@ fn accepts(list: &Attributes<'_>) -> Option<Way> {
                 let verdict = attributes(data.get(2)?).get(wire::NFTA_DATA_VERDICT)?;
                 read_verdict(verdict).filter(|verdict| *verdict == Verdict::Accept)?;
                 return match kind? {
-                    wire::NFT_META_IIFNAME => Some(Way::In(link?)),
-                    wire::NFT_META_OIFNAME => Some(Way::Out(link?)),
+                    wire::NFT_META_IIFNAME => Some(LinkMatch::In(link?)),
+                    wire::NFT_META_OIFNAME => Some(LinkMatch::Out(link?)),
                     _ => None,
                 };
             }

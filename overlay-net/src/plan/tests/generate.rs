@@ -1,6 +1,5 @@
-//! Desired states out of a small world, so that they overlap, and damage to what there is.
-//!
-//! Used by the property tests of plans only.
+//! Generators for the plan property tests: desired states from a small range of values, so that they overlap,
+//! and damage to the observed state.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -12,10 +11,11 @@ use proptest::sample::subsequence;
 use crate::address::{Addresses, Mac, Prefix};
 use crate::desired::{
     Attachment, Desired, Endpoint, Group, IpvlanFlag, IpvlanMode, MacvlanMode, Mesh, Network, NodeNet,
-    OtherNodes, PortKey, Protocol, Published, ResolverSpec, Tables, Tag, Tunnel, Wire, WireKind,
+    OtherNodes, PortKey, Protocol, Published, ResolverSpec, Subinterface, SubinterfaceKind, Tables, Tag,
+    Tunnel,
 };
 use crate::nft::{Data, Family, ForeignChain, ForeignRule, Hook, Key, RuleState, Word};
-use crate::observed::{NEW_LINKS, Observed, Place, Side};
+use crate::observed::{NEW_LINKS, NamespaceState, Observed, Side};
 use crate::plan::Setting;
 use crate::plan::mesh::MESH_LINK;
 use crate::rtnl::{LinkState, Route, Via};
@@ -25,14 +25,14 @@ pub(super) fn tag() -> Tag {
     "0123abcd".parse().unwrap()
 }
 
-/// The one of the networks that is encrypted.
-const SEALED: u8 = 1;
+/// The number of the encrypted network.
+const ENCRYPTED: u8 = 1;
 
 fn address(network: u8, host: u8) -> IpAddr {
     IpAddr::from([10, 0, network, host])
 }
 
-fn both(network: u8, host: u8) -> Addresses {
+fn dual_stack(network: u8, host: u8) -> Addresses {
     let v6 = format!("fd00:0:0:{network:x}::{host:x}").parse().unwrap();
     Addresses {
         v4: format!("10.0.{network}.{host}").parse().ok(),
@@ -45,9 +45,9 @@ pub(super) fn network(number: u8, internal: bool, meet: bool) -> Network {
     Network {
         subnets: vec![Prefix::containing(address(number, 0), 24), v6],
         internal,
-        meet,
+        icc: meet,
         local: false,
-        encrypted: number == SEALED,
+        encrypted: number == ENCRYPTED,
     }
 }
 
@@ -74,12 +74,12 @@ fn group() -> impl Strategy<Value = (u8, Group)> {
         let all = |hosts: &[u8]| {
             hosts
                 .iter()
-                .flat_map(|host| both(network, *host).iter())
+                .flat_map(|host| dual_stack(network, *host).iter())
                 .collect()
         };
         let group = Group {
             network: format!("net{network}").parse().unwrap(),
-            vip: both(network, 100 + number),
+            vip: dual_stack(network, 100 + number),
             backends: all(active),
             draining: all(draining),
             records: BTreeMap::new(),
@@ -106,13 +106,13 @@ fn port() -> impl Strategy<Value = (PortKey, Published)> {
             let protocol = if tcp { Protocol::Tcp } else { Protocol::Udp };
             let backends = hosts.iter().take(if direct { 1 } else { 9 });
             let backends = backends
-                .flat_map(|host| both(0, *host).iter())
+                .flat_map(|host| dual_stack(0, *host).iter())
                 .map(|ip| SocketAddr::new(ip, 80));
             let published = Published {
                 vip: if direct {
                     Addresses::default()
                 } else {
-                    both(9, 200)
+                    dual_stack(9, 200)
                 },
                 backends: backends.collect(),
                 draining: BTreeSet::new(),
@@ -128,36 +128,36 @@ fn port() -> impl Strategy<Value = (PortKey, Published)> {
         })
 }
 
-/// The one whose members are on a link of the host.
-const WIRED: u8 = 3;
+/// The number of the macvlan or ipvlan network.
+const SUBINTERFACE_NETWORK: u8 = 3;
 
-/// Some endpoints are on a VLAN that is yet to be made.
-fn wire(number: u8) -> Wire {
+/// Returns a subinterface. Odd numbers use a VLAN that does not exist yet.
+fn subinterface(number: u8) -> Subinterface {
     let parent = if number.is_multiple_of(2) {
         "eth4"
     } else {
         "eth4.7"
     };
     let kind = match number {
-        2 => WireKind::Ipvlan(IpvlanMode::L3, IpvlanFlag::Bridge),
-        _ => WireKind::Macvlan(MacvlanMode::Bridge),
+        2 => SubinterfaceKind::Ipvlan(IpvlanMode::L3, IpvlanFlag::Bridge),
+        _ => SubinterfaceKind::Macvlan(MacvlanMode::Bridge),
     };
-    Wire {
+    Subinterface {
         parent: parent.to_owned(),
         kind,
-        subnets: network(WIRED, false, true).subnets,
-        gateways: both(WIRED, 1),
+        subnets: network(SUBINTERFACE_NETWORK, false, true).subnets,
+        gateways: dual_stack(SUBINTERFACE_NETWORK, 1),
     }
 }
 
 fn endpoint(number: u8, networks: &[u8]) -> Endpoint {
     let attachments = networks.iter().map(|network| Attachment {
         network: format!("net{network}").parse().unwrap(),
-        addresses: both(*network, 10 + number),
+        addresses: dual_stack(*network, 10 + number),
         mac: number
             .is_multiple_of(2)
             .then_some(Mac([0x02, 0x42, 0, 0, 0, number])),
-        wire: (*network == WIRED).then(|| wire(number)),
+        wire: (*network == SUBINTERFACE_NETWORK).then(|| subinterface(number)),
     });
     Endpoint {
         id: format!("endpoint{number}").parse().unwrap(),
@@ -167,7 +167,7 @@ fn endpoint(number: u8, networks: &[u8]) -> Endpoint {
     }
 }
 
-/// Other nodes; some of what is there by the tables is an endpoint's here as well.
+/// Generates other nodes. Some of their addresses also belong to local endpoints.
 fn others() -> impl Strategy<Value = OtherNodes> {
     let hosts: Vec<u8> = (10..16).collect();
     let node = (0_u8..4, 0_u8..3, subsequence(hosts, 0..6), 0_u8..3);
@@ -184,12 +184,12 @@ fn others() -> impl Strategy<Value = OtherNodes> {
             ..OtherNodes::default()
         };
         for (number, network, hosts, keys) in nodes {
-            let addresses = hosts.iter().flat_map(|host| both(network, *host).iter());
+            let addresses = hosts.iter().flat_map(|host| dual_stack(network, *host).iter());
             let free: Vec<IpAddr> = addresses.filter(|a| others.node_of(*a).is_none()).collect();
             let node = IpAddr::from([192, 0, 2, 20 + number]);
             let plain = others.nodes.entry(node).or_default();
-            let sealed = others.sealed.entry(node).or_default();
-            let there = if network == SEALED { sealed } else { plain };
+            let sealed = others.encrypted.entry(node).or_default();
+            let there = if network == ENCRYPTED { sealed } else { plain };
             Arc::make_mut(there).extend(free);
             if keys > 0 {
                 others.keys.insert(node, PublicKey([number; 32]));
@@ -225,7 +225,7 @@ fn assemble(
         let id = format!("group{number}/{}", group.network).parse().unwrap();
         tables.groups.insert(id, Arc::new(group));
     }
-    // Ports of one VIP lead to the same backends, as those of one service do.
+    // Ports with the same VIP have the same backends, like the ports of one service.
     for (key, published) in ports {
         let same = tables
             .ports
@@ -245,7 +245,7 @@ fn assemble(
 }
 
 pub(super) fn desired() -> impl Strategy<Value = Desired> {
-    let networks = subsequence(vec![0_u8, 1, 2, WIRED], 1..4);
+    let networks = subsequence(vec![0_u8, 1, 2, SUBINTERFACE_NETWORK], 1..4);
     let endpoints = proptest::collection::vec((0_u8..4, networks), 0..4);
     let groups = proptest::collection::vec(group(), 0..5);
     let ports = proptest::collection::vec(port(), 0..4);
@@ -257,13 +257,13 @@ pub(super) fn desired() -> impl Strategy<Value = Desired> {
 pub(super) fn example() -> Desired {
     let group = Group {
         network: "net0".parse().unwrap(),
-        vip: both(0, 100),
-        backends: both(0, 10).iter().collect(),
+        vip: dual_stack(0, 100),
+        backends: dual_stack(0, 10).iter().collect(),
         draining: BTreeSet::new(),
         records: BTreeMap::new(),
     };
     let published = Published {
-        vip: both(9, 200),
+        vip: dual_stack(9, 200),
         backends: [SocketAddr::new(address(0, 10), 80)].into(),
         draining: BTreeSet::new(),
     };
@@ -281,7 +281,7 @@ pub(super) fn example() -> Desired {
     )
 }
 
-/// The endpoint whose container switched IPv6 off before it had any link.
+/// The endpoint whose container disabled IPv6 before it had any link.
 const WITHOUT_V6: &str = "endpoint3";
 
 fn loopback() -> (u32, LinkState) {
@@ -293,29 +293,29 @@ fn loopback() -> (u32, LinkState) {
         mac: None,
         mtu: 65_536,
         up: false,
-        carries: false,
-        other_end: None,
+        has_carrier: false,
+        peer_nsid: None,
     };
     (1, state)
 }
 
-fn empty_place() -> Place {
-    Place {
+fn empty_namespace() -> NamespaceState {
+    NamespaceState {
         links: [loopback()].into(),
-        ..Place::default()
+        ..NamespaceState::default()
     }
 }
 
-/// A machine with Docker on it, and nothing of ours.
+/// Returns the state of a machine with Docker and without Shoal.
 pub(super) fn base(desired: &Desired) -> Observed {
     let mut observed = Observed {
-        host: empty_place(),
-        router: empty_place(),
+        host: empty_namespace(),
+        router: empty_namespace(),
         wireguard: Some(Kind::Kernel),
         timeout_policies: true,
         ..Observed::default()
     };
-    // Numbers that the router's links have in their place.
+    // Give the host links whose indexes collide with those of the router's links.
     for index in 3..6 {
         let (_, link) = loopback();
         let name = format!("eth{index}");
@@ -326,11 +326,11 @@ pub(super) fn base(desired: &Desired) -> Observed {
     }
     for side in [Side::Host, Side::Router] {
         for (setting, value) in [
-            (Setting::NoV6, "0"),
+            (Setting::DisableV6, "0"),
             (Setting::Forward(Family::V4), "0"),
             (Setting::Forward(Family::V6), "0"),
             (Setting::ReversePath("all".to_owned()), "1"),
-            (Setting::Announcements("eth0".to_owned()), "1"),
+            (Setting::AcceptRa("eth0".to_owned()), "1"),
         ] {
             observed.settings.insert((side, setting), value.to_owned());
         }
@@ -359,7 +359,7 @@ pub(super) fn base(desired: &Desired) -> Observed {
     observed
 }
 
-/// Namespaces of endpoints come and go by themselves.
+/// Creates and removes endpoint namespaces, which happens outside of plans.
 pub(super) fn follow_endpoints(observed: &mut Observed, desired: &Desired) {
     observed
         .endpoints
@@ -381,25 +381,28 @@ pub(super) fn follow_endpoints(observed: &mut Observed, desired: &Desired) {
     gone.into_iter()
         .for_each(|link| remove(&mut observed.router, link));
     for id in desired.endpoints.keys() {
-        let place = observed.endpoints.entry(id.clone()).or_insert_with(empty_place);
+        let state = observed
+            .endpoints
+            .entry(id.clone())
+            .or_insert_with(empty_namespace);
         if id.as_str() == WITHOUT_V6 {
-            place.without_v6.insert(NEW_LINKS.to_owned());
+            state.without_v6.insert(NEW_LINKS.to_owned());
         }
     }
 }
 
-fn remove(place: &mut Place, link: u32) {
-    place.links.remove(&link);
-    place.forwardings.retain(|entry| entry.link != link);
-    place.marked_routes.retain(|route| route.link != link);
-    place.addresses.retain(|address| address.link != link);
-    place.neighbours.retain(|neighbour| neighbour.link != link);
-    place
+fn remove(state: &mut NamespaceState, link: u32) {
+    state.links.remove(&link);
+    state.forwardings.retain(|entry| entry.link != link);
+    state.marked_routes.retain(|route| route.link != link);
+    state.addresses.retain(|address| address.link != link);
+    state.neighbours.retain(|neighbour| neighbour.link != link);
+    state
         .routes
         .retain(|route| !matches!(route.via, Via::Link(l) | Via::Gateway(l, _) if l == link));
 }
 
-/// Something that somebody does to what is ours; the number chooses which.
+/// An external change to Shoal's objects. The numbers select the object.
 #[derive(Debug, Clone)]
 pub(super) enum Damage {
     Table(Side, bool),
@@ -418,8 +421,8 @@ pub(super) enum Damage {
     Inside(usize),
     Foreign,
     Setting,
-    /// A VPN comes, whose network is one of ours or a part of it.
-    Crossing(u8, usize),
+    /// A VPN adds a route that overlaps one of our networks.
+    Overlap(u8, usize),
 }
 
 pub(super) fn damage() -> impl Strategy<Value = Damage> {
@@ -442,7 +445,7 @@ pub(super) fn damage() -> impl Strategy<Value = Damage> {
         n().prop_map(Damage::Inside),
         Just(Damage::Foreign),
         Just(Damage::Setting),
-        (0_u8..3, n()).prop_map(|(network, n)| Damage::Crossing(network, n)),
+        (0_u8..3, n()).prop_map(|(network, n)| Damage::Overlap(network, n)),
     ]
 }
 
@@ -489,11 +492,11 @@ impl Damage {
                         .insert(Key::plain(key), Data::Word(Word::new(&[10, 0, 0, number])));
                 }
             }),
-            others => others.to_links(observed),
+            others => others.damage_links(observed),
         }
     }
 
-    fn to_links(&self, observed: &mut Observed) {
+    fn damage_links(&self, observed: &mut Observed) {
         match self {
             Self::Link(Side::Router, n) => {
                 let links = observed.router.links.values().filter(|l| l.index > 1);
@@ -502,9 +505,13 @@ impl Damage {
                 }
             }
             Self::Link(Side::Host, _) => {
-                if let Some(link) = observed.host.named("shoal-0123abcd").map(|link| link.index) {
+                if let Some(link) = observed
+                    .host
+                    .link_by_name("shoal-0123abcd")
+                    .map(|link| link.index)
+                {
                     remove(&mut observed.host, link);
-                    let end = observed.router.named("host").map(|link| link.index);
+                    let end = observed.router.link_by_name("host").map(|link| link.index);
                     end.into_iter().for_each(|end| remove(&mut observed.router, end));
                 }
             }
@@ -519,9 +526,9 @@ impl Damage {
             }
             Self::Address(side) => side_mut(observed, *side).addresses.clear(),
             Self::Route(side, n) => {
-                let place = side_mut(observed, *side);
-                if let Some(route) = nth(place.routes.iter().copied(), *n) {
-                    place.routes.remove(&route);
+                let state = side_mut(observed, *side);
+                if let Some(route) = nth(state.routes.iter().copied(), *n) {
+                    state.routes.remove(&route);
                 }
             }
             Self::Neighbour(n) => {
@@ -537,13 +544,13 @@ impl Damage {
                     _ => drop(router.marked_routes.pop_first()),
                 }
             }
-            Self::Peer(n) => to_peers(observed, *n),
+            Self::Peer(n) => damage_peers(observed, *n),
             Self::Inside(n) => {
-                if let Some(place) = observed.endpoints.values_mut().next() {
+                if let Some(state) = observed.endpoints.values_mut().next() {
                     match n % 3 {
-                        0 => place.addresses.clear(),
-                        1 => place.routes.clear(),
-                        _ => place.neighbours.clear(),
+                        0 => state.addresses.clear(),
+                        1 => state.routes.clear(),
+                        _ => state.neighbours.clear(),
                     }
                 }
             }
@@ -555,14 +562,14 @@ impl Damage {
                         .insert((side, Setting::Forward(Family::V4)), "0".to_owned());
                 }
             }
-            Self::Crossing(network, n) => cross(observed, *network, [16, 24, 29, 32][n % 4]),
+            Self::Overlap(network, n) => add_overlapping_routes(observed, *network, [16, 24, 29, 32][n % 4]),
             _ => {}
         }
     }
 }
 
-/// A peer goes, has an address that is not its own, or nobody listens to any.
-fn to_peers(observed: &mut Observed, n: usize) {
+/// Removes a peer, gives it a wrong allowed IP, or clears the listen port.
+fn damage_peers(observed: &mut Observed, n: usize) {
     let Some(mesh) = &mut observed.mesh else {
         return;
     };
@@ -571,36 +578,36 @@ fn to_peers(observed: &mut Observed, n: usize) {
     };
     match n % 3 {
         0 => mesh.apply(&PeerChange::Remove(key)),
-        1 => mesh.apply(&PeerChange::Allow(key, address(SEALED, 10))),
+        1 => mesh.apply(&PeerChange::Allow(key, address(ENCRYPTED, 10))),
         _ => mesh.port = None,
     }
 }
 
-/// A route of somebody else's to addresses of a network.
-pub(super) fn cross(observed: &mut Observed, number: u8, length: u8) {
+/// Adds foreign routes that overlap a network.
+pub(super) fn add_overlapping_routes(observed: &mut Observed, number: u8, length: u8) {
     for (to, via) in [
         (Prefix::containing(address(number, 10), length), Via::Link(77)),
         (network(number, false, true).subnets[1], Via::Unreachable),
     ] {
         let source = None;
-        observed.host.others_routes.insert(Route { to, via, source });
+        observed.host.foreign_routes.insert(Route { to, via, source });
     }
 }
 
-/// A link goes with its other end.
+/// Removes both ends of a link.
 fn remove_pair(observed: &mut Observed, link: &LinkState) {
     if link.name == MESH_LINK {
         observed.mesh = None;
     }
     remove(&mut observed.router, link.index);
     let others = observed.endpoints.values_mut().chain([&mut observed.host]);
-    for place in others {
-        let end = place.marked(&link.alias).map(|end| end.index);
-        end.into_iter().for_each(|end| remove(place, end));
+    for state in others {
+        let end = state.link_by_alias(&link.alias).map(|end| end.index);
+        end.into_iter().for_each(|end| remove(state, end));
     }
 }
 
-fn side_mut(observed: &mut Observed, side: Side) -> &mut Place {
+fn side_mut(observed: &mut Observed, side: Side) -> &mut NamespaceState {
     match side {
         Side::Host => &mut observed.host,
         Side::Router => &mut observed.router,
@@ -618,6 +625,6 @@ fn nth<T>(items: impl Iterator<Item = T>, number: usize) -> Option<T> {
     if items.is_empty() {
         return None;
     }
-    let place = number % items.len();
-    Some(items.swap_remove(place))
+    let index = number % items.len();
+    Some(items.swap_remove(index))
 }

@@ -1,4 +1,4 @@
-//! Questions of all kinds, and anything else that a container may send.
+//! Tests of DNS responses to valid and malformed queries.
 
 use std::net::IpAddr;
 use std::str::FromStr as _;
@@ -7,7 +7,7 @@ use hickory_proto::op::{Edns, Message, MessageType, OpCode, Query, ResponseCode}
 use hickory_proto::rr::{Name, RData, RecordType};
 use proptest::prelude::*;
 
-use super::{Outcome, Transport, answer, answers, failed};
+use super::{Outcome, Transport, answer, is_response_to, servfail};
 use crate::desired::NetworkId;
 use crate::message::{GroupNames, Update};
 use crate::serve::names::Names;
@@ -60,8 +60,8 @@ fn ask(network: &str, question: &[u8], transport: Transport) -> Outcome {
     answer(&names(), &[network], question, transport, 0)
 }
 
-/// The code and the data of an answer, in words.
-fn said(outcome: Outcome) -> String {
+/// Formats a response's code and records.
+fn describe(outcome: Outcome) -> String {
     match outcome {
         Outcome::Forward => "forward".to_owned(),
         Outcome::Ignore => "ignore".to_owned(),
@@ -83,7 +83,7 @@ fn said(outcome: Outcome) -> String {
 }
 
 #[test]
-fn each_kind_of_question_has_its_answer() {
+fn answers_each_kind_of_query() {
     use RecordType as T;
     for (network, name, kind, expect) in [
         ("blue", "web.", T::A, "NoError 10.0.0.1"),
@@ -113,13 +113,13 @@ fn each_kind_of_question_has_its_answer() {
         ("blue", "9.www.web", T::A, "forward"),
     ] {
         let outcome = ask(network, &question(name, kind, None), Transport::Udp);
-        assert_eq!(said(outcome), expect, "{network} {name} {kind}");
+        assert_eq!(describe(outcome), expect, "{network} {name} {kind}");
     }
 }
 
 #[test]
-fn a_datagram_holds_as_much_of_a_long_answer_as_fits() {
-    // A header of 12 bytes, a question of 16, 16 for each address, and 11 where the asker names a size.
+fn truncates_long_udp_responses() {
+    // The header takes 12 bytes, the question 16, each address 16, and the EDNS record 11.
     for (payload, transport, count) in [
         (None, Transport::Udp, 30),
         (Some(1232), Transport::Udp, 74),
@@ -145,7 +145,7 @@ fn a_datagram_holds_as_much_of_a_long_answer_as_fits() {
 }
 
 #[test]
-fn addresses_take_turns() {
+fn rotates_addresses() {
     let asked = question("tasks.many", RecordType::A, Some(4096));
     let network: NetworkId = "blue".parse().unwrap();
     let first = |turn| {
@@ -156,7 +156,7 @@ fn addresses_take_turns() {
             Transport::Udp,
             turn,
         );
-        said(outcome).split(' ').nth(1).map(str::to_owned).unwrap()
+        describe(outcome).split(' ').nth(1).map(str::to_owned).unwrap()
     };
     assert_eq!(
         [first(0), first(1), first(100)],
@@ -165,50 +165,52 @@ fn addresses_take_turns() {
 }
 
 #[test]
-fn what_is_no_question_is_refused_or_ignored() {
+fn rejects_or_ignores_malformed_queries() {
     let good = question("web", RecordType::A, None);
     let changed = |change: fn(&mut Vec<u8>)| {
         let mut bytes = good.clone();
         change(&mut bytes);
-        said(ask("blue", &bytes, Transport::Udp))
+        describe(ask("blue", &bytes, Transport::Udp))
     };
     assert_eq!(changed(|b| b[2] |= 0x80), "ignore");
     assert_eq!(changed(|b| b[2] |= 0x28), "NotImp");
     assert_eq!(changed(|b| b.truncate(11)), "ignore");
     assert_eq!(changed(|b| b.truncate(14)), "FormErr");
     assert_eq!(changed(|b| b[5] = 0), "FormErr");
-    // A pointer to itself.
+    // A compression pointer to itself.
     assert_eq!(changed(|b| b[12..14].copy_from_slice(&[0xc0, 12])), "FormErr");
-    assert_eq!(said(Outcome::Answer(failed(&good).unwrap())), "ServFail");
+    assert_eq!(describe(Outcome::Answer(servfail(&good).unwrap())), "ServFail");
 }
 
 #[test]
-fn only_the_answer_to_a_question_is_one() {
+fn matches_responses_to_queries() {
     let asked = question("www.example.com.", RecordType::A, None);
     let mut reply = Message::from_vec(&asked).unwrap().into_response();
     reply.metadata.response_code = ResponseCode::NXDomain;
     let bytes = reply.to_vec().unwrap();
-    assert!(answers(&bytes, &asked, 7));
-    assert!(answers(&bytes.to_ascii_uppercase(), &asked.to_ascii_lowercase(), 7) || bytes[2] & 0x20 != 0);
-    assert!(!answers(&bytes, &asked, 8));
-    assert!(!answers(&asked, &asked, 7));
-    assert!(!answers(
+    assert!(is_response_to(&bytes, &asked, 7));
+    assert!(
+        is_response_to(&bytes.to_ascii_uppercase(), &asked.to_ascii_lowercase(), 7) || bytes[2] & 0x20 != 0
+    );
+    assert!(!is_response_to(&bytes, &asked, 8));
+    assert!(!is_response_to(&asked, &asked, 7));
+    assert!(!is_response_to(
         &bytes,
         &question("www.example.org.", RecordType::A, None),
         7
     ));
-    assert!(!answers(
+    assert!(!is_response_to(
         &bytes,
         &question("www.example.com.", RecordType::AAAA, None),
         7
     ));
-    assert!(!answers(&bytes[..12], &asked, 7));
-    assert!(!answers(&[], &asked, 7));
+    assert!(!is_response_to(&bytes[..12], &asked, 7));
+    assert!(!is_response_to(&[], &asked, 7));
     let header_only = |flags, code| [0, 7, flags, code, 0, 0, 0, 0, 0, 0, 0, 0];
-    assert!(answers(&header_only(0x82, 0), &asked, 7), "truncated");
-    assert!(answers(&header_only(0x80, 1), &asked, 7), "FORMERR");
-    assert!(!answers(&header_only(0x80, 3), &asked, 7), "NXDOMAIN");
-    assert!(!answers(&header_only(0x82, 0), &asked, 8));
+    assert!(is_response_to(&header_only(0x82, 0), &asked, 7), "truncated");
+    assert!(is_response_to(&header_only(0x80, 1), &asked, 7), "FORMERR");
+    assert!(!is_response_to(&header_only(0x80, 3), &asked, 7), "NXDOMAIN");
+    assert!(!is_response_to(&header_only(0x82, 0), &asked, 8));
 }
 
 proptest! {
@@ -224,11 +226,11 @@ proptest! {
                 prop_assert_eq!(&answer[..2], &bytes[..2]);
             }
         }
-        answers(&bytes, &bytes, 7);
-        failed(&bytes);
+        is_response_to(&bytes, &bytes, 7);
+        servfail(&bytes);
     }
 
-    /// Near to a question is more telling than far from it.
+    /// A slightly corrupted query exercises more of the parser than random bytes do.
     #[test]
     fn a_question_with_a_few_other_bytes_has_an_outcome(
         changes in proptest::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 0..6), cut in 0_usize..60,

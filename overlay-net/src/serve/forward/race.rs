@@ -1,17 +1,17 @@
-//! Decides when each upstream resolver is asked for one query, and which answer is returned. Pure.
+//! Decides when each upstream resolver gets a query, and which response is returned. Pure.
 //!
-//! Resolvers are asked in their configured order. One that does not answer soon is joined by the next, and its own answer
-//! still counts when it comes.
+//! Resolvers are queried in their configured order. If one is slow, the next is queried in parallel, and the
+//! first one's response still counts.
 
 use std::time::{Duration, Instant};
 
-/// Until the next resolver is asked too.
+/// Delay before the next resolver is also queried.
 const STAGGER: Duration = Duration::from_secs(1);
-/// The same after a resolver that lagged recently. If it has recovered, it usually still answers first.
+/// The delay after a resolver that lagged recently. If it has recovered, it usually still responds first.
 const SHORT_STAGGER: Duration = Duration::from_millis(50);
 /// How long a negative answer waits for a preferred resolver, which may know private names. libc retries after 5 s.
 const PREFERENCE: Duration = Duration::from_secs(4);
-/// Until the query fails: just before glibc gives up, after two attempts of 5 s.
+/// Overall timeout: just before glibc gives up, after two attempts of 5 s.
 const TIMEOUT: Duration = Duration::from_secs(9);
 
 const SERVFAIL: u8 = 2;
@@ -46,9 +46,9 @@ enum Attempt {
 
 #[derive(Debug)]
 pub(super) struct Race {
-    /// One for each resolver.
+    /// One entry per resolver.
     lags: Vec<Option<Lag>>,
-    /// One for each resolver that was asked.
+    /// One entry per resolver queried so far.
     attempts: Vec<Attempt>,
     started: Instant,
 }
@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn a_slow_resolver_is_waited_for_as_long_as_libc_would() {
+    fn waits_for_slow_resolver_as_long_as_libc() {
         assert_eq!(run(&[(8000, NOERROR)], None), (Some(0), 8000, vec![]));
         assert_eq!(run(&[(2000, NOERROR), DEAD], None).0, Some(0));
         assert_eq!(run(&[DEAD], None), (None, 9000, vec![(0, Lag::Silent)]));
@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_passes_the_query_on_at_once() {
+    fn refusal_tries_next_resolver_immediately() {
         assert_eq!(run(&[(10, REFUSED), (10, NOERROR)], None), (Some(1), 20, vec![]));
         assert_eq!(run(&[(10, SERVFAIL), (10, REFUSED)], None), (Some(0), 20, vec![]));
     }

@@ -29,7 +29,7 @@ pub(super) fn leave(others: &mut OtherNodes, held: &NetworkTables, diff: &Tables
                 }
             };
             take(&mut others.nodes, &place.addresses);
-            take(&mut others.sealed, &place.encrypted);
+            take(&mut others.encrypted, &place.encrypted);
         }
     }
 }
@@ -71,7 +71,7 @@ pub(super) fn come(others: &mut OtherNodes, own: &NodeId, held: &NetworkTables, 
         next_keys: elsewhere()
             .filter_map(|node| Some((node.address, PublicKey(node.next_key?.0))))
             .collect(),
-        sealed: elsewhere().map(|node| (node.address, Arc::default())).collect(),
+        encrypted: elsewhere().map(|node| (node.address, Arc::default())).collect(),
         ..OtherNodes::default()
     };
     held.places.values().for_each(|place| put(others, held, place));
@@ -84,7 +84,7 @@ fn put(others: &mut OtherNodes, held: &NetworkTables, place: &TablePlace) {
     if let Some(there) = others.nodes.get_mut(&node.address) {
         Arc::make_mut(there).extend(each(&place.addresses));
     }
-    if let Some(there) = others.sealed.get_mut(&node.address) {
+    if let Some(there) = others.encrypted.get_mut(&node.address) {
         Arc::make_mut(there).extend(each(&place.encrypted));
     }
 }
@@ -153,7 +153,7 @@ mod tests {
         let tables = translation.tables();
         let nodes = tables.others.nodes.iter();
         let lines = nodes.map(|(node, there)| {
-            let sealed = &tables.others.sealed[node];
+            let sealed = &tables.others.encrypted[node];
             let there = there.iter().chain(&**sealed).filter(|address| address.is_ipv4());
             let there: Vec<String> = there.map(IpAddr::to_string).collect();
             format!("{node}: {}", there.join(" "))

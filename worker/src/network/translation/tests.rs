@@ -207,7 +207,7 @@ fn members_of_ingress_do_not_meet_and_have_no_names() {
     sketch.endpoint(1, 1, Slot::Replica(1), node(1), false);
     let translation = translated_from(&sketch);
     check(&translation, &[]);
-    let meet: Vec<bool> = translation.tables().networks.values().map(|n| n.meet).collect();
+    let meet: Vec<bool> = translation.tables().networks.values().map(|n| n.icc).collect();
     assert_eq!(meet, [true, false, false], "steps of builds do not meet either");
 }
 

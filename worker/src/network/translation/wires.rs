@@ -5,15 +5,15 @@
 use crate::network::node_side::prefix;
 use shoal_core::dispatcher::TableWire;
 use shoal_core::model::{self, NodeId, WireError};
-use shoal_overlay_net::desired::{IpvlanFlag, IpvlanMode, MacvlanMode, Wire, WireKind};
+use shoal_overlay_net::desired::{IpvlanFlag, IpvlanMode, MacvlanMode, Subinterface, SubinterfaceKind};
 
-pub(super) fn wire(node: &NodeId, described: &TableWire) -> Result<Option<Wire>, WireError> {
+pub(super) fn wire(node: &NodeId, described: &TableWire) -> Result<Option<Subinterface>, WireError> {
     let mut options = described.options.clone();
     if let Some(own) = described.node_options.get(node.as_str()) {
         options.extend(own.clone());
     }
     let wire = model::Wire::of(described.driver, &options)?;
-    Ok(wire.map(|wire| Wire {
+    Ok(wire.map(|wire| Subinterface {
         parent: wire.parent,
         kind: kind(wire.kind),
         subnets: described.subnets.iter().map(prefix).collect(),
@@ -21,9 +21,9 @@ pub(super) fn wire(node: &NodeId, described: &TableWire) -> Result<Option<Wire>,
     }))
 }
 
-fn kind(kind: model::WireKind) -> WireKind {
+fn kind(kind: model::WireKind) -> SubinterfaceKind {
     match kind {
-        model::WireKind::Macvlan(mode) => WireKind::Macvlan(match mode {
+        model::WireKind::Macvlan(mode) => SubinterfaceKind::Macvlan(match mode {
             model::MacvlanMode::Bridge => MacvlanMode::Bridge,
             model::MacvlanMode::Private => MacvlanMode::Private,
             model::MacvlanMode::Vepa => MacvlanMode::Vepa,
@@ -40,7 +40,7 @@ fn kind(kind: model::WireKind) -> WireKind {
                 model::IpvlanFlag::Private => IpvlanFlag::Private,
                 model::IpvlanFlag::Vepa => IpvlanFlag::Vepa,
             };
-            WireKind::Ipvlan(mode, flag)
+            SubinterfaceKind::Ipvlan(mode, flag)
         }
     }
 }
@@ -64,7 +64,7 @@ mod tests {
         for (number, expect) in [(1, "eth0"), (2, "ens3")] {
             let wire = wire(&node(number), &described).unwrap().unwrap();
             assert_eq!(wire.parent, expect);
-            assert_eq!(wire.kind, WireKind::Macvlan(MacvlanMode::Bridge));
+            assert_eq!(wire.kind, SubinterfaceKind::Macvlan(MacvlanMode::Bridge));
             assert_eq!(wire.gateways.v4, "192.168.7.1".parse().ok());
             assert!(wire.subnets[0].contains("192.168.7.9".parse().unwrap()));
         }

@@ -1,0 +1,174 @@
+//! Determines a container's exit status: reads it from the run directory, or reconstructs it if the shim
+//! died.
+//!
+//! One task per container waits for the shim, which exits after recording the status or when it is killed. In
+//! the latter case the task kills the container. The parent-death signal is not enough for that, because it
+//! is cleared when the program switches users, as many images do at startup.
+
+use std::io;
+use std::sync::Arc;
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+
+use shoal_run_dir::conf::ShimConf;
+use shoal_run_dir::exit::{ExitReason as Reason, ExitRecord};
+use shoal_run_dir::layout::{self, RunDir};
+use shoal_run_dir::pid::PidRecord;
+
+use crate::container::id::ContainerId;
+use crate::container::status::{Exit, ExitReason};
+
+use super::process::Process;
+use super::{ContainerEntry, Inner, cgroup};
+
+/// Orphans of a killed shim are reaped almost immediately. On older kernels the status never arrives, so keep
+/// the wait short.
+const REAP_TIMEOUT: Duration = Duration::from_millis(200);
+const REAP_POLL_INTERVAL: Duration = Duration::from_millis(5);
+
+/// Waits for a container to exit and publishes its status.
+pub(super) async fn watch(inner: Arc<Inner>, entry: Arc<ContainerEntry>, id: ContainerId) {
+    let directory = inner.run_dir(&id);
+    // Open the pidfd now, so that the exit status is available regardless of which process reaps it.
+    let main_process = open_main_process(&directory).unwrap_or_default();
+    let shim = PidRecord::read(&directory.join(layout::SHIM_PID)).ok().flatten();
+    if let Some(Ok(Some(shim))) = shim.as_ref().map(Process::from_record)
+        && let Err(error) = shim.wait().await
+    {
+        tracing::error!(container = %id, %error, "failed to wait for shim");
+        return;
+    }
+    // `remove` deletes the exit record. Hold the lock so that we neither read nor recreate it.
+    let _guard = entry.lock().await;
+    if entry.is_removed() || !directory.path().exists() {
+        return;
+    }
+    match resolve_exit(&inner, &id, &directory, main_process).await {
+        Ok(exit) => entry.publish_exit(exit),
+        Err(error) => tracing::error!(container = %id, %error, "failed to determine container exit status"),
+    }
+}
+
+/// Returns the exit status of a container whose shim has exited. If the shim recorded none, kills the
+/// container and records one.
+async fn resolve_exit(
+    inner: &Inner,
+    id: &ContainerId,
+    directory: &RunDir,
+    main_process: Option<Process>,
+) -> io::Result<Exit> {
+    if let Some(exit) = read(directory)? {
+        return Ok(exit);
+    }
+    let group = cgroup::for_container(&inner.facts.cgroups, &inner.config.tag, id.as_str());
+    let main_process = match main_process {
+        None => open_main_process(directory)?,
+        held => held,
+    };
+    if let Some(main_process) = &main_process {
+        main_process.signal(libc::SIGKILL)?;
+    }
+    cgroup::kill_all(&group)
+        .await
+        .map_err(|stuck| io::Error::other(format!("process {} did not exit after SIGKILL", stuck.0)))?;
+    let partial = ExitRecord::read(&directory.join(layout::ENDING)).map_err(io::Error::other)?;
+    let record = match partial {
+        Some(record) => record,
+        None => reconstruct_exit(main_process.as_ref(), oom_kills(directory)).await,
+    };
+    if let Err(error) = record.write(&directory.join(layout::EXIT)) {
+        // Not fatal: the container has exited, and a later call derives the status again.
+        tracing::warn!(container = %id, %error, "failed to write container exit record");
+    }
+    Ok(to_exit(record))
+}
+
+fn open_main_process(directory: &RunDir) -> io::Result<Option<Process>> {
+    let record = PidRecord::read(&directory.join(layout::INIT_PID)).map_err(io::Error::other)?;
+    let process = record.as_ref().map(Process::from_record).transpose()?;
+    Ok(process.flatten())
+}
+
+/// Builds the exit record that the shim did not write. If the main process exited before the shim died, Linux
+/// 6.15 and later still report its status. Otherwise the reason is `ShimLost`.
+async fn reconstruct_exit(main_process: Option<&Process>, oom_kills: u64) -> ExitRecord {
+    let lost = ExitRecord {
+        code: 128 + libc::SIGKILL,
+        signal: Some(libc::SIGKILL),
+        oom_kills,
+        reason: Reason::ShimLost,
+        message: String::new(),
+        at_ns: now_ns(),
+    };
+    let Some(main_process) = main_process else {
+        return lost;
+    };
+    let deadline = Instant::now() + REAP_TIMEOUT;
+    let status = loop {
+        match main_process.exit_status() {
+            None if Instant::now() < deadline => tokio::time::sleep(REAP_POLL_INTERVAL).await,
+            status => break status,
+        }
+    };
+    match status {
+        Some(status) if libc::WIFEXITED(status) => ExitRecord {
+            code: libc::WEXITSTATUS(status),
+            signal: None,
+            reason: Reason::Exited,
+            ..lost
+        },
+        Some(status) if libc::WIFSIGNALED(status) && libc::WTERMSIG(status) != libc::SIGKILL => ExitRecord {
+            code: 128 + libc::WTERMSIG(status),
+            signal: Some(libc::WTERMSIG(status)),
+            reason: Reason::Exited,
+            ..lost
+        },
+        Some(_) | None => lost,
+    }
+}
+
+/// Returns the OOM kill count from the cgroup file that the shim uses, which outlives the shim.
+fn oom_kills(directory: &RunDir) -> u64 {
+    let conf = ShimConf::read(directory.path()).ok();
+    let text = conf
+        .and_then(|conf| std::fs::read_to_string(conf.oom_file?).ok())
+        .unwrap_or_default();
+    let count = text.lines().find_map(|line| line.strip_prefix("oom_kill "));
+    count.and_then(|count| count.trim().parse().ok()).unwrap_or(0)
+}
+
+/// Reads the recorded exit status, if there is one.
+pub(super) fn read(directory: &RunDir) -> io::Result<Option<Exit>> {
+    let record = ExitRecord::read(&directory.join(layout::EXIT)).map_err(io::Error::other)?;
+    Ok(record.map(to_exit))
+}
+
+fn to_exit(record: ExitRecord) -> Exit {
+    Exit {
+        code: record.code,
+        signal: record.signal,
+        oom_killed: record.oom_kills > 0,
+        reason: match record.reason {
+            Reason::Exited => ExitReason::Exited,
+            Reason::ShimLost => ExitReason::ShimLost,
+            Reason::NeverStarted => ExitReason::NeverStarted {
+                message: record.message,
+            },
+        },
+        at: time_from_ns(record.at_ns),
+    }
+}
+
+/// Returns the start time of the container's program, if it has started.
+pub(super) fn started_at(directory: &RunDir) -> Option<SystemTime> {
+    let text = std::fs::read_to_string(directory.join(layout::STARTED)).ok()?;
+    text.trim().parse().ok().map(time_from_ns)
+}
+
+pub(super) fn time_from_ns(ns: u64) -> SystemTime {
+    UNIX_EPOCH + Duration::from_nanos(ns)
+}
+
+fn now_ns() -> u64 {
+    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    u64::try_from(since.as_nanos()).unwrap_or(u64::MAX)
+}

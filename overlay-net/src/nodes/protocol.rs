@@ -1,0 +1,905 @@
+//! The node-to-node protocol as a pure state machine. The surrounding task owns the socket and the clock.
+//!
+//! Each node periodically probes the others through the tunnel that container traffic uses. Before a
+//! container stops, its node asks the others to confirm that they send it no new connections. Before one
+//! starts, they confirm that its addresses are not routed to an older container.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use serde::{Deserialize, Serialize};
+
+use super::quality::{Defect, PathQuality};
+use crate::desired::{Tables, Tunnel};
+
+/// Interval between probe rounds on a healthy path.
+const PROBE_INTERVAL: Duration = Duration::from_secs(10);
+/// Interval between retransmissions of a request. A response takes under a millisecond unless the node is
+/// busy.
+const RETRANSMIT_INTERVAL: Duration = Duration::from_millis(100);
+/// Time after which a probe counts as unacknowledged.
+const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
+/// Number of consecutive unacknowledged probes after which a node is unreachable.
+const MAX_MISSED_PROBES: u32 = 3;
+/// Probe sizes, as bytes below the link MTU. They match common overheads: another tunnel (VXLAN, GRE, IPsec,
+/// WireGuard, PPPoE), or a link with an MTU of 1,400 or 1,280.
+pub(super) const MTU_STEPS: [u32; 7] = [0, 8, 50, 80, 100, 120, 220];
+/// Number of rounds that must lose only the large probes before the path MTU is lowered. A single one may be
+/// chance.
+const MTU_CONFIRM_ROUNDS: u32 = 2;
+/// Number of back-to-back rounds in an on-demand check.
+const CHECK_ROUNDS: u32 = 6;
+/// Interval between those rounds, long enough for probes of every size to be acknowledged.
+const CHECK_ROUND_INTERVAL: Duration = Duration::from_millis(50);
+/// Duration of an on-demand check if all nodes respond.
+const MIN_CHECK_TIME: Duration = Duration::from_millis(1_000);
+/// Duration of an on-demand check otherwise: long enough to declare a node unreachable.
+const MAX_CHECK_TIME: Duration = Duration::from_millis(2_200);
+/// Maximum wait for other nodes to confirm, since one of them may be down.
+pub(crate) const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
+/// Maximum wait before a container starts. A slower node loses the container's first packets, which TCP
+/// retransmits.
+const START_CONFIRM_TIMEOUT: Duration = Duration::from_millis(150);
+/// Maximum number of requests from other nodes that wait for new tables. Further ones are dropped and time
+/// out.
+const MAX_DEFERRED_REQUESTS: usize = 1024;
+
+/// One datagram.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Message {
+    /// A probe, padded to the link MTU minus this entry of [`MTU_STEPS`]. It is unpadded if `step` is `None`.
+    Test { number: u64, step: Option<u8> },
+    /// The acknowledgement of a probe.
+    Heard { number: u64, step: Option<u8> },
+    /// A request to confirm a condition. The response is sent once the receiver's tables satisfy it.
+    Ask { number: u64, about: Condition },
+    /// The confirmation.
+    Agreed { number: u64 },
+}
+
+/// A condition on a node's tables.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Condition {
+    /// No new connections are sent to these addresses.
+    Unserved(Vec<IpAddr>),
+    /// These addresses are either unknown or located on the requesting node.
+    Mine(Vec<IpAddr>),
+}
+
+/// The way in which a node is unreachable through the tunnel.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Unreachable {
+    /// Packets from the node arrive, but packets to it do not.
+    OneWay,
+    /// No packets from the node arrive either.
+    BothWays,
+}
+
+#[derive(Debug)]
+pub(super) enum Input {
+    /// These tables were applied.
+    Tables(Arc<Tables>),
+    /// A message arrived.
+    Message { from: IpAddr, message: Message },
+    /// Have the other nodes confirm a condition.
+    Confirm { ticket: u64, about: Condition },
+    /// Probe all paths now.
+    Check { ticket: u64 },
+    /// A deadline has passed.
+    Wake,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Output {
+    Send {
+        to: IpAddr,
+        message: Message,
+    },
+    /// The request with this ticket was confirmed by all nodes, or timed out.
+    Done {
+        ticket: u64,
+    },
+    /// Another node is about to stop these backends, and our tables do not show that yet.
+    Leaving(Vec<IpAddr>),
+    /// These nodes did not confirm the condition in time.
+    TimedOut {
+        nodes: BTreeSet<IpAddr>,
+        about: Condition,
+    },
+    /// The set of unreachable nodes changed.
+    Unreachable(BTreeMap<IpAddr, Unreachable>),
+    /// The path MTUs changed. Each value is the number of bytes below the link MTU.
+    MtuReductions(BTreeMap<IpAddr, u32>),
+    /// The set of lossy or slow paths changed.
+    Degraded(BTreeMap<IpAddr, Defect>),
+}
+
+#[derive(Debug, Default)]
+pub(super) struct NodeProtocol {
+    tables: Arc<Tables>,
+    nodes: BTreeMap<IpAddr, Path>,
+    outgoing: BTreeMap<u64, OutgoingRequest>,
+    deferred: Vec<DeferredRequest>,
+    unreachable: BTreeMap<IpAddr, Unreachable>,
+    mtu_reductions: BTreeMap<IpAddr, u32>,
+    degraded: BTreeMap<IpAddr, Defect>,
+    /// On-demand checks in progress, with their start times.
+    checks: BTreeMap<u64, Instant>,
+}
+
+/// The state of the path to one node.
+#[derive(Debug)]
+struct Path {
+    probe_at: Instant,
+    number: u64,
+    missed_probes: u32,
+    /// A message received after this time shows that the node can still reach us while its acknowledgements
+    /// are missing. On a busy machine, messages sent before an outage may be read much later.
+    since: Instant,
+    received_at: Option<Instant>,
+    /// The node let a request time out and has sent nothing since.
+    late: bool,
+    /// It did not confirm a start in time and has confirmed nothing since, so starts do not wait for it.
+    lagging: bool,
+    /// The step of the largest acknowledged probe in the last round.
+    largest_acked: Option<u8>,
+    /// Number of consecutive rounds in which only smaller probes were acknowledged.
+    reduced_rounds: u32,
+    /// The path MTU, as bytes below the link MTU.
+    mtu_reduction: u32,
+    quality: PathQuality,
+    /// Remaining rounds of an on-demand check.
+    check_rounds: u32,
+}
+
+impl Path {
+    /// Returns the delay between an acknowledged round and the next one.
+    fn pause(&self) -> Duration {
+        if self.check_rounds > 0 {
+            CHECK_ROUND_INTERVAL
+        } else if self.is_measured() {
+            PROBE_INTERVAL
+        } else {
+            PROBE_TIMEOUT
+        }
+    }
+
+    /// Returns whether the node is unreachable. The count includes the latest probe, which may still be
+    /// acknowledged.
+    fn is_unreachable(&self) -> bool {
+        self.missed_probes > MAX_MISSED_PROBES
+    }
+
+    /// Returns whether enough rounds agree on the path MTU.
+    fn is_measured(&self) -> bool {
+        self.number > u64::from(MTU_CONFIRM_ROUNDS)
+            && (self.reduced_rounds == 0 || self.reduced_rounds >= MTU_CONFIRM_ROUNDS)
+    }
+
+    /// Updates the path MTU from the last round, in which at least one probe was acknowledged.
+    fn update_mtu(&mut self) {
+        let largest_acked = self.largest_acked.take();
+        if self.number == 0 || largest_acked == Some(0) {
+            (self.reduced_rounds, self.mtu_reduction) = (0, 0);
+            return;
+        }
+        self.reduced_rounds += 1;
+        if self.reduced_rounds >= MTU_CONFIRM_ROUNDS {
+            let step = largest_acked.map_or(MTU_STEPS.len() - 1, usize::from);
+            self.mtu_reduction = MTU_STEPS.get(step).copied().unwrap_or_default();
+        }
+    }
+}
+
+/// A request sent by this node.
+#[derive(Debug)]
+struct OutgoingRequest {
+    about: Condition,
+    /// The nodes that have not confirmed yet.
+    nodes: BTreeSet<IpAddr>,
+    retransmit_at: Instant,
+    until: Instant,
+}
+
+/// A request from another node that the tables do not satisfy yet.
+#[derive(Debug)]
+struct DeferredRequest {
+    from: IpAddr,
+    number: u64,
+    about: Condition,
+    until: Instant,
+}
+
+impl NodeProtocol {
+    pub(super) fn handle(&mut self, input: Input, now: Instant) -> Vec<Output> {
+        let mut outputs = Vec::new();
+        match input {
+            Input::Tables(tables) => self.set_tables(tables, now, &mut outputs),
+            Input::Message { from, message } => self.receive(from, message, now, &mut outputs),
+            Input::Confirm { ticket, about } => self.start_request(ticket, about, now, &mut outputs),
+            Input::Check { ticket } => {
+                for path in self.nodes.values_mut() {
+                    (path.probe_at, path.check_rounds) = (now, CHECK_ROUNDS);
+                }
+                self.checks.insert(ticket, now);
+            }
+            Input::Wake => {}
+        }
+        self.run_timers(now, &mut outputs);
+        let is_up = |node: &IpAddr| !self.tables.others.down.contains(node);
+        let mut unreachable = self.unreachable_nodes(now);
+        unreachable.retain(|node, _| is_up(node));
+        if unreachable != self.unreachable {
+            self.unreachable.clone_from(&unreachable);
+            outputs.push(Output::Unreachable(unreachable));
+        }
+        let mtu_reductions = self.nodes.iter().filter(|(_, path)| path.mtu_reduction > 0);
+        let mtu_reductions: BTreeMap<_, _> = mtu_reductions
+            .map(|(node, path)| (*node, path.mtu_reduction))
+            .collect();
+        if mtu_reductions != self.mtu_reductions {
+            self.mtu_reductions.clone_from(&mtu_reductions);
+            outputs.push(Output::MtuReductions(mtu_reductions));
+        }
+        let defects = self
+            .nodes
+            .iter()
+            .filter(|(node, path)| is_up(node) && !path.is_unreachable());
+        let degraded = defects.filter_map(|(node, path)| Some((*node, path.quality.defect(now)?)));
+        let degraded: BTreeMap<_, _> = degraded.collect();
+        if degraded != self.degraded {
+            self.degraded.clone_from(&degraded);
+            outputs.push(Output::Degraded(degraded));
+        }
+        // Complete checks last, so that the caller sees the updated status.
+        let wait = self.check_duration();
+        let done = self.checks.extract_if(.., |_, since| *since + wait <= now);
+        outputs.extend(done.map(|(ticket, _)| Output::Done { ticket }));
+        outputs
+    }
+
+    /// Returns this node's end of the tunnel, if there are other nodes.
+    pub(super) fn tunnel(&self) -> Option<Tunnel> {
+        self.tables.others.tunnel().copied()
+    }
+
+    /// Returns the first node that satisfies the predicate.
+    pub(super) fn find_node(&self, holds: impl Fn(IpAddr) -> bool) -> Option<IpAddr> {
+        self.nodes.keys().copied().find(|node| holds(*node))
+    }
+
+    pub(super) fn next_deadline(&self) -> Option<Instant> {
+        let tests = self.nodes.values().map(|path| path.probe_at);
+        let outgoing = self
+            .outgoing
+            .values()
+            .map(|outgoing| outgoing.retransmit_at.min(outgoing.until));
+        let checks = self.checks.values().map(|since| *since + self.check_duration());
+        tests.chain(outgoing).chain(checks).min()
+    }
+
+    /// Returns the expected duration of an on-demand check.
+    fn check_duration(&self) -> Duration {
+        if self.nodes.is_empty() {
+            Duration::ZERO
+        } else if self.nodes.values().all(|path| path.check_rounds == 0) {
+            MIN_CHECK_TIME
+        } else {
+            MAX_CHECK_TIME
+        }
+    }
+
+    fn set_tables(&mut self, tables: Arc<Tables>, now: Instant, outputs: &mut Vec<Output>) {
+        // Probes that were lost while a node was down are no evidence against its path.
+        for returned in self.tables.others.down.difference(&tables.others.down) {
+            if self.nodes.get(returned).is_some_and(Path::is_unreachable) {
+                self.nodes.remove(returned);
+            }
+        }
+        self.tables = tables;
+        let others = &self.tables.others;
+        let reachable = others.tunnel().map_or_else(BTreeSet::new, |tunnel| {
+            let same = |node: &&IpAddr| node.is_ipv4() == tunnel.address.is_ipv4();
+            others.nodes.keys().filter(same).copied().collect()
+        });
+        self.nodes.retain(|node, _| reachable.contains(node));
+        for node in reachable {
+            self.nodes.entry(node).or_insert_with(|| Path {
+                probe_at: now,
+                number: 0,
+                missed_probes: 0,
+                since: now,
+                received_at: None,
+                late: false,
+                lagging: false,
+                largest_acked: None,
+                reduced_rounds: 0,
+                mtu_reduction: 0,
+                quality: PathQuality::default(),
+                check_rounds: 0,
+            });
+        }
+        for request in std::mem::take(&mut self.deferred) {
+            if request.until > now {
+                self.confirm_or_defer(request, outputs);
+            }
+        }
+    }
+
+    fn receive(&mut self, from: IpAddr, message: Message, now: Instant, outputs: &mut Vec<Output>) {
+        let Some(path) = self.nodes.get_mut(&from) else {
+            return;
+        };
+        path.received_at = Some(now);
+        path.late = false;
+        if let Message::Heard { number, step } = message {
+            path.quality.record_ack(number, step, now);
+        }
+        match message {
+            Message::Test { number, step } => outputs.push(Output::Send {
+                to: from,
+                message: Message::Heard { number, step },
+            }),
+            Message::Heard { number, step } if number == path.number => {
+                if path.missed_probes > 0 {
+                    path.missed_probes = 0;
+                    path.probe_at = now + path.pause();
+                }
+                path.largest_acked = [path.largest_acked, step].into_iter().flatten().min();
+            }
+            Message::Heard { .. } => {}
+            Message::Ask { number, about } => {
+                let until = now + CONFIRM_TIMEOUT;
+                let waiting = self.deferred.len();
+                self.deferred
+                    .retain(|known| (known.from, known.number) != (from, number));
+                // The first request usually arrives just before the tables, so act only on a retransmission.
+                if self.deferred.len() < waiting {
+                    outputs.extend(self.leaving(from, &about));
+                }
+                let request = DeferredRequest {
+                    from,
+                    number,
+                    about,
+                    until,
+                };
+                self.confirm_or_defer(request, outputs);
+            }
+            Message::Agreed { number } => {
+                path.lagging = false;
+                if let Some(outgoing) = self.outgoing.get_mut(&number) {
+                    outgoing.nodes.remove(&from);
+                }
+            }
+        }
+    }
+
+    /// Returns the leaving backends in a request. A node is trusted only about its own backends.
+    fn leaving(&self, requester: IpAddr, about: &Condition) -> Option<Output> {
+        let Condition::Unserved(addresses) = about else {
+            return None;
+        };
+        let is_own = |address: &IpAddr| self.tables.others.node_of(*address) == Some(requester);
+        let own: Vec<_> = addresses.iter().copied().filter(is_own).collect();
+        (!own.is_empty()).then_some(Output::Leaving(own))
+    }
+
+    /// Confirms a request now, or defers it until the tables change.
+    fn confirm_or_defer(&mut self, request: DeferredRequest, outputs: &mut Vec<Output>) {
+        if self.holds(request.from, &request.about) {
+            let message = Message::Agreed {
+                number: request.number,
+            };
+            let to = request.from;
+            outputs.push(Output::Send { to, message });
+        } else if self.deferred.len() < MAX_DEFERRED_REQUESTS {
+            self.deferred.push(request);
+        }
+    }
+
+    fn holds(&self, requester: IpAddr, about: &Condition) -> bool {
+        match about {
+            Condition::Unserved(addresses) => !addresses
+                .iter()
+                .any(|address| self.tables.is_active_backend(*address)),
+            Condition::Mine(addresses) => addresses.iter().all(|address| {
+                let node = self.tables.others.node_of(*address);
+                // In an encrypted network, packets from an address are rejected until it is known to belong
+                // to the requester.
+                let unknown = || !self.tables.has_backend(*address) && !self.tables.is_encrypted(*address);
+                node.map_or_else(unknown, |node| node == requester)
+            }),
+        }
+    }
+
+    /// Sends a request to the other nodes. Skips those that are unreachable or let the previous request time
+    /// out.
+    fn start_request(&mut self, ticket: u64, about: Condition, now: Instant, outputs: &mut Vec<Output>) {
+        let responsive = self
+            .nodes
+            .iter()
+            .filter(|(_, path)| !path.is_unreachable() && !path.late);
+        let mut nodes: BTreeSet<IpAddr> = responsive.map(|(node, _)| *node).collect();
+        let mut timeout = CONFIRM_TIMEOUT;
+        if let Condition::Mine(addresses) = &about {
+            timeout = START_CONFIRM_TIMEOUT;
+            nodes.retain(|node| self.shares_network(*node, addresses));
+            // A lagging node is asked once, so that its answer shows when it has caught up.
+            let is_lagging = |node: &IpAddr| self.nodes.get(node).is_some_and(|path| path.lagging);
+            outputs.extend(nodes.extract_if(.., is_lagging).map(|to| Output::Send {
+                to,
+                message: Message::Ask {
+                    number: ticket,
+                    about: about.clone(),
+                },
+            }));
+        }
+        if nodes.is_empty() {
+            outputs.push(Output::Done { ticket });
+            return;
+        }
+        let outgoing = OutgoingRequest {
+            about,
+            nodes,
+            retransmit_at: now,
+            until: now + timeout,
+        };
+        self.outgoing.insert(ticket, outgoing);
+    }
+
+    /// Returns whether a node has a container in the network of one of these addresses. Other nodes may never learn of them.
+    fn shares_network(&self, node: IpAddr, addresses: &[IpAddr]) -> bool {
+        let others = &self.tables.others;
+        let remote = [others.nodes.get(&node), others.encrypted.get(&node)];
+        let networks = addresses
+            .iter()
+            .filter_map(|address| self.tables.shared_network(*address));
+        networks.flat_map(|network| &network.subnets).any(|subnet| {
+            let mut first = remote
+                .iter()
+                .flatten()
+                .filter_map(|all| all.range(subnet.address()..).next());
+            first.any(|address| subnet.contains(*address))
+        })
+    }
+
+    fn run_timers(&mut self, now: Instant, outputs: &mut Vec<Output>) {
+        for (node, path) in self.nodes.iter_mut().filter(|(_, path)| path.probe_at <= now) {
+            if path.missed_probes == 0 {
+                path.update_mtu();
+            } else if path.missed_probes == 1 {
+                path.since = now + PROBE_TIMEOUT / 2;
+            }
+            path.number += 1;
+            path.missed_probes += 1;
+            path.check_rounds = path.check_rounds.saturating_sub(1);
+            if path.is_unreachable() {
+                path.quality = PathQuality::default();
+            } else {
+                path.quality.begin(path.number, MTU_STEPS.len(), now);
+            }
+            path.probe_at = now
+                + if path.is_unreachable() {
+                    PROBE_INTERVAL
+                } else {
+                    PROBE_TIMEOUT
+                };
+            let number = path.number;
+            let steps = (0..).zip(MTU_STEPS).map(|(step, _)| Some(step));
+            outputs.extend(std::iter::once(None).chain(steps).map(|step| Output::Send {
+                to: *node,
+                message: Message::Test { number, step },
+            }));
+        }
+        let over = |outgoing: &OutgoingRequest| outgoing.nodes.is_empty() || outgoing.until <= now;
+        for (ticket, outgoing) in self.outgoing.extract_if(.., |_, outgoing| over(outgoing)) {
+            for node in &outgoing.nodes {
+                // Probe the node immediately, to find out whether it is reachable at all.
+                self.nodes.entry(*node).and_modify(|path| {
+                    path.probe_at = now;
+                    match outgoing.about {
+                        Condition::Unserved(_) => path.late = true,
+                        Condition::Mine(_) => path.lagging = true,
+                    }
+                });
+            }
+            if !outgoing.nodes.is_empty() {
+                let OutgoingRequest { nodes, about, .. } = outgoing;
+                outputs.push(Output::TimedOut { nodes, about });
+            }
+            outputs.push(Output::Done { ticket });
+        }
+        for (ticket, outgoing) in self
+            .outgoing
+            .iter_mut()
+            .filter(|(_, outgoing)| outgoing.retransmit_at <= now)
+        {
+            outgoing.retransmit_at = now + RETRANSMIT_INTERVAL;
+            outputs.extend(outgoing.nodes.iter().map(|node| Output::Send {
+                to: *node,
+                message: Message::Ask {
+                    number: *ticket,
+                    about: outgoing.about.clone(),
+                },
+            }));
+        }
+    }
+
+    fn unreachable_nodes(&self, now: Instant) -> BTreeMap<IpAddr, Unreachable> {
+        let unreachable = self.nodes.iter().filter(|(_, path)| path.is_unreachable());
+        unreachable
+            .map(|(node, path)| {
+                let is_recent =
+                    |at: Instant| at > path.since && now.saturating_duration_since(at) < PROBE_INTERVAL * 2;
+                let received = path.received_at.is_some_and(is_recent);
+                (
+                    *node,
+                    if received {
+                        Unreachable::OneWay
+                    } else {
+                        Unreachable::BothWays
+                    },
+                )
+            })
+            .collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{
+        CONFIRM_TIMEOUT, Condition, Defect, Input, MTU_STEPS, Message, NodeProtocol, Output, PROBE_INTERVAL,
+        PROBE_TIMEOUT, START_CONFIRM_TIMEOUT, Unreachable,
+    };
+    use crate::address::Addresses;
+    use crate::desired::{Group, Network, Tables, Tunnel};
+    use std::collections::{BTreeMap, BTreeSet};
+    use std::net::IpAddr;
+    use std::sync::Arc;
+    use std::time::{Duration, Instant};
+
+    const NODE: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(192, 0, 2, 3));
+    const TASK: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(10, 0, 0, 7));
+
+    /// Returns tables with one other node and these active backends.
+    fn tables(backends: &[IpAddr]) -> Input {
+        let mut tables = Tables::default();
+        tables.others.tunnel = Some(Tunnel {
+            address: [192, 0, 2, 2].into(),
+            port: 7,
+            id: 7,
+        });
+        tables.others.nodes.insert(NODE, Arc::default());
+        let group = Group {
+            network: "n".parse().unwrap(),
+            vip: Addresses::default(),
+            backends: backends.iter().copied().collect(),
+            draining: BTreeSet::from([TASK]),
+            records: BTreeMap::new(),
+        };
+        tables.groups.insert("g".parse().unwrap(), Arc::new(group));
+        Input::Tables(Arc::new(tables))
+    }
+
+    /// Returns the same tables without any backends.
+    fn empty_tables() -> Input {
+        let Input::Tables(tables) = tables(&[]) else {
+            unreachable!()
+        };
+        let mut tables = Tables::clone(&tables);
+        tables.groups.clear();
+        Input::Tables(Arc::new(tables))
+    }
+
+    fn incoming(message: Message) -> Input {
+        Input::Message { from: NODE, message }
+    }
+
+    fn sent(message: Message) -> Output {
+        Output::Send { to: NODE, message }
+    }
+
+    /// Returns the probes of one round.
+    fn probes(number: u64) -> Vec<Output> {
+        let steps = (0..).zip(MTU_STEPS).map(|(step, _)| Some(step));
+        let all = std::iter::once(None).chain(steps);
+        all.map(|step| sent(Message::Test { number, step })).collect()
+    }
+
+    /// Runs four rounds in which these steps are acknowledged. Returns the outputs other than messages, and
+    /// the end time.
+    fn rounds(protocol: &mut NodeProtocol, answered: &[Option<u8>], from: Instant) -> (Vec<Output>, Instant) {
+        let (mut now, mut outputs) = (from, Vec::new());
+        for _ in 0..4 {
+            outputs.extend(protocol.handle(Input::Wake, now));
+            for step in answered {
+                let number = protocol.nodes[&NODE].number;
+                outputs.extend(protocol.handle(incoming(Message::Heard { number, step: *step }), now));
+            }
+            now = protocol.next_deadline().unwrap();
+        }
+        outputs.retain(|output| !matches!(output, Output::Send { .. }));
+        (outputs, now)
+    }
+
+    const ALL: [Option<u8>; 8] = [
+        None,
+        Some(0),
+        Some(1),
+        Some(2),
+        Some(3),
+        Some(4),
+        Some(5),
+        Some(6),
+    ];
+
+    #[test]
+    fn on_demand_check_runs_several_rounds() {
+        let (mut protocol, start) = (NodeProtocol::default(), Instant::now());
+        protocol.handle(tables(&[]), start);
+        let (_, now) = rounds(&mut protocol, &ALL, start);
+        let test = |ticket| Input::Check { ticket };
+        let settled = |ticket| Output::Done { ticket };
+        let outgoing = protocol.handle(test(1), now);
+        assert_eq!(outgoing, probes(protocol.nodes[&NODE].number));
+        // One probe per round is lost.
+        let (outputs, end) = rounds(&mut protocol, &ALL[..7], now);
+        assert_eq!(outputs, []);
+        assert!(end < now + Duration::from_secs(1));
+        let (outputs, end) = rounds(&mut protocol, &ALL, end);
+        let lossy = Output::Degraded(BTreeMap::from([(NODE, Defect::Lossy)]));
+        assert_eq!(outputs, [lossy, settled(1)]);
+        // No probe is acknowledged.
+        let mut now = end;
+        protocol.handle(test(2), now);
+        let mut last = Vec::new();
+        while !last.contains(&settled(2)) {
+            now = protocol.next_deadline().unwrap();
+            last = protocol.handle(Input::Wake, now);
+        }
+        assert!(protocol.nodes[&NODE].is_unreachable() && now < end + PROBE_INTERVAL * 2);
+        assert!(
+            NodeProtocol::default().handle(test(3), now).contains(&settled(3)),
+            "alone"
+        );
+    }
+
+    #[test]
+    fn reports_unreachable_node_until_it_responds() {
+        let (mut protocol, start) = (NodeProtocol::default(), Instant::now());
+        assert_eq!(protocol.handle(tables(&[]), start), probes(1));
+        let (outputs, mut now) = rounds(&mut protocol, &ALL, start);
+        assert_eq!(outputs, []);
+        let before = protocol.nodes[&NODE].number;
+        for number in 1..4 {
+            assert_eq!(protocol.handle(Input::Wake, now), probes(before + number));
+            now += PROBE_TIMEOUT;
+        }
+        let unreachable = |silence| Output::Unreachable(BTreeMap::from([(NODE, silence)]));
+        let outputs = protocol.handle(Input::Wake, now);
+        assert_eq!(outputs.last(), Some(&unreachable(Unreachable::BothWays)));
+        // The node's own probes still arrive.
+        let step = None;
+        let asks = protocol.handle(incoming(Message::Test { number: 9, step }), now);
+        let received = sent(Message::Heard { number: 9, step });
+        assert_eq!(asks, [received, unreachable(Unreachable::OneWay)]);
+        // Stopping a container does not wait for this node.
+        let settle = Input::Confirm {
+            ticket: 1,
+            about: Condition::Unserved(vec![TASK]),
+        };
+        assert_eq!(protocol.handle(settle, now), [Output::Done { ticket: 1 }]);
+        let number = protocol.nodes[&NODE].number;
+        let received = protocol.handle(incoming(Message::Heard { number, step }), now);
+        assert_eq!(received, [Output::Unreachable(BTreeMap::new())]);
+    }
+
+    #[test]
+    fn does_not_report_a_down_node_as_unreachable() {
+        let (mut protocol, start) = (NodeProtocol::default(), Instant::now());
+        protocol.handle(tables(&[]), start);
+        let (outputs, now) = rounds(&mut protocol, &[], start + PROBE_TIMEOUT);
+        assert_eq!(
+            outputs,
+            [Output::Unreachable([(NODE, Unreachable::BothWays)].into())]
+        );
+        let mut down = Tables::clone(&protocol.tables);
+        down.others.down.insert(NODE);
+        let outputs = protocol.handle(Input::Tables(Arc::new(down)), now);
+        assert_eq!(outputs.last(), Some(&Output::Unreachable(BTreeMap::new())));
+        let (outputs, now) = rounds(&mut protocol, &[], now);
+        assert_eq!(outputs, []);
+        assert_eq!(
+            protocol.handle(tables(&[]), now),
+            probes(1),
+            "the node is probed again"
+        );
+    }
+
+    #[test]
+    fn delayed_message_does_not_imply_one_way_path() {
+        let (mut protocol, start) = (NodeProtocol::default(), Instant::now());
+        protocol.handle(tables(&[]), start);
+        protocol.handle(Input::Wake, start + PROBE_TIMEOUT);
+        let late = incoming(Message::Test {
+            number: 1,
+            step: None,
+        });
+        protocol.handle(late, start + PROBE_TIMEOUT + Duration::from_millis(1));
+        protocol.handle(Input::Wake, start + PROBE_TIMEOUT * 2);
+        let outputs = protocol.handle(Input::Wake, start + PROBE_TIMEOUT * 3);
+        let unreachable = Output::Unreachable(BTreeMap::from([(NODE, Unreachable::BothWays)]));
+        assert_eq!(outputs.last(), Some(&unreachable));
+    }
+
+    #[test]
+    fn discovers_path_mtu() {
+        let (mut protocol, start) = (NodeProtocol::default(), Instant::now());
+        protocol.handle(tables(&[]), start);
+        let (outputs, now) = rounds(&mut protocol, &[None, Some(5), Some(3), Some(6), Some(4)], start);
+        assert_eq!(
+            outputs,
+            [Output::MtuReductions(BTreeMap::from([(NODE, MTU_STEPS[3])]))]
+        );
+        assert!(
+            now > start + PROBE_INTERVAL,
+            "a measured path is probed at the normal interval"
+        );
+        let (outputs, _) = rounds(&mut protocol, &ALL, now);
+        assert_eq!(outputs, [Output::MtuReductions(BTreeMap::new())]);
+    }
+
+    #[test]
+    fn confirms_request_once_condition_holds() {
+        let (mut protocol, now) = (NodeProtocol::default(), Instant::now());
+        protocol.handle(tables(&[TASK]), now);
+        let agreed = || sent(Message::Agreed { number: 3 });
+        for about in [Condition::Unserved(vec![TASK]), Condition::Mine(vec![TASK])] {
+            let request = || {
+                incoming(Message::Ask {
+                    number: 3,
+                    about: about.clone(),
+                })
+            };
+            // A duplicate request gets one response.
+            protocol.handle(tables(&[TASK]), now);
+            assert_eq!(protocol.handle(request(), now), []);
+            assert_eq!(protocol.handle(request(), now), []);
+            assert_eq!(protocol.handle(empty_tables(), now), [agreed()]);
+            assert_eq!(protocol.handle(request(), now), [agreed()]);
+        }
+        let stranger = Input::Message {
+            from: TASK,
+            message: Message::Test {
+                number: 1,
+                step: None,
+            },
+        };
+        assert_eq!(protocol.handle(stranger, now), []);
+    }
+
+    /// Returns tables in which the task is a backend on `node`.
+    fn task_on(node: IpAddr) -> Input {
+        let Input::Tables(tables) = tables(&[TASK]) else {
+            unreachable!()
+        };
+        let mut tables = Tables::clone(&tables);
+        tables.others.nodes.insert(node, Arc::new(BTreeSet::from([TASK])));
+        Input::Tables(Arc::new(tables))
+    }
+
+    #[test]
+    fn retransmitted_request_drains_only_the_senders_backends() {
+        let leaving = vec![Output::Leaving(vec![TASK])];
+        for (task_node, expected) in [(NODE, leaving), ([192, 0, 2, 4].into(), Vec::new())] {
+            let (mut protocol, now) = (NodeProtocol::default(), Instant::now());
+            protocol.handle(task_on(task_node), now);
+            let request = Message::Ask {
+                number: 3,
+                about: Condition::Unserved(vec![TASK]),
+            };
+            assert_eq!(protocol.handle(incoming(request.clone()), now), []);
+            assert_eq!(protocol.handle(incoming(request), now), expected);
+        }
+    }
+
+    #[test]
+    fn confirms_address_once_no_other_node_has_it() {
+        let (mut protocol, now) = (NodeProtocol::default(), Instant::now());
+        protocol.handle(task_on([192, 0, 2, 4].into()), now);
+        let request = Message::Ask {
+            number: 3,
+            about: Condition::Mine(vec![TASK]),
+        };
+        assert_eq!(protocol.handle(incoming(request), now), []);
+        assert_eq!(
+            protocol.handle(task_on(NODE), now),
+            [sent(Message::Agreed { number: 3 })]
+        );
+    }
+
+    #[test]
+    fn start_waits_only_for_responsive_nodes_in_its_network() {
+        let Input::Tables(mut tables) = task_on(NODE) else {
+            unreachable!()
+        };
+        for (id, subnet) in [("shared", "10.0.0.0/24"), ("other", "10.0.1.0/24")] {
+            let network = Network {
+                subnets: vec![subnet.parse().unwrap()],
+                internal: false,
+                icc: true,
+                local: false,
+                encrypted: true,
+            };
+            Arc::make_mut(&mut tables)
+                .networks
+                .insert(id.parse().unwrap(), Arc::new(network));
+        }
+        let (mut protocol, now) = (NodeProtocol::default(), Instant::now());
+        protocol.handle(Input::Tables(tables), now);
+        let waits = |protocol: &mut NodeProtocol, ticket, about| {
+            let outputs = protocol.handle(Input::Confirm { ticket, about }, now);
+            !outputs.contains(&Output::Done { ticket })
+        };
+        let start = |subnet| Condition::Mine(vec![[10, 0, subnet, 9].into()]);
+        assert!(
+            !waits(&mut protocol, 1, start(1)),
+            "the node has no container there"
+        );
+        assert!(waits(&mut protocol, 2, start(0)));
+        let timed_out = protocol.handle(Input::Wake, now + START_CONFIRM_TIMEOUT);
+        assert!(timed_out.contains(&Output::Done { ticket: 2 }));
+        // The node acknowledges probes, but its tables are still behind.
+        protocol.handle(
+            incoming(Message::Heard {
+                number: 1,
+                step: None,
+            }),
+            now,
+        );
+        assert!(!waits(&mut protocol, 3, start(0)));
+        assert!(
+            waits(&mut protocol, 4, Condition::Unserved(vec![TASK])),
+            "a stop still waits"
+        );
+        protocol.handle(incoming(Message::Agreed { number: 3 }), now);
+        assert!(waits(&mut protocol, 5, start(0)), "it has caught up");
+    }
+
+    #[test]
+    fn retransmits_requests_and_times_out() {
+        let (mut protocol, start) = (NodeProtocol::default(), Instant::now());
+        let about = || Condition::Unserved(vec![TASK]);
+        let settle = |ticket| Input::Confirm {
+            ticket,
+            about: about(),
+        };
+        let settled = |ticket| Output::Done { ticket };
+        assert_eq!(protocol.handle(settle(1), start), [settled(1)], "alone");
+        protocol.handle(tables(&[]), start);
+        let (_, start) = rounds(&mut protocol, &ALL, start);
+        rounds(&mut protocol, &ALL, start);
+        let asks = |number| {
+            sent(Message::Ask {
+                number,
+                about: about(),
+            })
+        };
+        assert_eq!(protocol.handle(settle(2), start), [asks(2)]);
+        let again = protocol.next_deadline().unwrap();
+        assert!(again < start + Duration::from_millis(200));
+        assert_eq!(protocol.handle(Input::Wake, again), [asks(2)]);
+        let answered = protocol.handle(incoming(Message::Agreed { number: 2 }), again);
+        assert_eq!(answered, [settled(2)]);
+        protocol.handle(settle(3), start);
+        let late = protocol.handle(Input::Wake, start + CONFIRM_TIMEOUT);
+        let named = Output::TimedOut {
+            nodes: BTreeSet::from([NODE]),
+            about: about(),
+        };
+        assert!(late.ends_with(&[named, settled(3)]), "{late:?}");
+        assert_eq!(protocol.handle(settle(4), start), [settled(4)], "not again");
+    }
+}

@@ -1,0 +1,152 @@
+//! Drains backends that their node is about to stop while this node's tables still list them as active.
+//!
+//! Tables arrive through a manager and this node's disk. Either can stall for longer than a stop waits, for
+//! example while an update pulls images. A notice from the backend's node therefore overrides the tables
+//! until they catch up.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use crate::desired::Tables;
+
+/// How long a notice is valid. After this time, the backend may have left and returned without the tables
+/// showing it.
+const NOTICE_TTL: Duration = Duration::from_secs(60);
+
+/// The leaving addresses with their expiry, oldest first. Each is a backend in the tables, which bounds the
+/// list.
+#[derive(Debug, Default)]
+pub(super) struct LeavingBackends(Vec<(IpAddr, Instant)>);
+
+impl LeavingBackends {
+    /// Records leaving backends. Returns whether any of them is new.
+    pub(super) fn add(&mut self, addresses: &[IpAddr], received: &Tables, now: Instant) -> bool {
+        let before = self.0.len();
+        for address in addresses {
+            if received.is_active_backend(*address) && self.0.iter().all(|(known, _)| known != address) {
+                self.0.push((*address, now + NOTICE_TTL));
+            }
+        }
+        self.0.len() > before
+    }
+
+    /// Returns when the oldest notice expires.
+    pub(super) fn next_deadline(&self) -> Option<Instant> {
+        self.0.first().map(|(_, until)| *until)
+    }
+
+    /// Returns the tables with leaving backends marked as draining. Drops notices that have expired or that
+    /// the tables already reflect.
+    pub(super) fn apply_to(&mut self, received: &Arc<Tables>, now: Instant) -> Arc<Tables> {
+        self.0
+            .retain(|(address, until)| *until > now && received.is_active_backend(*address));
+        let mut tables = Arc::clone(received);
+        for (address, _) in &self.0 {
+            drain(Arc::make_mut(&mut tables), *address);
+        }
+        tables
+    }
+}
+
+/// Marks a backend as draining unless it is the last one. Its successor may be in the delayed tables, and it
+/// keeps serving while its node waits.
+fn drain(tables: &mut Tables, address: IpAddr) {
+    let is_another = |other: IpAddr| other != address && other.is_ipv4() == address.is_ipv4();
+    for group in tables.groups.values_mut() {
+        if group.backends.contains(&address) && group.backends.iter().copied().any(is_another) {
+            let group = Arc::make_mut(group);
+            group.backends.remove(&address);
+            group.draining.insert(address);
+            for answers in group.records.values_mut() {
+                if answers.iter().copied().any(is_another) {
+                    answers.retain(|answer| *answer != address);
+                }
+            }
+        }
+    }
+    for port in tables.ports.values_mut() {
+        let backends = port.backends.iter().copied();
+        let own: BTreeSet<_> = backends.filter(|backend| backend.ip() == address).collect();
+        if !own.is_empty() && port.backends.iter().any(|backend| is_another(backend.ip())) {
+            let port = Arc::make_mut(port);
+            port.backends.retain(|backend| !own.contains(backend));
+            port.draining.extend(own);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::address::Addresses;
+    use crate::desired::{Group, PortKey, Protocol, Published};
+    use std::net::SocketAddr;
+
+    fn address(last: u8) -> IpAddr {
+        [10, 0, 0, last].into()
+    }
+
+    /// Returns tables with one service that has a DNS name and a published port.
+    fn tables(backends: &[u8], draining: &[u8]) -> Arc<Tables> {
+        let all = |lasts: &[u8]| lasts.iter().copied().map(address).collect::<Vec<_>>();
+        let ports = |lasts| all(lasts).into_iter().map(|ip| SocketAddr::new(ip, 80)).collect();
+        let group = Group {
+            network: "n".parse().unwrap(),
+            vip: Addresses::default(),
+            backends: all(backends).into_iter().collect(),
+            draining: all(draining).into_iter().collect(),
+            records: [("web".parse().unwrap(), all(backends))].into(),
+        };
+        let port = Published {
+            vip: Addresses::default(),
+            backends: ports(backends),
+            draining: ports(draining),
+        };
+        let key = PortKey {
+            protocol: Protocol::Tcp,
+            address: None,
+            port: 80,
+        };
+        Arc::new(Tables {
+            groups: [("g".parse().unwrap(), Arc::new(group))].into(),
+            ports: [(key, Arc::new(port))].into(),
+            ..Tables::default()
+        })
+    }
+
+    #[track_caller]
+    fn assert_same(found: &Tables, expected: &Tables) {
+        assert_eq!((&found.groups, &found.ports), (&expected.groups, &expected.ports));
+    }
+
+    #[test]
+    fn drains_all_but_the_last_backend() {
+        let (mut leaving, now, received) = (
+            LeavingBackends::default(),
+            Instant::now(),
+            tables(&[1, 2, 3], &[]),
+        );
+        assert!(leaving.add(&[address(3)], &received, now));
+        assert!(!leaving.add(&[address(3), address(9)], &received, now));
+        assert_same(&leaving.apply_to(&received, now), &tables(&[1, 2], &[3]));
+        leaving.add(&[address(2), address(1)], &received, now);
+        assert_same(&leaving.apply_to(&received, now), &tables(&[1], &[2, 3]));
+        let successor = tables(&[1, 2, 3, 4], &[]);
+        assert_same(&leaving.apply_to(&successor, now), &tables(&[4], &[1, 2, 3]));
+    }
+
+    #[test]
+    fn backend_can_return() {
+        let (mut leaving, now, received) = (LeavingBackends::default(), Instant::now(), tables(&[1, 2], &[]));
+        leaving.add(&[address(2)], &received, now);
+        leaving.apply_to(&tables(&[1], &[2]), now);
+        assert_same(&leaving.apply_to(&received, now), &received);
+        // The tables never show that the backend left.
+        leaving.add(&[address(2)], &received, now);
+        let end = leaving.next_deadline().unwrap();
+        assert_same(&leaving.apply_to(&received, end), &received);
+        assert_eq!(leaving.next_deadline(), None);
+    }
+}
