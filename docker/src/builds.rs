@@ -1,14 +1,14 @@
-//! `/build`: an image from a Dockerfile and the files that came as an archive, as the classic builder makes it.
+//! `/build`: the classic builder, which takes the context as a tar archive.
 //!
-//! The Dockerfile is in the archive. What the steps say is passed on as it comes.
+//! The Dockerfile is inside the archive. Build output is streamed to the client.
 
 use crate::{
-    answer::{Answer, json, json_lines},
     calls::{App, Call, refused, served},
-    images::progress::{failure, opened},
-    refusal::Refusal,
+    error::ApiError,
+    images::progress::{await_first_message, failure},
     request::{Request, decode_url_safe},
-    system::host_of,
+    response::{HttpResponse, json, json_lines},
+    system::registry_host,
 };
 use futures::{StreamExt, stream};
 use http::StatusCode;
@@ -62,23 +62,23 @@ pub(crate) const CALLS: &[Call] = &[
     ),
 ];
 
-async fn build(app: App, request: Request) -> Result<Answer, Refusal> {
-    let mut options = options(&request)?;
+async fn build(app: App, request: Request) -> Result<HttpResponse, ApiError> {
+    let mut options = parse_options(&request)?;
     options.no_cache |= !has_cache(&app, &request).await?;
     let quiet = request.flag("q");
     let names = options.references.clone();
     let message = |sent| v1::ImageBuildRequest { request: Some(sent) };
     let first = stream::iter([message(Sent::Options(options))]);
     let data = request
-        .uploaded(CHUNK_BYTES)
+        .archive_chunks(CHUNK_BYTES)
         .map(move |data| message(Sent::Data(data)));
     let messages = app.shoald.local().image_build(first.chain(data)).await?;
-    let messages = opened(messages.into_inner())
+    let messages = await_first_message(messages.into_inner())
         .await
-        .map_err(|refusal| match refusal.status {
-            // It is the build that fails, not an image that is looked for.
-            StatusCode::NOT_FOUND => Refusal::bad(refusal.message),
-            _ => refusal,
+        .map_err(|error| match error.status {
+            // A missing base image is a build failure, not a missing resource.
+            StatusCode::NOT_FOUND => ApiError::bad_request(error.message),
+            _ => error,
         })?;
     let lines = messages.flat_map(move |message| {
         stream::iter(match message {
@@ -86,37 +86,39 @@ async fn build(app: App, request: Request) -> Result<Answer, Refusal> {
                 let is_error = message.stderr;
                 let lines = message
                     .progress
-                    .map_or_else(Vec::new, |progress| told(progress, quiet, &names));
+                    .map_or_else(Vec::new, |progress| progress_lines(progress, quiet, &names));
                 lines.into_iter().map(|line| coloured(line, is_error)).collect()
             }
-            Err(status) => vec![failed(&status.into())],
+            Err(status) => vec![error_line(&status.into())],
         })
     });
     Ok(json_lines(lines))
 }
 
-/// Steps are found again by what they are made of. Where the client names images to find them in, one of these must be here.
-async fn has_cache(app: &App, request: &Request) -> Result<bool, Refusal> {
+/// Returns whether the build cache may be used. Steps are cached by content; if the client lists `cachefrom`
+/// images, at least one must exist locally.
+async fn has_cache(app: &App, request: &Request) -> Result<bool, ApiError> {
     let images: Vec<String> = match request.text("cachefrom") {
         "" | "null" => Vec::new(),
-        text => serde_json::from_str(text).map_err(|error| Refusal::bad(format!("cachefrom: {error}")))?,
+        text => serde_json::from_str(text)
+            .map_err(|error| ApiError::bad_request(format!("cachefrom: {error}")))?,
     };
     for reference in &images {
         let reference = reference.clone();
-        let asked = v1::ImageInspectRequest { reference };
-        if app.shoald.local().image_inspect(asked).await.is_ok() {
+        let rpc = v1::ImageInspectRequest { reference };
+        if app.shoald.local().image_inspect(rpc).await.is_ok() {
             return Ok(true);
         }
     }
     Ok(images.is_empty())
 }
 
-async fn prune(app: App, _: Request) -> Result<Answer, Refusal> {
+async fn prune(app: App, _: Request) -> Result<HttpResponse, ApiError> {
     let (removed, bytes) = prune_cache(&app).await?;
     Ok(json(&json!({"CachesDeleted": removed, "SpaceReclaimed": bytes})))
 }
 
-/// Removes the cached steps; returns their ids and the bytes that became free.
+/// Removes the cached steps and returns their ids and the bytes reclaimed.
 pub(crate) async fn prune_cache(app: &App) -> Result<(Vec<String>, u64), tonic::Status> {
     let request = v1::ImagePruneRequest {
         steps_only: true,
@@ -134,7 +136,7 @@ pub(crate) async fn prune_cache(app: &App) -> Result<(Vec<String>, u64), tonic::
     Ok((removed.collect(), pruned.reclaimed_bytes))
 }
 
-/// Docker has what programs write to their standard error in red.
+/// Colours stderr output red, as Docker does.
 fn coloured(mut line: Value, is_error: bool) -> Value {
     if let (true, Some(text)) = (is_error, line["stream"].as_str()) {
         line["stream"] = format!("\x1b[91m{text}\x1b[0m").into();
@@ -142,17 +144,17 @@ fn coloured(mut line: Value, is_error: bool) -> Value {
     line
 }
 
-/// A program's exit code has a place of its own.
-fn failed(refusal: &Refusal) -> Value {
-    let mut line = failure(refusal);
-    let code = refusal.message.rsplit_once("returned a non-zero code: ");
+/// Returns the error line of a failed build, with the exit code in `errorDetail.code`.
+fn error_line(error: &ApiError) -> Value {
+    let mut line = failure(error);
+    let code = error.message.rsplit_once("returned a non-zero code: ");
     if let Some(code) = code.and_then(|(_, code)| code.parse::<i32>().ok()) {
         line["errorDetail"]["code"] = code.into();
     }
     line
 }
 
-fn told(progress: Progress, quiet: bool, names: &[String]) -> Vec<Value> {
+fn progress_lines(progress: Progress, quiet: bool, names: &[String]) -> Vec<Value> {
     let text = |text: String| json!({ "stream": text });
     match progress {
         Progress::Status(_) | Progress::Output(_) if quiet => Vec::new(),
@@ -179,10 +181,10 @@ fn told(progress: Progress, quiet: bool, names: &[String]) -> Vec<Value> {
     }
 }
 
-fn options(request: &Request) -> Result<v1::ImageBuildOptions, Refusal> {
+fn parse_options(request: &Request) -> Result<v1::ImageBuildOptions, ApiError> {
     let isolation = request.text("isolation");
     if !matches!(isolation, "" | "default") {
-        return Err(Refusal::unsupported(format!("isolation={isolation:?}")));
+        return Err(ApiError::unsupported(format!("isolation={isolation:?}")));
     }
     let file = match request.text("dockerfile") {
         "" => "Dockerfile",
@@ -193,9 +195,9 @@ fn options(request: &Request) -> Result<v1::ImageBuildOptions, Refusal> {
     let logins = request
         .headers
         .get("x-registry-config")
-        .map(|text| logins(text.as_bytes()));
-    // Without a value it is one of the client's environment, which lacks it too.
-    let arguments: BTreeMap<String, Option<String>> = map(request, "buildargs")?;
+        .map(|text| parse_logins(text.as_bytes()));
+    // An argument without a value was to come from the client's environment, where it is unset.
+    let arguments: BTreeMap<String, Option<String>> = parse_json_map(request, "buildargs")?;
     let arguments = arguments
         .into_iter()
         .filter_map(|(name, value)| Some((name, value?)));
@@ -206,45 +208,50 @@ fn options(request: &Request) -> Result<v1::ImageBuildOptions, Refusal> {
         target: request.text("target").to_owned(),
         no_cache: request.flag("nocache"),
         logins: logins.transpose()?.unwrap_or_default(),
-        labels: map(request, "labels")?,
+        labels: parse_json_map(request, "labels")?,
         network: request.text("networkmode").to_owned(),
         platform: request.text("platform").to_owned(),
         pull: request.flag("pull"),
-        hosts: hosts.map(|host| self::host(&host)).collect::<Result<_, _>>()?,
+        hosts: hosts
+            .map(|host| self::parse_host(&host))
+            .collect::<Result<_, _>>()?,
         shm_bytes: request.number("shmsize")?.filter(|size| *size > 0),
         file_in_context: true,
         ..v1::ImageBuildOptions::default()
     })
 }
 
-fn map<T: DeserializeOwned>(request: &Request, name: &str) -> Result<BTreeMap<String, T>, Refusal> {
+fn parse_json_map<T: DeserializeOwned>(
+    request: &Request,
+    name: &str,
+) -> Result<BTreeMap<String, T>, ApiError> {
     match request.text(name) {
         "" | "null" => Ok(BTreeMap::new()),
-        text => serde_json::from_str(text).map_err(|error| Refusal::bad(format!("{name}: {error}"))),
+        text => serde_json::from_str(text).map_err(|error| ApiError::bad_request(format!("{name}: {error}"))),
     }
 }
 
-/// `NAME:ADDRESS`; an IPv6 address has colons itself.
-fn host(text: &str) -> Result<v1::ImageBuildHost, Refusal> {
+/// Parses `NAME:ADDRESS` or `NAME=ADDRESS`. An IPv6 address may contain colons.
+fn parse_host(text: &str) -> Result<v1::ImageBuildHost, ApiError> {
     let pair = text.split_once('=').or_else(|| text.split_once(':'));
-    let (name, address) =
-        pair.ok_or_else(|| Refusal::bad(format!("extrahosts: expected NAME:ADDRESS, found {text:?}")))?;
+    let (name, address) = pair
+        .ok_or_else(|| ApiError::bad_request(format!("extrahosts: expected NAME:ADDRESS, found {text:?}")))?;
     Ok(v1::ImageBuildHost {
         name: name.to_owned(),
         address: address.to_owned(),
     })
 }
 
-/// The client's logins for all registries that it knows.
-fn logins(text: &[u8]) -> Result<Vec<v1::RegistryLogin>, Refusal> {
+/// Parses `X-Registry-Config`, which holds all of the client's registry credentials.
+fn parse_logins(text: &[u8]) -> Result<Vec<v1::RegistryLogin>, ApiError> {
     let json = decode_url_safe(text).and_then(|bytes| serde_json::from_slice::<Value>(&bytes).ok());
     let Some(Value::Object(all)) = json else {
-        return Err(Refusal::bad(
-            "X-Registry-Config: expected JSON in base64 for URLs",
+        return Err(ApiError::bad_request(
+            "X-Registry-Config: expected base64url-encoded JSON",
         ));
     };
     let login = |(server, login): (String, Value)| v1::RegistryLogin {
-        registry: host_of(&server).to_owned(),
+        registry: registry_host(&server).to_owned(),
         credential: login.to_string().into_bytes(),
     };
     Ok(all.into_iter().map(login).collect())
@@ -255,13 +262,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_build_ends_with_what_clients_look_for() {
+    fn final_lines_match_docker() {
         let image = v1::ImageDone {
             id: format!("sha256:{}", "ab".repeat(32)),
             ..v1::ImageDone::default()
         };
         let names = ["app:1".to_owned()];
-        let lines = told(Progress::Done(image.clone()), false, &names);
+        let lines = progress_lines(Progress::Done(image.clone()), false, &names);
         let texts: Vec<&str> = lines.iter().filter_map(|line| line["stream"].as_str()).collect();
         assert_eq!(
             texts,
@@ -269,19 +276,19 @@ mod tests {
         );
         assert_eq!(lines[0]["aux"]["ID"], image.id);
         assert_eq!(
-            told(Progress::Status("Step".to_owned()), true, &names),
+            progress_lines(Progress::Status("Step".to_owned()), true, &names),
             Vec::<Value>::new()
         );
-        let quiet = told(Progress::Done(image.clone()), true, &names);
+        let quiet = progress_lines(Progress::Done(image.clone()), true, &names);
         assert_eq!(quiet[1]["stream"], format!("{}\n", image.id));
     }
 
     #[test]
-    fn what_fails_has_its_code_and_errors_are_red() {
-        let refusal = Refusal::bad("Dockerfile:2: The command 'false' returned a non-zero code: 7");
-        assert_eq!(failed(&refusal)["errorDetail"]["code"], 7);
+    fn failure_has_exit_code_and_stderr_is_red() {
+        let error = ApiError::bad_request("Dockerfile:2: The command 'false' returned a non-zero code: 7");
+        assert_eq!(error_line(&error)["errorDetail"]["code"], 7);
         assert_eq!(
-            failed(&Refusal::bad("no"))["errorDetail"],
+            error_line(&ApiError::bad_request("no"))["errorDetail"],
             json!({"message": "no"})
         );
         let line = coloured(json!({"stream": "why\n"}), true);
@@ -289,17 +296,17 @@ mod tests {
     }
 
     #[test]
-    fn logins_by_the_host_of_their_registry() {
+    fn logins_are_keyed_by_registry_host() {
         // {"https://index.docker.io/v1/":{"username":"a"}}
         let text = b"eyJodHRwczovL2luZGV4LmRvY2tlci5pby92MS8iOnsidXNlcm5hbWUiOiJhIn19";
-        let found = logins(text).unwrap();
+        let found = parse_logins(text).unwrap();
         assert_eq!(
             (found[0].registry.as_str(), found[0].credential.as_slice()),
             ("docker.io", &br#"{"username":"a"}"#[..])
         );
-        assert!(logins(b"e30=").unwrap().is_empty());
-        assert!(logins(b"!").is_err());
-        assert_eq!(host("db:fd00::1").unwrap().address, "fd00::1");
-        assert!(host("db").is_err());
+        assert!(parse_logins(b"e30=").unwrap().is_empty());
+        assert!(parse_logins(b"!").is_err());
+        assert_eq!(parse_host("db:fd00::1").unwrap().address, "fd00::1");
+        assert!(parse_host("db").is_err());
     }
 }

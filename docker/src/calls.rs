@@ -1,20 +1,21 @@
-//! The table of all calls: what serves each, and what `docs/docker.md` says about it.
+//! The routing table: the handler of each API call and its description in `docs/docker.md`.
 //!
-//! A call that Docker has and Shoal does not is in it too, with the reason, so that its refusal says more than "not found".
+//! Docker calls that Shoal does not support are listed with a reason, so that the error is more useful than
+//! "not found".
 
 #[cfg(test)]
 mod documentation;
 
 use crate::{
-    answer::Answer,
     buildkit::{self, Buildkit},
     builds,
     containers::{self, Attachments},
     distribution,
+    error::ApiError,
     execs::{self, Execs},
     images, networks, nodes, payloads, plugins,
-    refusal::Refusal,
     request::{Request, not_served},
+    response::HttpResponse,
     services,
     shoald::Shoald,
     swarm, system, tasks, volumes,
@@ -22,37 +23,37 @@ use crate::{
 use http::Method;
 use std::{path::PathBuf, pin::Pin, sync::Arc};
 
-/// What handlers share.
+/// State shared by all handlers.
 #[derive(Clone, Debug)]
 pub(crate) struct App {
     pub(crate) shoald: Shoald,
     pub(crate) execs: Execs,
     pub(crate) attachments: Attachments,
     pub(crate) buildkit: Buildkit,
-    /// Held while the node's own cluster is begun.
-    pub(crate) beginning: Arc<tokio::sync::Mutex<()>>,
+    /// Held while the implicit cluster is bootstrapped.
+    pub(crate) bootstrap_lock: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl App {
     pub(crate) fn new(socket: PathBuf) -> Self {
         Self {
-            shoald: Shoald::at(socket),
+            shoald: Shoald::new(socket),
             execs: Execs::default(),
             attachments: Attachments::default(),
             buildkit: Buildkit::default(),
-            beginning: Arc::default(),
+            bootstrap_lock: Arc::default(),
         }
     }
 }
 
-pub(crate) type Answering = Pin<Box<dyn Future<Output = Result<Answer, Refusal>> + Send>>;
+pub(crate) type HandlerFuture = Pin<Box<dyn Future<Output = Result<HttpResponse, ApiError>> + Send>>;
 
 #[derive(Debug)]
 pub(crate) struct Call {
     pub(crate) method: &'static str,
-    /// With placeholders: `{image}` and `{plugin}` stand for any number of segments, others for one.
+    /// Path pattern. `{image}` and `{plugin}` match one or more segments; other parameters match exactly one.
     pub(crate) path: &'static str,
-    /// The query parameters that are carried out.
+    /// Supported query parameters.
     pub(crate) query: &'static [&'static str],
     pub(crate) way: Way,
 }
@@ -60,19 +61,19 @@ pub(crate) struct Call {
 #[derive(Debug)]
 pub(crate) enum Way {
     Served {
-        /// For the documentation: what it does.
+        /// Description for the documentation.
         #[cfg_attr(
             not(test),
-            expect(dead_code, reason = "the documentation is written by a test")
+            expect(dead_code, reason = "only read by the test that generates the documentation")
         )]
         remark: &'static str,
-        run: fn(App, Request) -> Answering,
+        run: fn(App, Request) -> HandlerFuture,
     },
-    /// Why it is not.
+    /// Unsupported, with the reason.
     Refused(&'static str),
 }
 
-/// A call that is carried out: method, path, query parameters, remark, handler.
+/// Defines a supported call: method, path, query parameters, description, handler.
 macro_rules! served {
     ($method:literal, $path:literal, $query:expr, $remark:literal, $run:path) => {
         $crate::calls::Call {
@@ -88,7 +89,7 @@ macro_rules! served {
 }
 pub(crate) use served;
 
-/// A call that is refused: method, path, reason.
+/// Defines an unsupported call: method, path, reason.
 macro_rules! refused {
     ($method:literal, $path:literal, $why:literal) => {
         $crate::calls::Call {
@@ -101,7 +102,7 @@ macro_rules! refused {
 }
 pub(crate) use refused;
 
-/// By area, in the order of the documentation.
+/// All calls by area, in documentation order.
 pub(crate) static AREAS: &[(&str, &[Call])] = &[
     ("System", system::CALLS),
     ("Containers", containers::CALLS),
@@ -121,42 +122,42 @@ pub(crate) static AREAS: &[(&str, &[Call])] = &[
 ];
 
 impl Call {
-    pub(crate) async fn answer(&'static self, app: App, request: Request) -> Result<Answer, Refusal> {
+    pub(crate) async fn handle(&'static self, app: App, request: Request) -> Result<HttpResponse, ApiError> {
         match self.way {
             Way::Served { run, .. } => run(app, request).await,
-            Way::Refused(why) => Err(not_served(self, why)),
+            Way::Refused(reason) => Err(not_served(self, reason)),
         }
     }
 }
 
-/// The first call that fits, and what stands for its placeholders.
-pub(crate) fn find(method: &Method, path: &[String]) -> Result<(&'static Call, Vec<String>), Refusal> {
-    // A HEAD request is a GET whose answer has no body.
+/// Returns the first matching call and its path parameters.
+pub(crate) fn find(method: &Method, path: &[String]) -> Result<(&'static Call, Vec<String>), ApiError> {
+    // HEAD falls back to the GET handler.
     let calls = AREAS.iter().flat_map(|(_, calls)| *calls);
-    let mut fitting = calls.filter_map(|call| Some((call, parameters(call.path, path)?)));
-    let is_it = |call: &Call| method.as_str() == call.method;
-    fitting
+    let mut matching = calls.filter_map(|call| Some((call, match_path(call.path, path)?)));
+    let same_method = |call: &Call| method.as_str() == call.method;
+    matching
         .clone()
-        .find(|(call, _)| is_it(call))
-        .or_else(|| fitting.find(|(call, _)| method == Method::HEAD && call.method == "GET"))
-        .ok_or_else(|| Refusal::not_found("page not found"))
+        .find(|(call, _)| same_method(call))
+        .or_else(|| matching.find(|(call, _)| method == Method::HEAD && call.method == "GET"))
+        .ok_or_else(|| ApiError::not_found("page not found"))
 }
 
-fn parameters(pattern: &str, path: &[String]) -> Option<Vec<String>> {
+fn match_path(pattern: &str, path: &[String]) -> Option<Vec<String>> {
     let pattern: Vec<&str> = pattern.split('/').skip(1).collect();
-    let wide = pattern
+    let wildcard = pattern
         .iter()
         .position(|part| matches!(*part, "{image}" | "{plugin}"));
-    let spare = path.len().checked_sub(pattern.len())?;
-    if spare > 0 && wide.is_none() {
+    let extra = path.len().checked_sub(pattern.len())?;
+    if extra > 0 && wildcard.is_none() {
         return None;
     }
     let mut parameters = Vec::new();
     let mut rest = path.iter();
-    for (at, part) in pattern.iter().enumerate() {
+    for (index, part) in pattern.iter().enumerate() {
         let first = rest.next()?;
-        if Some(at) == wide {
-            let more = rest.by_ref().take(spare);
+        if Some(index) == wildcard {
+            let more = rest.by_ref().take(extra);
             let all: Vec<&str> = std::iter::once(first).chain(more).map(String::as_str).collect();
             parameters.push(all.join("/"));
         } else if part.starts_with('{') {
@@ -173,7 +174,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn paths_fit_their_patterns() {
+    fn matches_path_patterns() {
         for (pattern, path, expect) in [
             ("/images/json", "images/json", Some(vec![])),
             (
@@ -192,14 +193,14 @@ mod tests {
             ("/volumes", "volumes/a", None),
         ] {
             let path: Vec<String> = path.split('/').map(str::to_owned).collect();
-            let found = parameters(pattern, &path);
+            let found = match_path(pattern, &path);
             let expect = expect.map(|list| list.into_iter().map(str::to_owned).collect::<Vec<_>>());
             assert_eq!(found, expect, "{pattern} {path:?}");
         }
     }
 
     #[test]
-    fn no_call_hides_another() {
+    fn no_call_shadows_another() {
         for (_, calls) in AREAS {
             for call in *calls {
                 let path: Vec<String> = call.path.split('/').skip(1).map(str::to_owned).collect();

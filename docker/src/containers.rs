@@ -1,48 +1,48 @@
-//! `/containers`: those of this node, its own and those of services.
+//! `/containers`: this node's standalone containers and service tasks.
 //!
-//! What a service's container shall be is its service's business: here it can be looked at, talked to and signalled.
+//! A task's container is managed by its service. Here it can only be inspected, attached to and signalled.
 
-mod attached;
+mod attach;
 mod calls;
 mod change;
 mod create;
 mod files;
-pub(crate) mod found;
 mod links;
 mod mounts;
-mod observed;
+pub(crate) mod resolve;
+mod stats;
 mod view;
 
 use crate::{
-    answer::{Answer, json},
     calls::App,
+    error::ApiError,
     filters::Filters,
     images, logs, networks,
-    refusal::Refusal,
     request::Request,
+    response::{HttpResponse, json},
     services, time,
 };
-pub(crate) use attached::Attachments;
+pub(crate) use attach::Attachments;
 pub(crate) use calls::CALLS;
-pub(crate) use found::id_of_task;
-use found::{Found, SELF, own};
+pub(crate) use resolve::task_container_id;
+use resolve::{ResolvedContainer, SELF, local_reference};
 use serde_json::{Value, json};
 use shoal_api::v1::{self, logs_request::Of};
 use shoal_core::model::Service;
-pub(crate) use view::local as summary;
-use view::{Phase, Surroundings, View};
+pub(crate) use view::local_summary as summary;
+use view::{ContainerView, InspectContext, Phase};
 
-/// Everything that is known of this node's containers.
-struct Known {
-    own: Vec<v1::OwnContainer>,
+/// Snapshot of this node's containers and the objects that they refer to.
+struct Inventory {
+    standalone: Vec<v1::OwnContainer>,
     local: Vec<v1::Container>,
     services: Vec<(Service, v1::ServiceSummary)>,
     tasks: Vec<v1::TaskSummary>,
     networks: Vec<v1::NetworkSummary>,
 }
 
-impl Known {
-    async fn gather(app: &App) -> Result<Self, Refusal> {
+impl Inventory {
+    async fn gather(app: &App) -> Result<Self, ApiError> {
         let all = v1::ContainerListRequest {
             all: true,
             mounts: false,
@@ -54,34 +54,34 @@ impl Known {
             .await?
             .into_inner()
             .containers;
-        let mut known = Self {
-            own: Vec::new(),
+        let mut inventory = Self {
+            standalone: Vec::new(),
             local,
             services: Vec::new(),
             tasks: Vec::new(),
             networks: networks::all(app).await?,
         };
         // A worker knows its containers and their specs, but no services or networks.
-        let Some(own) = own_if_known(app).await? else {
-            known.local = found::with_specs(app).await?;
-            return Ok(known);
+        let Some(standalone) = try_list_standalone(app).await? else {
+            inventory.local = resolve::list_with_specs(app).await?;
+            return Ok(inventory);
         };
-        known.own = own;
-        if known.local.iter().any(|container| container.own.is_empty()) {
-            known.services = services::all(app).await?;
-            let asked = v1::ListTasksRequest {
+        inventory.standalone = standalone;
+        if inventory.local.iter().any(|container| container.own.is_empty()) {
+            inventory.services = services::all(app).await?;
+            let rpc = v1::ListTasksRequest {
                 node: SELF.to_owned(),
                 ..v1::ListTasksRequest::default()
             };
-            known.tasks = crate::tasks::all(app, asked).await?;
+            inventory.tasks = crate::tasks::all(app, rpc).await?;
         }
-        Ok(known)
+        Ok(inventory)
     }
 
-    fn views(&self) -> Result<Vec<View>, Refusal> {
+    fn views(&self) -> Result<Vec<ContainerView>, ApiError> {
         let mut views = Vec::new();
-        for own in &self.own {
-            views.push(self.own_view(own)?);
+        for standalone in &self.standalone {
+            views.push(self.standalone_view(standalone)?);
         }
         let tasks = self.local.iter().filter(|container| container.own.is_empty());
         views.extend(tasks.map(|container| self.task_view(container)));
@@ -89,60 +89,68 @@ impl Known {
         Ok(views)
     }
 
-    fn own_view(&self, own: &v1::OwnContainer) -> Result<View, Refusal> {
-        let service: Service = own.service.clone().unwrap_or_default().try_into()?;
-        let mut local = self.local.iter().filter(|container| container.own == own.id);
-        // Those of earlier runs are among them.
+    fn standalone_view(&self, standalone: &v1::OwnContainer) -> Result<ContainerView, ApiError> {
+        let service: Service = standalone.service.clone().unwrap_or_default().try_into()?;
+        let mut local = self
+            .local
+            .iter()
+            .filter(|container| container.own == standalone.id);
+        // Containers of earlier runs are listed too, so prefer the running one.
         let local = local
             .clone()
             .find(|container| container.pid.is_some())
             .or_else(|| local.next());
-        Ok(View::of_own(own, &service, local, &self.networks))
+        Ok(ContainerView::from_standalone(
+            standalone,
+            &service,
+            local,
+            &self.networks,
+        ))
     }
 
-    fn task_view(&self, container: &v1::Container) -> View {
+    fn task_view(&self, container: &v1::Container) -> ContainerView {
         let owner = self
             .services
             .iter()
             .find(|(service, _)| service.spec.name == container.service_name);
         let mut tasks = self.tasks.iter().filter_map(|summary| summary.task.as_ref());
         let task = tasks.find(|task| task.id == container.task);
-        View::of_task(container, owner, (task, &self.networks))
+        ContainerView::from_task(container, owner, (task, &self.networks))
     }
 }
 
-/// The containers that this node has of its own, if it is a manager.
-async fn own_if_known(app: &App) -> Result<Option<Vec<v1::OwnContainer>>, Refusal> {
-    let asked = v1::ListContainersRequest {
+/// Lists this node's standalone containers, or returns `None` if no manager is available.
+async fn try_list_standalone(app: &App) -> Result<Option<Vec<v1::OwnContainer>>, ApiError> {
+    let rpc = v1::ListContainersRequest {
         node: SELF.to_owned(),
     };
-    let mut batches = match app.shoald.containers().list_containers(asked).await {
+    let mut batches = match app.shoald.containers().list_containers(rpc).await {
         Ok(batches) => batches.into_inner(),
         Err(status) if status.code() == tonic::Code::Unavailable => return Ok(None),
         Err(status) => return Err(status.into()),
     };
-    let mut own = Vec::new();
+    let mut standalone = Vec::new();
     while let Some(batch) = batches.message().await? {
-        own.extend(batch.containers);
+        standalone.extend(batch.containers);
     }
-    Ok(Some(own))
+    Ok(Some(standalone))
 }
 
-pub(crate) async fn own_of_node(app: &App) -> Result<Vec<v1::OwnContainer>, Refusal> {
-    Ok(own_if_known(app).await?.unwrap_or_default())
+pub(crate) async fn list_standalone(app: &App) -> Result<Vec<v1::OwnContainer>, ApiError> {
+    Ok(try_list_standalone(app).await?.unwrap_or_default())
 }
 
-/// The running containers of the default network, as an inspection of it lists them.
-pub(crate) async fn in_default_network(app: &App) -> Result<Value, Refusal> {
+/// Returns the running containers on the default network, in the format of a network inspection.
+pub(crate) async fn in_default_network(app: &App) -> Result<Value, ApiError> {
     let mut listed = json!({});
-    for view in Known::gather(app).await?.views()? {
-        let place = view
-            .places
+    for view in Inventory::gather(app).await?.views()? {
+        let endpoint = view
+            .endpoints
             .iter()
-            .find(|place| place.network == view::DEFAULT_NETWORK);
-        if let Some(place) = place.filter(|_| view.is_up() && !view.is_task) {
+            .find(|endpoint| endpoint.network == view::DEFAULT_NETWORK);
+        if let Some(endpoint) = endpoint.filter(|_| view.is_up() && !view.is_task) {
             let address = |is_v6: bool| {
-                let found = place
+                let found = endpoint
                     .addresses
                     .iter()
                     .find(|address| address.contains(':') == is_v6);
@@ -157,7 +165,7 @@ pub(crate) async fn in_default_network(app: &App) -> Result<Value, Refusal> {
     Ok(listed)
 }
 
-const KEYS: [&str; 15] = [
+const FILTER_KEYS: [&str; 15] = [
     "ancestor",
     "before",
     "exited",
@@ -175,13 +183,13 @@ const KEYS: [&str; 15] = [
     "volume",
 ];
 
-async fn list(app: App, request: Request) -> Result<Answer, Refusal> {
-    let filters = request.filters(&KEYS)?;
+async fn list(app: App, request: Request) -> Result<HttpResponse, ApiError> {
+    let filters = request.filters(&FILTER_KEYS)?;
     let limit: Option<i64> = request.number("limit")?;
     let limit = limit
         .and_then(|limit| usize::try_from(limit).ok())
         .filter(|limit| *limit > 0);
-    let views = Known::gather(&app).await?.views()?;
+    let views = Inventory::gather(&app).await?.views()?;
     let images = app
         .shoald
         .local()
@@ -189,11 +197,11 @@ async fn list(app: App, request: Request) -> Result<Answer, Refusal> {
         .await?
         .into_inner()
         .images;
-    let image_of = |view: &View| {
+    let image_of = |view: &ContainerView| {
         let (name, digest) = (&view.spec.image, view.spec.image_digest.as_deref());
-        let is_it =
+        let is_match =
             |image: &&v1::Image| Some(image.digest.as_str()) == digest || image.references.contains(name);
-        images.iter().find(is_it)
+        images.iter().find(is_match)
     };
     let created = |key: &str| {
         let reference = filters.values(key).first()?;
@@ -203,47 +211,49 @@ async fn list(app: App, request: Request) -> Result<Answer, Refusal> {
         found.map(|view| view.created_at)
     };
     let bounds = (created("before"), created("since"));
-    // Whoever asks for a state, or for the last ones, means those that have ended too.
+    // A status filter or a limit implies `all`.
     let all = request.flag("all")
         || limit.is_some()
         || ["status", "exited"]
             .iter()
             .any(|key| !filters.values(key).is_empty());
-    let wanted = views.iter().filter(|view| {
+    let selected = views.iter().filter(|view| {
         (all || matches!(view.phase, Phase::Running | Phase::Paused | Phase::Restarting))
             && bounds.0.is_none_or(|before| view.created_at < before)
             && bounds.1.is_none_or(|since| view.created_at > since)
-            && passes(view, &filters)
-            && filters.any("ancestor", |wanted| is_made_from(view, image_of(view), wanted))
+            && matches_filters(view, &filters)
+            && filters.any("ancestor", |selected| {
+                has_ancestor(view, image_of(view), selected)
+            })
     });
-    let wanted: Vec<&View> = wanted.take(limit.unwrap_or(usize::MAX)).collect();
+    let selected: Vec<&ContainerView> = selected.take(limit.unwrap_or(usize::MAX)).collect();
     let sizes = if request.flag("size") {
         sizes(&app).await?
     } else {
         Vec::new()
     };
-    let row = |view: &&View| {
+    let row = |view: &&ContainerView| {
         let mut row = view.summary(image_of(view), time::now());
-        put_size(&mut row, &sizes, view, image_of(view));
+        add_size(&mut row, &sizes, view, image_of(view));
         row
     };
-    Ok(json(&wanted.iter().map(row).collect()))
+    Ok(json(&selected.iter().map(row).collect()))
 }
 
-fn is_made_from(view: &View, image: Option<&v1::Image>, wanted: &str) -> bool {
+fn has_ancestor(view: &ContainerView, image: Option<&v1::Image>, ancestor: &str) -> bool {
     let (name, _) = images::split(&view.spec.image);
     let id = image.map_or("", |image| image.id.trim_start_matches("sha256:"));
-    view.spec.image == wanted
-        || name == wanted
-        || id.starts_with(wanted.trim_start_matches("sha256:")) && !id.is_empty()
+    view.spec.image == ancestor
+        || name == ancestor
+        || id.starts_with(ancestor.trim_start_matches("sha256:")) && !id.is_empty()
 }
 
-fn passes(view: &View, filters: &Filters) -> bool {
-    let port = |wanted: &str, of: fn(&shoal_core::model::PublishedPort) -> u16| {
-        let (number, protocol) = wanted.split_once('/').unwrap_or((wanted, "tcp"));
+fn matches_filters(view: &ContainerView, filters: &Filters) -> bool {
+    let port = |value: &str, field: fn(&shoal_core::model::PublishedPort) -> u16| {
+        let (number, protocol) = value.split_once('/').unwrap_or((value, "tcp"));
         view.ports
             .iter()
-            .any(|port| of(port).to_string() == number && port.protocol.name() == protocol)
+            .any(|port| field(port).to_string() == number && port.protocol.name() == protocol)
     };
     let health = if view.health.is_empty() {
         "none"
@@ -252,7 +262,7 @@ fn passes(view: &View, filters: &Filters) -> bool {
     };
     filters.any("id", |id| view.id.starts_with(id))
         && filters.any("name", |part| {
-            // Anchored as Compose asks for whole names.
+            // Compose anchors the pattern to match whole names.
             let whole = part.strip_prefix('^').and_then(|part| part.strip_suffix('$'));
             match whole {
                 Some(whole) => view.name == whole.trim_start_matches('/'),
@@ -263,27 +273,27 @@ fn passes(view: &View, filters: &Filters) -> bool {
         && filters.any("exited", |code| {
             view.phase == Phase::Exited && view.exit_code.to_string() == code
         })
-        && filters.any("health", |wanted| wanted == health)
-        && filters.any("is-task", |wanted| (wanted == "true") == view.is_task)
-        && filters.any("isolation", |wanted| wanted == "default")
-        && filters.any("network", |wanted| {
-            view.places
+        && filters.any("health", |value| value == health)
+        && filters.any("is-task", |value| (value == "true") == view.is_task)
+        && filters.any("isolation", |value| value == "default")
+        && filters.any("network", |value| {
+            view.endpoints
                 .iter()
-                .any(|place| place.network == wanted || place.id.starts_with(wanted))
+                .any(|endpoint| endpoint.network == value || endpoint.id.starts_with(value))
         })
-        && filters.any("publish", |wanted| port(wanted, |port| port.published))
-        && filters.any("expose", |wanted| port(wanted, |port| port.target))
-        && filters.any("volume", |wanted| {
+        && filters.any("publish", |value| port(value, |port| port.published))
+        && filters.any("expose", |value| port(value, |port| port.target))
+        && filters.any("volume", |value| {
             use shoal_core::model::MountSource;
             view.spec.mounts.iter().any(|mount| {
-                mount.target == wanted
-                    || matches!(&mount.source, MountSource::Volume { name: Some(name), .. } if name == wanted)
+                mount.target == value
+                    || matches!(&mount.source, MountSource::Volume { name: Some(name), .. } if name == value)
             })
         })
         && filters.labels(&view.labels)
 }
 
-async fn sizes(app: &App) -> Result<Vec<v1::ContainerUsage>, Refusal> {
+async fn sizes(app: &App) -> Result<Vec<v1::ContainerUsage>, ApiError> {
     Ok(app
         .shoald
         .local()
@@ -293,29 +303,37 @@ async fn sizes(app: &App) -> Result<Vec<v1::ContainerUsage>, Refusal> {
         .containers)
 }
 
-fn put_size(shown: &mut Value, sizes: &[v1::ContainerUsage], view: &View, image: Option<&v1::Image>) {
-    let is_it = |usage: &&v1::ContainerUsage| {
+fn add_size(
+    object: &mut Value,
+    sizes: &[v1::ContainerUsage],
+    view: &ContainerView,
+    image: Option<&v1::Image>,
+) {
+    let is_match = |usage: &&v1::ContainerUsage| {
         let container = usage.container.as_ref();
         container.is_some_and(|container| container.id == view.id || container.own == view.id)
     };
     if !sizes.is_empty() {
-        let bytes = sizes.iter().find(is_it).map_or(0, |usage| usage.bytes);
-        shown["SizeRw"] = bytes.into();
-        shown["SizeRootFs"] = (bytes + image.map_or(0, |image| image.size_bytes)).into();
+        let bytes = sizes.iter().find(is_match).map_or(0, |usage| usage.bytes);
+        object["SizeRw"] = bytes.into();
+        object["SizeRootFs"] = (bytes + image.map_or(0, |image| image.size_bytes)).into();
     }
 }
 
-async fn inspect(app: App, request: Request) -> Result<Answer, Refusal> {
-    let found = Found::get(&app, &request.name()).await?;
-    let known = Known::gather(&app).await?;
-    let view = match &found {
-        Found::Own(own) => known.own_view(own)?,
-        Found::Task(task) => {
-            let ended = view::of_ended(task);
-            let local = known.local.iter().find(|container| container.task == ended.task);
-            known.task_view(local.unwrap_or(&ended))
+async fn inspect(app: App, request: Request) -> Result<HttpResponse, ApiError> {
+    let resolved = ResolvedContainer::get(&app, &request.name()).await?;
+    let inventory = Inventory::gather(&app).await?;
+    let view = match &resolved {
+        ResolvedContainer::Standalone(standalone) => inventory.standalone_view(standalone)?,
+        ResolvedContainer::Task(task) => {
+            let ended = view::ended_container(task);
+            let local = inventory
+                .local
+                .iter()
+                .find(|container| container.task == ended.task);
+            inventory.task_view(local.unwrap_or(&ended))
         }
-        Found::Local(local) => known.task_view(local),
+        ResolvedContainer::Local(local) => inventory.task_view(local),
     };
     let reference = match &view.spec.image_digest {
         Some(digest) => digest.clone(),
@@ -333,7 +351,7 @@ async fn inspect(app: App, request: Request) -> Result<Answer, Refusal> {
             .await
             .ok();
     }
-    let around = Surroundings {
+    let context = InspectContext {
         image: image.map(tonic::Response::into_inner),
         volumes: local
             .volume_list(v1::VolumeListRequest {})
@@ -341,53 +359,70 @@ async fn inspect(app: App, request: Request) -> Result<Answer, Refusal> {
             .into_inner()
             .volumes,
     };
-    let mut details = view.details(&around);
+    let mut details = view.details(&context);
     if request.flag("size") {
-        let image = around.image.as_ref().and_then(|found| found.image.as_ref());
-        put_size(&mut details, &sizes(&app).await?, &view, image);
+        let image = context
+            .image
+            .as_ref()
+            .and_then(|resolved| resolved.image.as_ref());
+        add_size(&mut details, &sizes(&app).await?, &view, image);
     }
     Ok(json(&details))
 }
 
-async fn logged(app: App, request: Request) -> Result<Answer, Refusal> {
-    let found = Found::get(&app, &request.name()).await?;
-    let of = match &found {
-        Found::Own(own) => Of::Service(own.service.clone().unwrap_or_default().id),
-        Found::Task(_) | Found::Local(_) => Of::Task(found.task_id().unwrap_or_default()),
+async fn get_logs(app: App, request: Request) -> Result<HttpResponse, ApiError> {
+    let resolved = ResolvedContainer::get(&app, &request.name()).await?;
+    let source = match &resolved {
+        ResolvedContainer::Standalone(standalone) => {
+            Of::Service(standalone.service.clone().unwrap_or_default().id)
+        }
+        ResolvedContainer::Task(_) | ResolvedContainer::Local(_) => {
+            Of::Task(resolved.task_id().unwrap_or_default())
+        }
     };
-    logs::lines(&app, &request, (of, found.route()), (found.spec().tty, None)).await
+    logs::lines(
+        &app,
+        &request,
+        (source, resolved.route()),
+        (resolved.spec().tty, None),
+    )
+    .await
 }
 
-async fn prune(app: App, request: Request) -> Result<Answer, Refusal> {
+async fn prune(app: App, request: Request) -> Result<HttpResponse, ApiError> {
     let filters = request.filters(&["label", "label!", "until"])?;
     let until = filters.values("until").first();
     let until = until.map(|text| time::parse("until", text)).transpose()?;
-    let known = Known::gather(&app).await?;
+    let inventory = Inventory::gather(&app).await?;
     let sizes = sizes(&app).await?;
     let (mut removed, mut reclaimed) = (Vec::new(), 0);
-    for own in &known.own {
-        let view = known.own_view(own)?;
+    for standalone in &inventory.standalone {
+        let view = inventory.standalone_view(standalone)?;
         let has_ended = matches!(view.phase, Phase::Created | Phase::Exited);
         let is_older = until.is_none_or(|until| view.created_at < until);
         if !has_ended || !is_older || !filters.labels(&view.labels) || filters.excluded(&view.labels) {
             continue;
         }
-        mounts::keep_anonymous(&app, &own.id, false).await?;
-        let asked = v1::RemoveContainerRequest {
-            container: Some(self::own(&own.id)),
+        mounts::keep_anonymous(&app, &standalone.id, false).await?;
+        let rpc = v1::RemoveContainerRequest {
+            container: Some(self::local_reference(&standalone.id)),
             request_id: crate::shoald::request_id(),
             force: false,
         };
-        // One that was started meanwhile stays.
-        if app.shoald.containers().remove_container(asked).await.is_ok() {
-            let is_it = |usage: &&v1::ContainerUsage| {
+        // Fails for a container that was started in the meantime, which is kept.
+        if app.shoald.containers().remove_container(rpc).await.is_ok() {
+            let is_match = |usage: &&v1::ContainerUsage| {
                 usage
                     .container
                     .as_ref()
-                    .is_some_and(|container| container.own == own.id)
+                    .is_some_and(|container| container.own == standalone.id)
             };
-            reclaimed += sizes.iter().filter(is_it).map(|usage| usage.bytes).sum::<u64>();
-            removed.push(own.id.clone());
+            reclaimed += sizes
+                .iter()
+                .filter(is_match)
+                .map(|usage| usage.bytes)
+                .sum::<u64>();
+            removed.push(standalone.id.clone());
         }
     }
     Ok(json(

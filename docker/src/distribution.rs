@@ -1,13 +1,13 @@
-//! `/distribution`: the digest that an image's name stands for.
+//! `/distribution`: resolves an image name to a digest.
 //!
-//! Clients ask for it before they make a service, and pin the service to it.
+//! Clients call it before creating a service, to pin the image.
 
 use crate::{
-    answer::{Answer, json},
     calls::{App, Call, served},
+    error::ApiError,
     images::transfer::login_for,
-    refusal::Refusal,
     request::Request,
+    response::{HttpResponse, json},
     shoald::request_id,
     system::go_arch,
 };
@@ -22,22 +22,22 @@ pub(crate) const CALLS: &[Call] = &[served!(
     inspect
 )];
 
-async fn inspect(app: App, request: Request) -> Result<Answer, Refusal> {
+async fn inspect(app: App, request: Request) -> Result<HttpResponse, ApiError> {
     let reference = request.name();
-    // The managers ask the registry, as the user who is logged in there.
+    // The managers query the registry, so they need the client's credentials.
     if let Some(login) = login_for(request.login()?, &reference) {
-        let asked = v1::KeepLoginRequest {
+        let rpc = v1::KeepLoginRequest {
             login: Some(login),
             request_id: request_id(),
         };
-        app.shoald.images().keep_login(asked).await?;
+        app.shoald.images().keep_login(rpc).await?;
     }
-    let found = app
+    let response = app
         .shoald
         .control()
         .resolve_image(v1::ResolveImageRequest { reference })
         .await?;
-    let digest = found.into_inner().digest;
+    let digest = response.into_inner().digest;
     Ok(json(&json!({
         "Descriptor": {"mediaType": "application/vnd.oci.image.manifest.v1+json", "digest": digest, "size": 0},
         "Platforms": [{"architecture": go_arch(), "os": "linux"}],

@@ -1,15 +1,15 @@
-//! `/exec`: commands run in containers, described first and started later.
+//! `/exec`: commands that are first created and then started in a container.
 //!
-//! A description is kept here until its result has been there for a while. It is all that this program remembers.
+//! Exec instances are kept only in memory, until newer ones evict them.
 
 use crate::{
-    answer::{Answer, created, empty, json},
     calls::{App, Call, served},
-    containers::found::Found,
-    refusal::Refusal,
+    containers::resolve::ResolvedContainer,
+    error::ApiError,
     request::Request,
+    response::{HttpResponse, created, empty, json},
     services::environment,
-    session::{self, DetachKeys, Speaker, Wishes},
+    session::{self, AttachOptions, DetachKeys, StdinSender},
     shoald::Route,
 };
 use http::StatusCode;
@@ -51,80 +51,80 @@ pub(crate) const CALLS: &[Call] = &[
     ),
 ];
 
-/// Described commands at a time. Beyond that the oldest is forgotten.
-const MOST: usize = 1024;
+/// Maximum number of stored exec instances. The oldest is evicted beyond this.
+const MAX_EXECS: usize = 1024;
 
-/// A command and how far it is.
+/// An exec instance and its state.
 #[derive(Clone, Debug)]
 struct Exec {
-    number: u64,
+    sequence: u64,
     container: String,
-    /// Where it is run.
+    /// Id of the task that the command runs in.
     task: String,
     route: Route,
     options: v1::ExecOptions,
-    wishes: Wishes,
-    speaker: Option<Speaker>,
+    attach: AttachOptions,
+    sender: Option<StdinSender>,
     pid: u32,
     exit: Option<i32>,
 }
 
-/// Those that are known, by their ids.
+/// Exec instances by id.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Execs(Arc<Mutex<BTreeMap<String, Exec>>>);
 
 impl Execs {
-    /// What is inside is whole whatever its last holder did: every change is one assignment or insertion.
-    fn all(&self) -> MutexGuard<'_, BTreeMap<String, Exec>> {
+    /// Ignoring a poisoned lock is safe: each update is a single assignment or insertion.
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Exec>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn get(&self, id: &str) -> Result<Exec, Refusal> {
-        let found = self.all().get(id).cloned();
-        found.ok_or_else(|| Refusal::not_found(format!("No such exec instance: {id}")))
+    fn get(&self, id: &str) -> Result<Exec, ApiError> {
+        let found = self.lock().get(id).cloned();
+        found.ok_or_else(|| ApiError::not_found(format!("No such exec instance: {id}")))
     }
 
-    fn keep(&self, id: &str, mut exec: Exec) {
-        let mut all = self.all();
-        exec.number = all.values().map(|exec| exec.number).max().unwrap_or(0) + 1;
-        all.insert(id.to_owned(), exec);
-        if all.len() > MOST
-            && let Some((oldest, _)) = all.iter().min_by_key(|(_, exec)| exec.number)
+    fn insert(&self, id: &str, mut exec: Exec) {
+        let mut execs = self.lock();
+        exec.sequence = execs.values().map(|exec| exec.sequence).max().unwrap_or(0) + 1;
+        execs.insert(id.to_owned(), exec);
+        if execs.len() > MAX_EXECS
+            && let Some((oldest, _)) = execs.iter().min_by_key(|(_, exec)| exec.sequence)
         {
             let oldest = oldest.clone();
-            all.remove(&oldest);
+            execs.remove(&oldest);
         }
     }
 
-    fn change(&self, id: &str, change: impl FnOnce(&mut Exec)) {
-        if let Some(exec) = self.all().get_mut(id) {
+    fn update(&self, id: &str, change: impl FnOnce(&mut Exec)) {
+        if let Some(exec) = self.lock().get_mut(id) {
             change(exec);
         }
     }
 
-    fn ended(&self, id: &str, exit: Option<&ExecExit>) {
-        self.change(id, |exec| {
-            exec.speaker = None;
-            // A session that broke off says nothing of its program.
+    fn finish(&self, id: &str, exit: Option<&ExecExit>) {
+        self.update(id, |exec| {
+            exec.sender = None;
+            // A broken session has no exit code.
             exec.exit = exit.map(|exit| exit.code).or(exec.exit);
         });
     }
 }
 
-async fn create(app: App, request: Request) -> Result<Answer, Refusal> {
-    let found = Found::get(&app, &request.name()).await?;
-    let task = found.running_task()?;
+async fn create(app: App, request: Request) -> Result<HttpResponse, ApiError> {
+    let resolved = ResolvedContainer::get(&app, &request.name()).await?;
+    let task = resolved.running_task()?;
     let mut fields = request.fields().await?;
     let tty = fields.take("Tty")?;
-    let mut wishes = Wishes {
+    let mut attach = AttachOptions {
         stdin: fields.take("AttachStdin")?,
         stdout: fields.take("AttachStdout")?,
         stderr: fields.take("AttachStderr")?,
         tty,
         detach: DetachKeys::parse(&fields.take::<String>("DetachKeys")?)?,
     };
-    // A terminal has one output.
-    wishes.stderr |= tty && wishes.stdout;
+    // A TTY merges stdout and stderr.
+    attach.stderr |= tty && attach.stdout;
     let size: Option<[u32; 2]> = fields.take_optional("ConsoleSize")?;
     let text = |text: String| (!text.is_empty()).then_some(text);
     let options = v1::ExecOptions {
@@ -133,60 +133,60 @@ async fn create(app: App, request: Request) -> Result<Answer, Refusal> {
         user: text(fields.take("User")?),
         workdir: text(fields.take("WorkingDir")?),
         tty,
-        stdin: wishes.stdin,
+        stdin: attach.stdin,
         size: size.map(|[rows, columns]| v1::TerminalSize { rows, columns }),
         detach: false,
     };
-    // Some clients say in the body, too, which container it is.
-    fields.pass_over(&["Container", "Detach"]);
+    // Some clients repeat the container id in the body.
+    fields.ignore(&["Container", "Detach"]);
     fields.finish()?;
     if options.command.is_empty() {
-        return Err(Refusal::bad("No exec command specified"));
+        return Err(ApiError::bad_request("No exec command specified"));
     }
     let id = new_id();
     let exec = Exec {
-        number: 0,
-        container: found.id(),
+        sequence: 0,
+        container: resolved.id(),
         task,
-        route: found.route(),
+        route: resolved.route(),
         options,
-        wishes,
-        speaker: None,
+        attach,
+        sender: None,
         pid: 0,
         exit: None,
     };
-    app.execs.keep(&id, exec);
+    app.execs.insert(&id, exec);
     Ok(created(&json!({ "Id": id })))
 }
 
-/// 64 hexadecimal digits.
+/// Returns 64 random hexadecimal digits.
 fn new_id() -> String {
     let mut bytes = [0; 32];
-    // The kernel's generator is seeded long before anybody runs containers.
+    // The kernel's generator is seeded long before containers run, so this does not fail.
     let _filled = rustix::rand::getrandom(&mut bytes, rustix::rand::GetRandomFlags::empty());
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-async fn start(app: App, mut request: Request) -> Result<Answer, Refusal> {
+async fn start(app: App, mut request: Request) -> Result<HttpResponse, ApiError> {
     let id = request.name();
     let exec = app.execs.get(&id)?;
-    if exec.speaker.is_some() || exec.exit.is_some() {
-        return Err(Refusal::new(
+    if exec.sender.is_some() || exec.exit.is_some() {
+        return Err(ApiError::new(
             StatusCode::CONFLICT,
-            format!("exec {id} was started already"),
+            format!("exec {id} was already started"),
         ));
     }
     let upgrade = request.upgrade.take();
     let mut fields = request.fields().await?;
     let detach: bool = fields.take("Detach")?;
     let size: Option<[u32; 2]> = fields.take_optional("ConsoleSize")?;
-    // Whether the output comes in frames is said here, whatever the program has.
-    let wishes = Wishes {
+    // The start request decides whether output is multiplexed, regardless of the process's TTY.
+    let attach = AttachOptions {
         tty: fields.take("Tty")?,
-        ..exec.wishes
+        ..exec.attach
     };
     fields.finish()?;
-    let taken = upgrade.map(|upgrade| session::Taken::of(upgrade, wishes.tty));
+    let upgraded = upgrade.map(|upgrade| session::PendingUpgrade::new(upgrade, attach.tty));
     let mut options = exec.options.clone();
     options.detach = detach;
     options.size = size
@@ -196,7 +196,7 @@ async fn start(app: App, mut request: Request) -> Result<Answer, Refusal> {
         task: exec.task.clone(),
         options: Some(options),
     });
-    let (speaker, outgoing) = session::open(first).await;
+    let (sender, outgoing) = session::open(first).await;
     let mut program = match exec.route {
         Route::Manager => app.shoald.exec().run(outgoing).await?.into_inner(),
         Route::Node => app.shoald.local().container_exec(outgoing).await?.into_inner(),
@@ -205,49 +205,49 @@ async fn start(app: App, mut request: Request) -> Result<Answer, Refusal> {
         let mut exit = None;
         while let Some(message) = program.message().await? {
             match message.response {
-                Some(Heard::Started(started)) => app.execs.change(&id, |exec| exec.pid = started.pid),
+                Some(Heard::Started(started)) => app.execs.update(&id, |exec| exec.pid = started.pid),
                 Some(Heard::Exit(ended)) => exit = Some(ended),
                 _ => {}
             }
         }
-        app.execs.ended(&id, exit.as_ref());
+        app.execs.finish(&id, exit.as_ref());
         return Ok(empty(StatusCode::OK));
     }
     let execs = app.execs.clone();
-    execs.change(&id, |exec| exec.speaker = Some(speaker.clone()));
-    let Some(taken) = taken else {
-        return Ok(session::listened(program, wishes, move |exit| {
-            execs.ended(&id, exit.as_ref());
+    execs.update(&id, |exec| exec.sender = Some(sender.clone()));
+    let Some(upgraded) = upgraded else {
+        return Ok(session::output_response(program, attach, move |exit| {
+            execs.finish(&id, exit.as_ref());
         }));
     };
-    let (answer, connection) = taken.split();
+    let (response, connection) = upgraded.split();
     tokio::spawn(async move {
         let Some(mut connection) = connection.await else {
-            return execs.ended(&id, None);
+            return execs.finish(&id, None);
         };
-        let exit = connection.talk(&speaker, program, wishes).await;
-        execs.ended(&id, exit.as_ref());
+        let exit = connection.relay(&sender, program, attach).await;
+        execs.finish(&id, exit.as_ref());
         connection.close().await;
     });
-    Ok(answer)
+    Ok(response)
 }
 
-async fn resize(app: App, request: Request) -> Result<Answer, Refusal> {
+async fn resize(app: App, request: Request) -> Result<HttpResponse, ApiError> {
     let exec = app.execs.get(&request.name())?;
-    if let Some(speaker) = exec.speaker {
-        session::say(&speaker, Said::Resize(size(&request)?)).await;
+    if let Some(sender) = exec.sender {
+        session::send(&sender, Said::Resize(terminal_size(&request)?)).await;
     }
     Ok(empty(StatusCode::OK))
 }
 
-pub(crate) fn size(request: &Request) -> Result<v1::TerminalSize, Refusal> {
+pub(crate) fn terminal_size(request: &Request) -> Result<v1::TerminalSize, ApiError> {
     Ok(v1::TerminalSize {
         rows: request.number("h")?.unwrap_or(0),
         columns: request.number("w")?.unwrap_or(0),
     })
 }
 
-async fn inspect(app: App, request: Request) -> Result<Answer, Refusal> {
+async fn inspect(app: App, request: Request) -> Result<HttpResponse, ApiError> {
     let id = request.name();
     Ok(json(&details(&id, &app.execs.get(&id)?)))
 }
@@ -260,13 +260,13 @@ fn details(id: &str, exec: &Exec) -> Value {
         .map_or(("", &[][..]), |(first, rest)| (first, rest));
     json!({
         "ID": id,
-        "Running": exec.speaker.is_some(),
+        "Running": exec.sender.is_some(),
         "ExitCode": exec.exit,
         "ProcessConfig": {
             "tty": exec.options.tty, "entrypoint": program, "arguments": arguments, "privileged": false,
             "user": exec.options.user.clone().unwrap_or_default(),
         },
-        "OpenStdin": exec.wishes.stdin, "OpenStdout": exec.wishes.stdout, "OpenStderr": exec.wishes.stderr,
+        "OpenStdin": exec.attach.stdin, "OpenStdout": exec.attach.stdout, "OpenStderr": exec.attach.stderr,
         "CanRemove": false,
         "ContainerID": exec.container,
         "DetachKeys": "",
@@ -279,40 +279,40 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_oldest_is_forgotten_and_an_end_is_remembered() {
+    fn evicts_oldest_and_keeps_exit_code() {
         let execs = Execs::default();
         let exec = Exec {
             route: Route::Manager,
-            number: 0,
+            sequence: 0,
             container: "c".to_owned(),
             task: "t".to_owned(),
             options: v1::ExecOptions {
                 command: vec!["sh".to_owned(), "-c".to_owned()],
                 ..v1::ExecOptions::default()
             },
-            wishes: Wishes::default(),
-            speaker: None,
+            attach: AttachOptions::default(),
+            sender: None,
             pid: 7,
             exit: None,
         };
-        for number in 0..=MOST {
-            execs.keep(&number.to_string(), exec.clone());
+        for sequence in 0..=MAX_EXECS {
+            execs.insert(&sequence.to_string(), exec.clone());
         }
         assert_eq!(execs.get("0").unwrap_err().message, "No such exec instance: 0");
-        execs.ended(
+        execs.finish(
             "1",
             Some(&ExecExit {
                 code: 3,
                 message: String::new(),
             }),
         );
-        execs.ended("1", None);
-        let shown = details("1", &execs.get("1").unwrap());
+        execs.finish("1", None);
+        let inspection = details("1", &execs.get("1").unwrap());
         assert_eq!(
-            (&shown["ExitCode"], &shown["Running"]),
+            (&inspection["ExitCode"], &inspection["Running"]),
             (&json!(3), &json!(false))
         );
-        assert_eq!(shown["ProcessConfig"]["arguments"], json!(["-c"]));
+        assert_eq!(inspection["ProcessConfig"]["arguments"], json!(["-c"]));
         assert_eq!(new_id().len(), 64);
     }
 }

@@ -1,8 +1,8 @@
-//! Filters of lists: `{"name":{"web":true}}` as the `docker` command sends them, or `{"name":["web"]}`.
+//! List filters, as `{"name":{"web":true}}` (the Docker CLI's form) or `{"name":["web"]}`.
 //!
-//! A key that a list does not know is refused, as Docker does it.
+//! Unknown keys are rejected, as in Docker.
 
-use crate::refusal::Refusal;
+use crate::error::ApiError;
 use serde_json::Value;
 use std::collections::BTreeMap;
 
@@ -10,12 +10,12 @@ use std::collections::BTreeMap;
 pub(crate) struct Filters(BTreeMap<String, Vec<String>>);
 
 impl Filters {
-    pub(crate) fn read(text: &str, known: &[&str]) -> Result<Self, Refusal> {
+    pub(crate) fn parse(text: &str, allowed_keys: &[&str]) -> Result<Self, ApiError> {
         if text.trim().is_empty() {
             return Ok(Self::default());
         }
         let fail = || {
-            Refusal::bad(format!(
+            ApiError::bad_request(format!(
                 "filters: expected JSON such as {{\"name\":[\"web\"]}}, found {text:?}"
             ))
         };
@@ -29,8 +29,8 @@ impl Filters {
         };
         let mut filters = BTreeMap::new();
         for (key, values) in keys {
-            if !known.contains(&key.as_str()) {
-                return Err(Refusal::bad(format!("invalid filter '{key}'")));
+            if !allowed_keys.contains(&key.as_str()) {
+                return Err(ApiError::bad_request(format!("invalid filter '{key}'")));
             }
             let values: Vec<String> = match values {
                 Value::Object(values) => {
@@ -56,40 +56,42 @@ impl Filters {
         self.0.get(key).map_or(&[], Vec::as_slice)
     }
 
-    /// Without a filter of this key everything passes, else what any of its values lets pass.
-    pub(crate) fn any(&self, key: &str, passes: impl Fn(&str) -> bool) -> bool {
+    /// Returns whether the key has no filter or any of its values matches.
+    pub(crate) fn any(&self, key: &str, is_match: impl Fn(&str) -> bool) -> bool {
         let values = self.values(key);
-        values.is_empty() || values.iter().any(|value| passes(value))
+        values.is_empty() || values.iter().any(|value| is_match(value))
     }
 
-    /// The filter `label`: every one must be there.
+    /// Returns whether all `label` filters match.
     pub(crate) fn labels(&self, labels: &BTreeMap<String, String>) -> bool {
-        self.values("label").iter().all(|wanted| has(labels, wanted))
+        self.values("label")
+            .iter()
+            .all(|selector| has_label(labels, selector))
     }
 
-    /// The filter `label!`: any one that is there excludes the object.
+    /// Returns whether any `label!` filter matches.
     pub(crate) fn excluded(&self, labels: &BTreeMap<String, String>) -> bool {
-        self.values("label!").iter().any(|other| has(labels, other))
+        self.values("label!").iter().any(|other| has_label(labels, other))
     }
 
-    /// A filter that says yes or no.
-    pub(crate) fn flag(&self, key: &str) -> Result<Option<bool>, Refusal> {
+    /// Returns the value of a boolean filter.
+    pub(crate) fn flag(&self, key: &str) -> Result<Option<bool>, ApiError> {
         match self.values(key) {
             [] => Ok(None),
             [one] if matches!(one.as_str(), "1" | "true" | "True") => Ok(Some(true)),
             [one] if matches!(one.as_str(), "0" | "false" | "False") => Ok(Some(false)),
-            others => Err(Refusal::bad(format!(
+            others => Err(ApiError::bad_request(format!(
                 "invalid filter '{key}': expected true or false, found {others:?}"
             ))),
         }
     }
 }
 
-/// `KEY` or `KEY=VALUE`.
-pub(crate) fn has(labels: &BTreeMap<String, String>, wanted: &str) -> bool {
-    match wanted.split_once('=') {
+/// Returns whether `labels` matches `KEY_FILE` or `KEY=VALUE`.
+pub(crate) fn has_label(labels: &BTreeMap<String, String>, selector: &str) -> bool {
+    match selector.split_once('=') {
         Some((key, value)) => labels.get(key).is_some_and(|found| found == value),
-        None => labels.contains_key(wanted),
+        None => labels.contains_key(selector),
     }
 }
 
@@ -98,8 +100,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn both_forms_are_read_and_unknown_keys_refused() {
-        let read = |text| Filters::read(text, &["name", "label"]);
+    fn parses_both_forms_and_rejects_unknown_keys() {
+        let read = |text| Filters::parse(text, &["name", "label"]);
         let expect = Filters(BTreeMap::from([("name".to_owned(), vec!["web".to_owned()])]));
         for text in [
             r#"{"name":{"web":true}}"#,
@@ -113,14 +115,14 @@ mod tests {
             (r#"{"name":7}"#, "filters: expected JSON"),
             ("name=web", "filters: expected JSON"),
         ] {
-            let refusal = read(text).unwrap_err();
-            assert!(refusal.message.starts_with(expect), "{text}: {refusal:?}");
+            let error = read(text).unwrap_err();
+            assert!(error.message.starts_with(expect), "{text}: {error:?}");
         }
         assert_eq!(read("null"), Ok(Filters::default()));
     }
 
     #[test]
-    fn labels_must_all_be_there() {
+    fn all_label_filters_must_match() {
         let labels = BTreeMap::from([("a".to_owned(), "1".to_owned()), ("b".to_owned(), String::new())]);
         for (text, expect) in [
             (r#"{"label":["a"]}"#, true),
@@ -129,7 +131,7 @@ mod tests {
             (r#"{"label":["a","c"]}"#, false),
             ("", true),
         ] {
-            let filters = Filters::read(text, &["label"]).unwrap();
+            let filters = Filters::parse(text, &["label"]).unwrap();
             assert_eq!(filters.labels(&labels), expect, "{text}");
         }
     }

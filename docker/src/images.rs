@@ -1,16 +1,16 @@
-//! `/images`: what is on this node, without transfers.
+//! `/images`: listing, inspecting, tagging and removing this node's images.
 //!
-//! An image is named by a reference or by the beginning of its id, as in Docker.
+//! As in Docker, an image is named by a reference or an id prefix.
 
 pub(crate) mod progress;
 pub(crate) mod transfer;
 
 use crate::{
-    answer::{Answer, created, json},
     calls::{App, Call, refused, served},
+    error::ApiError,
     filters::Filters,
-    refusal::Refusal,
     request::Request,
+    response::{HttpResponse, created, json},
     time::{rfc3339, seconds},
 };
 use serde_json::{Map, Value, json};
@@ -21,7 +21,7 @@ pub(crate) const CALLS: &[Call] = &[
         "GET",
         "/images/json",
         ["all", "digests", "filters", "only_ids"],
-        "lists images; those that only help builds are not among them",
+        "lists images, except intermediate build images",
         list
     ),
     served!(
@@ -96,10 +96,14 @@ pub(crate) const CALLS: &[Call] = &[
         "removes a name, and the image with its last one",
         remove
     ),
-    refused!("GET", "/images/search", "a registry's own pages can be searched"),
+    refused!(
+        "GET",
+        "/images/search",
+        "search on the registry's website instead"
+    ),
 ];
 
-async fn list(app: App, request: Request) -> Result<Answer, Refusal> {
+async fn list(app: App, request: Request) -> Result<HttpResponse, ApiError> {
     let filters = request.filters(&["before", "dangling", "label", "reference", "since", "until"])?;
     let mut local = app.shoald.local();
     let listed = local.image_list(v1::ImageListRequest::default()).await?;
@@ -107,8 +111,8 @@ async fn list(app: App, request: Request) -> Result<Answer, Refusal> {
     for (bound, key) in bounds.iter_mut().zip(["before", "since"]) {
         if let Some(reference) = filters.values(key).first() {
             let reference = reference.clone();
-            let found = local.image_inspect(v1::ImageInspectRequest { reference }).await?;
-            *bound = found.into_inner().image.map(|image| image.created_at);
+            let response = local.image_inspect(v1::ImageInspectRequest { reference }).await?;
+            *bound = response.into_inner().image.map(|image| image.created_at);
         }
     }
     let until = filters.values("until").first();
@@ -118,8 +122,10 @@ async fn list(app: App, request: Request) -> Result<Answer, Refusal> {
     images.retain_mut(|image| {
         let created = image.created_at;
         let is_dangling = image.references.is_empty();
-        // Names that are not asked for are not shown.
-        image.references.retain(|reference| is_named(&filters, reference));
+        // Show only the references that match the filter.
+        image
+            .references
+            .retain(|reference| matches_reference(&filters, reference));
         dangling.is_none_or(|dangling| dangling == is_dangling)
             && bounds[0].is_none_or(|before| created < before)
             && bounds[1].is_none_or(|since| created > since)
@@ -131,15 +137,15 @@ async fn list(app: App, request: Request) -> Result<Answer, Refusal> {
     Ok(json(&images.iter().map(summary).collect()))
 }
 
-/// The filter `reference`: a name, a name with a tag, or a pattern for either.
-fn is_named(filters: &Filters, reference: &str) -> bool {
+/// Applies the `reference` filter: a name, a name with a tag, or a glob for either.
+fn matches_reference(filters: &Filters, reference: &str) -> bool {
     let (name, _) = split(reference);
     filters.any("reference", |pattern| {
         matches(pattern, reference) || matches(pattern, name)
     })
 }
 
-/// Whether a pattern fits: `*` is anything but a slash, `?` one character of that.
+/// Matches a glob: `*` is any run of characters except `/`, and `?` is one such character.
 pub(crate) fn matches(pattern: &str, text: &str) -> bool {
     let mut rest = pattern.chars();
     let after = |skipped: usize| text.get(skipped..).unwrap_or_default();
@@ -150,12 +156,12 @@ pub(crate) fn matches(pattern: &str, text: &str) -> bool {
                 || first.is_some_and(|first| first != '/' && matches(pattern, after(first.len_utf8())))
         }
         (Some('?'), Some(first)) if first != '/' => matches(rest.as_str(), after(first.len_utf8())),
-        (Some(wanted), Some(first)) => wanted == first && matches(rest.as_str(), after(first.len_utf8())),
+        (Some(expected), Some(first)) => expected == first && matches(rest.as_str(), after(first.len_utf8())),
         (Some(_), None) => false,
     }
 }
 
-/// A reference's name and its tag, if it has one.
+/// Splits a reference into its name and optional tag.
 pub(crate) fn split(reference: &str) -> (&str, Option<&str>) {
     let name = reference.split('@').next().unwrap_or(reference);
     match name.rsplit_once(':') {
@@ -164,7 +170,7 @@ pub(crate) fn split(reference: &str) -> (&str, Option<&str>) {
     }
 }
 
-/// A row of `docker images`.
+/// Returns an entry of the image list.
 pub(crate) fn summary(image: &v1::Image) -> Value {
     json!({
         "Id": image.id,
@@ -179,7 +185,7 @@ pub(crate) fn summary(image: &v1::Image) -> Value {
     })
 }
 
-/// Each of its names with its digest.
+/// Returns `NAME@DIGEST` for each of the image's names.
 fn digests(image: &v1::Image) -> Vec<String> {
     let mut digests: Vec<String> = Vec::new();
     for reference in &image.references {
@@ -191,58 +197,60 @@ fn digests(image: &v1::Image) -> Vec<String> {
     digests
 }
 
-async fn inspected(app: &App, reference: String) -> Result<v1::ImageInspectResponse, Refusal> {
+async fn inspect_image(app: &App, reference: String) -> Result<v1::ImageInspectResponse, ApiError> {
     let request = v1::ImageInspectRequest {
         reference: reference.clone(),
     };
-    let found = app.shoald.local().image_inspect(request).await;
-    Ok(found.map_err(|status| missing(&reference, status))?.into_inner())
+    let response = app.shoald.local().image_inspect(request).await;
+    Ok(response
+        .map_err(|status| map_not_found(&reference, status))?
+        .into_inner())
 }
 
-/// An image that is not here, in the words by which clients know it.
-fn missing(reference: &str, status: tonic::Status) -> Refusal {
+/// Converts `NotFound` to the "No such image" message that clients match.
+fn map_not_found(reference: &str, status: tonic::Status) -> ApiError {
     match status.code() {
-        tonic::Code::NotFound => Refusal::not_found(format!("No such image: {reference}")),
+        tonic::Code::NotFound => ApiError::not_found(format!("No such image: {reference}")),
         _ => status.into(),
     }
 }
 
-async fn inspect(app: App, request: Request) -> Result<Answer, Refusal> {
-    let found = inspected(&app, request.name()).await?;
-    let mut details = details(&found);
-    details["Parent"] = parent(&app, &found).await?.into();
+async fn inspect(app: App, request: Request) -> Result<HttpResponse, ApiError> {
+    let response = inspect_image(&app, request.name()).await?;
+    let mut details = details(&response);
+    details["Parent"] = parent(&app, &response).await?.into();
     Ok(json(&details))
 }
 
-/// The image of this node that it was made from: of those whose layers it begins with, the one that has the most.
-async fn parent(app: &App, image: &v1::ImageInspectResponse) -> Result<String, Refusal> {
+/// Returns the id of the local image whose layers are the longest proper prefix of this image's.
+async fn parent(app: &App, image: &v1::ImageInspectResponse) -> Result<String, ApiError> {
     let mut local = app.shoald.local();
     let listed = local.image_list(v1::ImageListRequest::default()).await?;
     let mut nearest = (0, String::new());
     for other in listed.into_inner().images {
-        let asked = v1::ImageInspectRequest {
+        let rpc = v1::ImageInspectRequest {
             reference: other.id.clone(),
         };
-        // One that was removed meanwhile is none.
-        let Ok(found) = local.image_inspect(asked).await else {
+        // The image may have been removed in the meantime.
+        let Ok(response) = local.image_inspect(rpc).await else {
             continue;
         };
-        let layers = found.into_inner().layers;
-        let is_below = layers.len() < image.layers.len() && image.layers.starts_with(&layers);
-        if is_below && layers.len() > nearest.0 {
+        let layers = response.into_inner().layers;
+        let is_ancestor = layers.len() < image.layers.len() && image.layers.starts_with(&layers);
+        if is_ancestor && layers.len() > nearest.0 {
             nearest = (layers.len(), other.id);
         }
     }
     Ok(nearest.1)
 }
 
-fn document(found: &v1::ImageInspectResponse) -> Value {
-    serde_json::from_slice(&found.config_json).unwrap_or_default()
+fn config_json(response: &v1::ImageInspectResponse) -> Value {
+    serde_json::from_slice(&response.config_json).unwrap_or_default()
 }
 
-fn details(found: &v1::ImageInspectResponse) -> Value {
-    let image = found.image.clone().unwrap_or_default();
-    let document = document(found);
+fn details(response: &v1::ImageInspectResponse) -> Value {
+    let image = response.image.clone().unwrap_or_default();
+    let document = config_json(response);
     let last = document["history"].as_array().and_then(|steps| steps.last());
     let comment = last.and_then(|step| step["comment"].as_str()).unwrap_or_default();
     let mut details = json!({
@@ -260,10 +268,10 @@ fn details(found: &v1::ImageInspectResponse) -> Value {
         "Os": image.os,
         "Size": image.size_bytes,
         "GraphDriver": {"Data": null, "Name": "overlayfs"},
-        "RootFS": {"Type": "layers", "Layers": found.layers},
+        "RootFS": {"Type": "layers", "Layers": response.layers},
         "Metadata": {"LastTagTime": rfc3339(0)},
     });
-    // Only images that were made of a container have them.
+    // Only images committed from a container have these.
     for (key, stored) in [
         ("Container", "container"),
         ("ContainerConfig", "container_config"),
@@ -275,7 +283,7 @@ fn details(found: &v1::ImageInspectResponse) -> Value {
     details
 }
 
-/// An image's configuration with every key that Docker has in one.
+/// Returns an image configuration with all of Docker's keys filled in.
 pub(crate) fn config(stored: &Value) -> Value {
     let mut config = json!({
         "Hostname": "", "Domainname": "", "User": "", "AttachStdin": false, "AttachStdout": false,
@@ -288,25 +296,25 @@ pub(crate) fn config(stored: &Value) -> Value {
     config
 }
 
-async fn history(app: App, request: Request) -> Result<Answer, Refusal> {
-    Ok(json(&steps(&inspected(&app, request.name()).await?)))
+async fn history(app: App, request: Request) -> Result<HttpResponse, ApiError> {
+    Ok(json(&steps(&inspect_image(&app, request.name()).await?)))
 }
 
-/// The steps that made an image, newest first. A layer that its configuration does not explain has a row all the same.
-fn steps(found: &v1::ImageInspectResponse) -> Value {
-    let mut layers = found.layer_bytes.iter().copied();
+/// Returns the image's history, newest first. A layer without a history entry still gets a row.
+fn steps(response: &v1::ImageInspectResponse) -> Value {
+    let mut layers = response.layer_bytes.iter().copied();
     let mut steps = Vec::new();
-    for step in document(found)["history"].as_array().into_iter().flatten() {
+    for step in config_json(response)["history"].as_array().into_iter().flatten() {
         let size = (step["empty_layer"] != true).then(|| layers.next()).flatten();
         steps.push((step.clone(), size.unwrap_or(0)));
     }
     steps.extend(layers.map(|size| (Value::Null, size)));
-    let image = found.image.clone().unwrap_or_default();
+    let image = response.image.clone().unwrap_or_default();
     let newest = steps.len();
-    let row = |(at, (step, size)): (usize, (Value, u64))| {
+    let row = |(index, (step, size)): (usize, (Value, u64))| {
         let text = |key: &str| step[key].as_str().unwrap_or_default().to_owned();
         let created = text("created").parse::<jiff::Timestamp>();
-        let is_newest = at + 1 == newest;
+        let is_newest = index + 1 == newest;
         json!({
             "Id": if is_newest { image.id.as_str() } else { "<missing>" },
             "Created": created.map_or(0, |time| time.as_second()),
@@ -319,7 +327,7 @@ fn steps(found: &v1::ImageInspectResponse) -> Value {
     steps.into_iter().enumerate().rev().map(row).collect()
 }
 
-async fn tag(app: App, request: Request) -> Result<Answer, Refusal> {
+async fn tag(app: App, request: Request) -> Result<HttpResponse, ApiError> {
     let target = with_tag(request.text("repo"), request.text("tag"));
     let source = request.name();
     app.shoald
@@ -329,7 +337,7 @@ async fn tag(app: App, request: Request) -> Result<Answer, Refusal> {
     Ok(created(&Value::Object(Map::new())))
 }
 
-/// `name` and `tag` as one reference; a digest stands behind `@`.
+/// Joins a name and a tag or digest into a reference.
 pub(crate) fn with_tag(name: &str, tag: &str) -> String {
     match tag {
         "" => name.to_owned(),
@@ -338,33 +346,33 @@ pub(crate) fn with_tag(name: &str, tag: &str) -> String {
     }
 }
 
-async fn remove(app: App, request: Request) -> Result<Answer, Refusal> {
+async fn remove(app: App, request: Request) -> Result<HttpResponse, ApiError> {
     let reference = request.name();
-    let asked = v1::ImageRemoveRequest {
+    let rpc = v1::ImageRemoveRequest {
         reference: reference.clone(),
         force: request.flag("force"),
     };
-    let removed = app.shoald.local().image_remove(asked).await;
+    let removed = app.shoald.local().image_remove(rpc).await;
     let removed = removed
-        .map_err(|status| missing(&reference, status))?
+        .map_err(|status| map_not_found(&reference, status))?
         .into_inner();
     let untagged = removed.untagged.iter().map(|name| json!({"Untagged": name}));
     let deleted = removed.deleted.iter().map(|id| json!({"Deleted": id}));
     Ok(json(&untagged.chain(deleted).collect()))
 }
 
-async fn prune(app: App, request: Request) -> Result<Answer, Refusal> {
+async fn prune(app: App, request: Request) -> Result<HttpResponse, ApiError> {
     let filters = request.filters(&["dangling", "label", "label!", "until"])?;
     let until = filters.values("until").first();
     let until = until.map(|text| crate::time::parse("until", text)).transpose()?;
-    let asked = v1::ImagePruneRequest {
+    let rpc = v1::ImagePruneRequest {
         all: filters.flag("dangling")? == Some(false),
         labels: filters.values("label").to_vec(),
         without_labels: filters.values("label!").to_vec(),
         created_before: until.unwrap_or(0),
         steps_only: false,
     };
-    let pruned = app.shoald.local().image_prune(asked).await?.into_inner();
+    let pruned = app.shoald.local().image_prune(rpc).await?.into_inner();
     let removed = pruned.removed.into_iter().filter_map(|removal| removal.removal);
     let removed: Vec<Value> = removed
         .map(|removal| match removal {
@@ -383,7 +391,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn patterns_of_references() {
+    fn matches_reference_globs() {
         for (pattern, text, expect) in [
             ("busybox", "busybox", true),
             ("busybox*", "busybox:1", true),
@@ -397,7 +405,7 @@ mod tests {
     }
 
     #[test]
-    fn references_are_taken_apart_and_put_together() {
+    fn splits_and_joins_references() {
         for (reference, expect) in [
             ("busybox", ("busybox", None)),
             ("host:5000/a", ("host:5000/a", None)),
@@ -411,10 +419,10 @@ mod tests {
     }
 
     #[test]
-    fn steps_have_the_sizes_of_their_layers() {
+    fn history_has_layer_sizes() {
         let step = |by: &str, empty: bool| json!({"created": "1970-01-01T00:00:09Z", "created_by": by, "empty_layer": empty});
         let config = json!({"history": [step("ADD", false), step("ENV", true)]});
-        let found = v1::ImageInspectResponse {
+        let response = v1::ImageInspectResponse {
             image: Some(v1::Image {
                 id: "sha256:aa".to_owned(),
                 references: vec!["a:1".to_owned()],
@@ -424,8 +432,8 @@ mod tests {
             layer_bytes: vec![7, 8],
             ..v1::ImageInspectResponse::default()
         };
-        let steps = steps(&found);
-        let row = |at: usize, key: &str| steps[at][key].clone();
+        let steps = steps(&response);
+        let row = |index: usize, key: &str| steps[index][key].clone();
         assert_eq!((row(0, "Id"), row(0, "Size")), (json!("sha256:aa"), json!(8)));
         assert_eq!((row(1, "CreatedBy"), row(1, "Size")), (json!("ENV"), json!(0)));
         assert_eq!((row(2, "Size"), row(2, "Created")), (json!(7), json!(9)));
@@ -433,7 +441,7 @@ mod tests {
     }
 
     #[test]
-    fn every_key_of_a_configuration_is_there() {
+    fn config_has_all_keys() {
         let config = config(&json!({"Cmd": ["sh"], "Labels": {"a": "b"}}));
         assert_eq!(
             (&config["Cmd"], &config["Entrypoint"]),

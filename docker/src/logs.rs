@@ -1,13 +1,13 @@
-//! What containers wrote, in the frames of Docker's API.
+//! Container logs in Docker's multiplexed stream format.
 //!
-//! Eight bytes before each piece say its stream and length; the output of a terminal comes as it is. Before each line stands
-//! its time, and where it is from, if the client asks for them.
+//! Each frame has an eight-byte header with the stream and the length; TTY output is not framed. On request,
+//! each line is prefixed with its timestamp and origin.
 
 use crate::{
-    answer::{Answer, stream},
     calls::App,
-    refusal::Refusal,
+    error::ApiError,
     request::Request,
+    response::{HttpResponse, stream},
     shoald::Route,
 };
 use bytes::{BufMut, Bytes, BytesMut};
@@ -16,7 +16,7 @@ use shoal_api::logs::LogReader;
 use shoal_api::v1::{self, Stdio, logs_request::Of, logs_response::Response};
 use std::{collections::BTreeSet, io};
 
-/// What each of the calls for logs takes.
+/// Query parameters of all log calls.
 pub(crate) const PARAMETERS: [&str; 8] = [
     "details",
     "follow",
@@ -28,18 +28,18 @@ pub(crate) const PARAMETERS: [&str; 8] = [
     "until",
 ];
 
-/// With frames, and without.
-pub(crate) const FRAMES: &str = "application/vnd.docker.multiplexed-stream";
+/// Content types of framed and unframed output.
+pub(crate) const MULTIPLEXED: &str = "application/vnd.docker.multiplexed-stream";
 pub(crate) const RAW: &str = "application/vnd.docker.raw-stream";
 
-pub(crate) async fn of_service(app: App, request: Request) -> Result<Answer, Refusal> {
+pub(crate) async fn service_logs(app: App, request: Request) -> Result<HttpResponse, ApiError> {
     let reference = request.name();
-    let found = app
+    let response = app
         .shoald
         .control()
         .get_service(v1::GetServiceRequest { reference })
         .await?;
-    let service = found
+    let service = response
         .into_inner()
         .service
         .unwrap_or_default()
@@ -59,16 +59,16 @@ pub(crate) async fn of_service(app: App, request: Request) -> Result<Answer, Ref
     .await
 }
 
-pub(crate) async fn of_task(app: App, request: Request) -> Result<Answer, Refusal> {
+pub(crate) async fn task_logs(app: App, request: Request) -> Result<HttpResponse, ApiError> {
     let reference = request.name();
-    let found = app
+    let response = app
         .shoald
         .control()
         .get_task(v1::GetTaskRequest { reference })
         .await?
         .into_inner();
-    let task = found.task.unwrap_or_default().task.unwrap_or_default();
-    let task_spec = found.revision.and_then(|revision| revision.task);
+    let task = response.task.unwrap_or_default().task.unwrap_or_default();
+    let task_spec = response.revision.and_then(|revision| revision.task);
     let tty = task_spec
         .and_then(|task| task.container)
         .is_some_and(|container| container.tty);
@@ -81,36 +81,36 @@ pub(crate) async fn of_task(app: App, request: Request) -> Result<Answer, Refusa
     .await
 }
 
-/// `origin` is the id of the service that details name.
+/// Returns the log response. `origin` is the service id that `details` prints.
 pub(crate) async fn lines(
     app: &App,
     request: &Request,
-    of: (Of, Route),
+    source: (Of, Route),
     (tty, origin): (bool, Option<String>),
-) -> Result<Answer, Refusal> {
-    let pieces = pieces(app, request, of, (tty, origin)).await?;
-    Ok(stream(if tty { RAW } else { FRAMES }, pieces))
+) -> Result<HttpResponse, ApiError> {
+    let chunks = byte_stream(app, request, source, (tty, origin)).await?;
+    Ok(stream(if tty { RAW } else { MULTIPLEXED }, chunks))
 }
 
-/// The same as they go over a connection.
-pub(crate) async fn pieces(
+/// Returns the log as a stream of encoded bytes.
+pub(crate) async fn byte_stream(
     app: &App,
     request: &Request,
-    (of, route): (Of, Route),
+    (source, route): (Of, Route),
     (tty, origin): (bool, Option<String>),
-) -> Result<impl Stream<Item = io::Result<Bytes>> + Send + 'static, Refusal> {
+) -> Result<impl Stream<Item = io::Result<Bytes>> + Send + 'static, ApiError> {
     let (stdout, stderr) = (request.flag("stdout"), request.flag("stderr"));
     if !stdout && !stderr {
-        return Err(Refusal::bad(
+        return Err(ApiError::bad_request(
             "Bad parameters: you must choose at least one stream",
         ));
     }
     let tail = match request.text("tail") {
         "" | "all" => None,
-        // As Docker does with what is no number.
+        // Like Docker, treat a non-numeric value as `all`.
         text => text.parse().ok(),
     };
-    let bound = |name| Ok::<_, Refusal>(request.time(name)?.filter(|time| *time != 0));
+    let bound = |name| Ok::<_, ApiError>(request.time(name)?.filter(|time| *time != 0));
     let options = v1::LogOptions {
         follow: request.flag("follow"),
         tail,
@@ -121,8 +121,8 @@ pub(crate) async fn pieces(
         grep: None,
         details: false,
     };
-    let asked = v1::LogsRequest {
-        of: Some(of),
+    let rpc = v1::LogsRequest {
+        of: Some(source),
         options: Some(options),
         cursors: Default::default(),
     };
@@ -133,76 +133,70 @@ pub(crate) async fn pieces(
                 let mut logs = logs.clone();
                 async move { logs.stream(request).await }
             };
-            let reader = LogReader::open(asked, open).await?;
+            let reader = LogReader::open(rpc, open).await?;
             futures::stream::try_unfold(reader, |mut reader| async move {
                 let response = reader.next().await?;
                 Ok(response.map(|response| (response, reader)))
             })
             .boxed()
         }
-        Route::Node => app
-            .shoald
-            .local()
-            .container_logs(asked)
-            .await?
-            .into_inner()
-            .boxed(),
+        Route::Node => app.shoald.local().container_logs(rpc).await?.into_inner().boxed(),
     };
-    let mut writer = Writer {
+    let mut encoder = LineEncoder {
         timestamps: request.flag("timestamps"),
         origin: origin.filter(|_| request.flag("details")),
         tty,
-        open: BTreeSet::new(),
+        partial: BTreeSet::new(),
     };
     Ok(messages.map(move |message| {
         let message = message.map_err(|status: tonic::Status| io::Error::other(status))?;
         Ok(match message.response {
-            Some(Response::Lines(lines)) => writer.lines(&lines),
-            Some(Response::Notice(notice)) => writer.notice(&notice),
+            Some(Response::Lines(lines)) => encoder.lines(&lines),
+            Some(Response::Notice(notice)) => encoder.notice(&notice),
             None => Bytes::new(),
         })
     }))
 }
 
-/// One piece of a stream with its header.
+/// Appends one frame: the header, then `data`.
 pub(crate) fn frame(out: &mut BytesMut, stdio: Stdio, data: &[u8]) {
     out.put_u8(if stdio == Stdio::Stderr { 2 } else { 1 });
     out.put_bytes(0, 3);
-    // Pieces are at most 64 KiB.
+    // Chunks are at most 64 KiB.
     out.put_u32(u32::try_from(data.len()).unwrap_or(u32::MAX));
     out.put_slice(data);
 }
 
-/// Puts lines together that come in parts.
-struct Writer {
+/// Encodes log lines, prefixing each only once even if it arrives in parts.
+struct LineEncoder {
     timestamps: bool,
     origin: Option<String>,
     tty: bool,
-    /// Tasks and streams whose last line has no end yet.
-    open: BTreeSet<(String, i32)>,
+    /// (task, stream) pairs whose last line is incomplete.
+    partial: BTreeSet<(String, i32)>,
 }
 
-impl Writer {
+impl LineEncoder {
     fn lines(&mut self, lines: &v1::TaskLines) -> Bytes {
         let mut out = BytesMut::new();
         for line in &lines.lines {
-            let own = (lines.task.clone(), line.stdio);
+            let key = (lines.task.clone(), line.stdio);
             let mut data = Vec::new();
-            if !self.open.remove(&own) {
-                data = self.begin(line.wall, (&lines.node, &lines.task));
+            if !self.partial.remove(&key) {
+                data = self.prefix(line.wall, (&lines.node, &lines.task));
             }
             data.extend(&line.data);
             if !line.data.ends_with(b"\n") {
-                self.open.insert(own);
+                self.partial.insert(key);
             }
             self.put(&mut out, line.stdio(), &data);
         }
         out.freeze()
     }
 
-    /// What the user should know stands among the lines.
+    /// Encodes a notice from Shoal as a line on stderr.
     fn notice(&self, notice: &v1::LogNotice) -> Bytes {
-        let mut data = self.begin(crate::time::now(), (&notice.node, &notice.task));
+        let mut data = self.prefix(crate::time::now(), (&notice.node, &notice.task));
         data.extend(format!("shoal: {}\n", notice.message).as_bytes());
         let mut out = BytesMut::new();
         self.put(&mut out, Stdio::Stderr, &data);
@@ -216,7 +210,7 @@ impl Writer {
         }
     }
 
-    fn begin(&self, wall: i64, (node, task): (&str, &str)) -> Vec<u8> {
+    fn prefix(&self, wall: i64, (node, task): (&str, &str)) -> Vec<u8> {
         let mut text = String::new();
         if self.timestamps {
             let time = jiff::Timestamp::from_nanosecond(wall.into()).unwrap_or_default();
@@ -235,12 +229,12 @@ impl Writer {
 mod tests {
     use super::*;
 
-    fn written(timestamps: bool, origin: Option<&str>, tty: bool) -> Vec<u8> {
-        let mut writer = Writer {
+    fn encode(timestamps: bool, origin: Option<&str>, tty: bool) -> Vec<u8> {
+        let mut encoder = LineEncoder {
             timestamps,
             origin: origin.map(str::to_owned),
             tty,
-            open: BTreeSet::new(),
+            partial: BTreeSet::new(),
         };
         let line = |stdio: Stdio, data: &str| v1::LogLine {
             wall: 1_500_000_000,
@@ -258,20 +252,20 @@ mod tests {
             lines,
             ..v1::TaskLines::default()
         };
-        writer.lines(&lines).to_vec()
+        encoder.lines(&lines).to_vec()
     }
 
     #[test]
-    fn frames_say_their_stream_and_length() {
+    fn frames_have_stream_and_length() {
         let expect = b"\x01\0\0\0\0\0\0\x01a\x02\0\0\0\0\0\0\x02b\n\x01\0\0\0\0\0\0\x02c\n";
-        assert_eq!(written(false, None, false), expect);
-        assert_eq!(written(false, None, true), b"ab\nc\n");
+        assert_eq!(encode(false, None, false), expect);
+        assert_eq!(encode(false, None, true), b"ab\nc\n");
     }
 
     #[test]
-    fn a_line_in_parts_begins_once() {
-        let text = String::from_utf8(written(true, Some("s"), true)).unwrap();
-        let begin = "1970-01-01T00:00:01.500000000Z com.docker.swarm.node.id=n,com.docker.swarm.service.id=s,com.docker.swarm.task.id=t ";
-        assert_eq!(text, format!("{begin}a{begin}b\nc\n"));
+    fn partial_line_is_prefixed_once() {
+        let text = String::from_utf8(encode(true, Some("s"), true)).unwrap();
+        let prefix = "1970-01-01T00:00:01.500000000Z com.docker.swarm.node.id=n,com.docker.swarm.service.id=s,com.docker.swarm.task.id=t ";
+        assert_eq!(text, format!("{prefix}a{prefix}b\nc\n"));
     }
 }

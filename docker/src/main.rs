@@ -1,33 +1,35 @@
-//! `shoal-docker`: Docker's REST API on a socket, answered by asking `shoald`.
+//! `shoal-docker`: serves Docker's REST API by translating requests to `shoald` RPCs.
 //!
-//! `server` serves HTTP, `calls` lists every call with its handler, and one module an area translates between Docker's JSON
-//! and Shoal's messages. Started by `shoald` with a tag, which tells it from others in lists of processes, the path of the
-//! daemon's socket, and a listening socket as its standard input. It outlives who started it, so that containers that have
-//! the socket mounted keep it while the daemon is replaced. Further arguments are for other sockets than that: `read`, or
-//! `tls` with the folder of its certificates.
+//! `server` serves HTTP, `calls` is the routing table, and one module per API area converts between Docker's
+//! JSON and Shoal's messages.
+//!
+//! `shoald` starts it with a listening socket as stdin and two arguments: a tag that identifies it in process
+//! lists, and the daemon's socket path. Optional further arguments select the mode: `read`, or `tls` and a
+//! certificate directory. It outlives `shoald`, so containers that mount the socket keep working during an
+//! upgrade.
 
-// Docker's objects have many keys.
+// `json!` needs this for Docker's large objects.
 #![recursion_limit = "256"]
 
-mod alone;
-mod answer;
 mod buildkit;
 mod builds;
 mod calls;
 mod containers;
 mod distribution;
+mod error;
 mod execs;
 mod fields;
 mod filters;
 mod images;
+mod implicit_cluster;
 mod logs;
 mod networks;
 mod nodes;
 mod payloads;
 mod plugins;
-mod reading;
-mod refusal;
+mod read_only;
 mod request;
+mod response;
 mod revocation;
 mod server;
 mod services;
@@ -41,10 +43,10 @@ mod time;
 mod tls;
 mod volumes;
 
-use server::Kind;
+use server::SocketMode;
 use std::{io, process::ExitCode};
 
-/// The newest version of Docker's API that is spoken, and the oldest.
+/// Newest and oldest supported versions of Docker's API.
 const API_VERSION: &str = "1.45";
 const MIN_API_VERSION: &str = "1.24";
 
@@ -53,7 +55,7 @@ fn main() -> ExitCode {
         .with_writer(io::stderr)
         .with_ansi(false)
         .with_target(false)
-        // What cannot be written is lost: the library would say so on the same stream, and panic when that fails.
+        // Otherwise a failed log write is reported on the same stream, which panics when that fails too.
         .log_internal_errors(false)
         .init();
     match run() {
@@ -66,8 +68,9 @@ fn main() -> ExitCode {
 }
 
 fn run() -> io::Result<()> {
-    // A session of our own: a terminal or a service manager that stops the daemon does not mean us.
-    let _leader_already = rustix::process::setsid();
+    // Start a new session, so that signals sent to the daemon's terminal or process group do not reach this
+    // process.
+    let _already_leader = rustix::process::setsid();
     // Secrets and registry passwords pass through this process, and a core dump would write them to disk.
     rustix::process::set_dumpable_behavior(rustix::process::DumpableBehavior::NotDumpable)?;
     let mut arguments = std::env::args_os().skip(1);
@@ -78,13 +81,13 @@ fn run() -> io::Result<()> {
         .next()
         .ok_or_else(|| io::Error::other("expected the path of shoald's socket"))?;
     let kind = match (arguments.next(), arguments.next()) {
-        (None, _) => Kind::Local,
-        (Some(word), None) if word == "read" => Kind::Reading,
-        (Some(word), Some(folder)) if word == "tls" => Kind::Remote(folder.into()),
-        (Some(word), _) => {
-            let word = word.display();
+        (None, _) => SocketMode::Local,
+        (Some(mode), None) if mode == "read" => SocketMode::ReadOnly,
+        (Some(mode), Some(dir)) if mode == "tls" => SocketMode::Remote(dir.into()),
+        (Some(mode), _) => {
+            let mode = mode.display();
             return Err(io::Error::other(format!(
-                "expected read or tls FOLDER, found {word}"
+                "expected read or tls DIR, found {mode}"
             )));
         }
     };

@@ -1,15 +1,16 @@
-//! `/networks`: the cluster's, and `bridge`, `host` and `none`, which every node has.
+//! `/networks`: the cluster's networks, plus the predefined `bridge`, `host` and `none`.
 //!
-//! Shoal's networks belong to the cluster whatever their driver; those of the driver `bridge` join containers of one node.
+//! All of Shoal's networks are cluster objects. Those with the `bridge` driver connect only containers on the
+//! same node.
 
 use crate::{
-    alone,
-    answer::{Answer, created, empty, json},
     calls::{App, Call, served},
     containers,
+    error::ApiError,
     fields::Fields,
-    refusal::Refusal,
+    implicit_cluster,
     request::Request,
+    response::{HttpResponse, created, empty, json},
     shoald::request_id,
     stacks,
     time::{self, rfc3339},
@@ -26,7 +27,7 @@ pub(crate) const CALLS: &[Call] = &[
         "POST",
         "/networks/create",
         [],
-        "creates a network; the address of a gateway is left unused",
+        "creates a network; a gateway address is reserved but not used",
         create
     ),
     served!(
@@ -52,12 +53,12 @@ pub(crate) const CALLS: &[Call] = &[
     ),
 ];
 
-/// Those that are not the cluster's, with their drivers. Their names are their ids. Containers that name no network are in
-/// `bridge`, which Shoal's users know as `ingress`.
-const NODES_OWN: [(&str, &str); 3] = [("bridge", "bridge"), ("host", "host"), ("none", "null")];
+/// Predefined networks and their drivers. Their names are also their ids. `bridge` is the default network,
+/// which Shoal calls `ingress`.
+const PREDEFINED: [(&str, &str); 3] = [("bridge", "bridge"), ("host", "host"), ("none", "null")];
 
-/// The networks of the cluster; none on a node that is no manager.
-pub(crate) async fn all(app: &App) -> Result<Vec<v1::NetworkSummary>, Refusal> {
+/// Lists the cluster's networks. Returns none if no manager is available.
+pub(crate) async fn all(app: &App) -> Result<Vec<v1::NetworkSummary>, ApiError> {
     let listed = app
         .shoald
         .control()
@@ -81,19 +82,19 @@ pub(crate) async fn all(app: &App) -> Result<Vec<v1::NetworkSummary>, Refusal> {
     Ok(networks)
 }
 
-async fn list(app: App, request: Request) -> Result<Answer, Refusal> {
+async fn list(app: App, request: Request) -> Result<HttpResponse, ApiError> {
     let filters = request.filters(&["dangling", "driver", "id", "label", "name", "scope", "type"])?;
     let dangling = filters.flag("dangling")?;
-    let own = NODES_OWN
+    let predefined = PREDEFINED
         .iter()
-        .map(|(name, driver)| (nodes_own(name, driver), false));
+        .map(|(name, driver)| (predefined_json(name, driver), false));
     let networks = all(&app).await?;
-    let clusters = networks
+    let cluster_networks = networks
         .iter()
         .map(|summary| (details(summary), is_unused(summary)));
-    let found = own.chain(clusters).filter(|(network, unused)| {
+    let matching = predefined.chain(cluster_networks).filter(|(network, unused)| {
         let text = |key: &str| network[key].as_str().unwrap_or_default();
-        let is_own = network["Id"] == network["Name"] || network["Ingress"] == true;
+        let is_predefined = network["Id"] == network["Name"] || network["Ingress"] == true;
         let labels: BTreeMap<String, String> =
             serde_json::from_value(network["Labels"].clone()).unwrap_or_default();
         dangling.is_none_or(|dangling| dangling == *unused)
@@ -101,10 +102,10 @@ async fn list(app: App, request: Request) -> Result<Answer, Refusal> {
             && filters.any("id", |id| text("Id").starts_with(id))
             && filters.any("name", |part| text("Name").contains(part))
             && filters.any("scope", |scope| scope == text("Scope"))
-            && filters.any("type", |kind| is_own == (kind == "builtin"))
+            && filters.any("type", |kind| is_predefined == (kind == "builtin"))
             && filters.labels(&labels)
     });
-    Ok(json(&found.map(|(network, _)| network).collect()))
+    Ok(json(&matching.map(|(network, _)| network).collect()))
 }
 
 fn is_unused(summary: &v1::NetworkSummary) -> bool {
@@ -115,7 +116,7 @@ fn is_unused(summary: &v1::NetworkSummary) -> bool {
         && !spec.is_some_and(|spec| spec.ingress)
 }
 
-fn nodes_own(name: &str, driver: &str) -> Value {
+fn predefined_json(name: &str, driver: &str) -> Value {
     json!({
         "Name": name, "Id": name, "Created": time::NEVER, "Scope": "local", "Driver": driver, "EnableIPv6": false,
         "IPAM": {"Driver": "default", "Options": null, "Config": null},
@@ -147,11 +148,11 @@ pub(crate) fn details(summary: &v1::NetworkSummary) -> Value {
     let network = summary.network.clone().unwrap_or_default();
     let spec = network.spec.clone().unwrap_or_default();
     let status = network.status.clone().unwrap_or_default();
-    // Members have IPv6 addresses in any case. Who did not ask for them is not told.
+    // Containers get IPv6 addresses anyway, but the subnet is shown only if IPv6 was requested.
     let v6 = status.v6.as_ref().filter(|_| spec.ipv6_names != Some(false));
     let subnets = status.v4.iter().chain(v6).chain(&status.more);
     let config: Vec<Value> = subnets.map(|subnet| config(&spec, subnet)).collect();
-    let labels = stacks::shown(spec.labels.clone().into_iter().collect(), &summary.stack_name);
+    let labels = stacks::with_stack_label(spec.labels.clone().into_iter().collect(), &summary.stack_name);
     json!({
         "Name": spec.name,
         "Id": network.id,
@@ -172,7 +173,7 @@ pub(crate) fn details(summary: &v1::NetworkSummary) -> Value {
     })
 }
 
-/// A subnet with what its user said of it.
+/// Returns the IPAM config of a subnet, with the user's range, gateway and auxiliary addresses.
 fn config(spec: &v1::NetworkSpec, subnet: &str) -> Value {
     let is_inside = |text: &str| {
         let address = text.split('/').next().and_then(|address| address.parse().ok());
@@ -181,43 +182,43 @@ fn config(spec: &v1::NetworkSpec, subnet: &str) -> Value {
             .zip(address)
             .is_some_and(|(subnet, address)| subnet.contains::<&IpAddr>(&address))
     };
-    let mut shown = json!({ "Subnet": subnet });
+    let mut entry = json!({ "Subnet": subnet });
     if let Some(range) = spec.ip_ranges.iter().find(|range| is_inside(range)) {
-        shown["IPRange"] = range.clone().into();
+        entry["IPRange"] = range.clone().into();
     }
     if let Some(gateway) = spec.gateways.iter().find(|gateway| is_inside(gateway)) {
-        shown["Gateway"] = gateway.clone().into();
+        entry["Gateway"] = gateway.clone().into();
     }
     for (address, name) in spec
         .aux_addresses
         .iter()
         .filter(|(address, _)| is_inside(address))
     {
-        shown["AuxiliaryAddresses"][name] = address.clone().into();
+        entry["AuxiliaryAddresses"][name] = address.clone().into();
     }
-    shown
+    entry
 }
 
-async fn create(app: App, request: Request) -> Result<Answer, Refusal> {
-    let spec = spec(request.fields().await?)?;
-    alone::begin(&app).await?;
-    let asked = v1::CreateNetworkRequest {
+async fn create(app: App, request: Request) -> Result<HttpResponse, ApiError> {
+    let spec = parse_spec(request.fields().await?)?;
+    implicit_cluster::ensure(&app).await?;
+    let rpc = v1::CreateNetworkRequest {
         spec: Some(spec),
         request_id: request_id(),
     };
-    let made = app.shoald.control().create_network(asked).await?.into_inner();
+    let response = app.shoald.control().create_network(rpc).await?.into_inner();
     Ok(created(
-        &json!({"Id": made.id, "Warning": made.warnings.join("\n")}),
+        &json!({"Id": response.id, "Warning": response.warnings.join("\n")}),
     ))
 }
 
-fn spec(mut fields: Fields) -> Result<v1::NetworkSpec, Refusal> {
+fn parse_spec(mut fields: Fields) -> Result<v1::NetworkSpec, ApiError> {
     let driver = match fields.take::<String>("Driver")?.as_str() {
         "" | "bridge" => NetworkDriver::Bridge,
         "overlay" => NetworkDriver::Overlay,
         "macvlan" => NetworkDriver::Macvlan,
         "ipvlan" => NetworkDriver::Ipvlan,
-        other => return Err(Refusal::unsupported(format!("the network driver {other:?}"))),
+        other => return Err(ApiError::unsupported(format!("the network driver {other:?}"))),
     };
     let mut ipam = fields.object("IPAM")?;
     ipam.expect("Driver", &["default"])?;
@@ -226,19 +227,19 @@ fn spec(mut fields: Fields) -> Result<v1::NetworkSpec, Refusal> {
         let subnet: String = config.take("Subnet")?;
         let range: String = config.take("IPRange")?;
         let gateway: String = config.take("Gateway")?;
-        let kept: BTreeMap<String, String> = config.take("AuxiliaryAddresses")?;
+        let aux_addresses: BTreeMap<String, String> = config.take("AuxiliaryAddresses")?;
         config.finish()?;
         let given = |text: &String| !text.is_empty();
-        // Without a subnet of its own it would be the gateway of one that nobody knows yet.
+        // Ignore a gateway without a subnet, since the subnet has yet to be allocated.
         let gateway = Some(gateway).filter(|gateway| given(gateway) && given(&subnet));
         spec.gateways.extend(gateway);
         spec.ip_ranges.extend(Some(range).filter(given));
         spec.subnets.extend(Some(subnet).filter(given));
         spec.aux_addresses
-            .extend(kept.into_iter().map(|(name, address)| (address, name)));
+            .extend(aux_addresses.into_iter().map(|(name, address)| (address, name)));
     }
     ipam.finish()?;
-    fields.pass_over(&["CheckDuplicate", "Scope"]);
+    fields.ignore(&["CheckDuplicate", "Scope"]);
     let mut from = fields.object("ConfigFrom")?;
     let config_from: String = from.take("Network")?;
     from.finish()?;
@@ -251,8 +252,8 @@ fn spec(mut fields: Fields) -> Result<v1::NetworkSpec, Refusal> {
         driver: driver.into(),
         internal: fields.take("Internal")?,
         attachable: fields.take("Attachable")?,
-        // As `shoal network create`: there are IPv6 addresses, and names are answered with them if that is asked for.
-        // On a link of the hosts there are those that were asked for.
+        // As with `shoal network create`, IPv6 addresses are always allocated, but DNS returns them only on
+        // request. macvlan and ipvlan networks get them only on request.
         ipv6: v6 || without_ipv4 || !matches!(driver, NetworkDriver::Macvlan | NetworkDriver::Ipvlan),
         ipv6_names: Some(v6 || without_ipv4),
         without_ipv4,
@@ -266,19 +267,19 @@ fn spec(mut fields: Fields) -> Result<v1::NetworkSpec, Refusal> {
     Ok(spec)
 }
 
-async fn inspect(app: App, request: Request) -> Result<Answer, Refusal> {
+async fn inspect(app: App, request: Request) -> Result<HttpResponse, ApiError> {
     let name = request.name();
     let is_in_scope = |network: &Value| {
         let scope = request.text("scope");
         match scope.is_empty() || network["Scope"] == scope {
             true => Ok(()),
-            false => Err(Refusal::not_found(format!(
+            false => Err(ApiError::not_found(format!(
                 "network {name} not found in scope {scope}"
             ))),
         }
     };
-    if let Some((name, driver)) = NODES_OWN.iter().find(|(own, _)| *own == name) {
-        let mut network = nodes_own(name, driver);
+    if let Some((name, driver)) = PREDEFINED.iter().find(|(entry, _)| *entry == name) {
+        let mut network = predefined_json(name, driver);
         is_in_scope(&network)?;
         if *name == "bridge" {
             network["Containers"] = containers::in_default_network(&app).await?;
@@ -286,44 +287,53 @@ async fn inspect(app: App, request: Request) -> Result<Answer, Refusal> {
         return Ok(json(&network));
     }
     let mut control = app.shoald.control();
-    let asked = v1::GetNetworkRequest {
+    let rpc = v1::GetNetworkRequest {
         reference: name.clone(),
     };
-    let found = control.get_network(asked).await?.into_inner();
-    let mut network = details(&found.network.unwrap_or_default());
+    let response = control.get_network(rpc).await?.into_inner();
+    let mut network = details(&response.network.unwrap_or_default());
     is_in_scope(&network)?;
-    let own = containers::own_of_node(&app).await?;
-    let asked = v1::ListTasksRequest {
+    let entry = containers::list_standalone(&app).await?;
+    let rpc = v1::ListTasksRequest {
         network: name,
         node: "self".to_owned(),
         current_only: true,
         ..v1::ListTasksRequest::default()
     };
-    let mut batches = control.list_tasks(asked).await?.into_inner();
+    let mut batches = control.list_tasks(rpc).await?.into_inner();
     while let Some(batch) = batches.message().await? {
         for summary in batch.tasks {
-            if let Some((container, place)) = place(&summary, &network, &own) {
-                network["Containers"][container] = place;
+            if let Some((container, endpoint)) = task_endpoint(&summary, &network, &entry) {
+                network["Containers"][container] = endpoint;
             }
         }
     }
     if request.flag("verbose") {
-        network["Services"] = found.services.iter().map(service).collect();
+        network["Services"] = response.services.iter().map(service).collect();
     }
     Ok(json(&network))
 }
 
-/// A task's container in a network, if it has one.
-fn place(summary: &v1::TaskSummary, network: &Value, own: &[v1::OwnContainer]) -> Option<(String, Value)> {
+/// Returns the container id and endpoint of a task in the network, if it has one.
+fn task_endpoint(
+    summary: &v1::TaskSummary,
+    network: &Value,
+    standalone: &[v1::OwnContainer],
+) -> Option<(String, Value)> {
     let task = summary.task.as_ref()?;
-    let is_it = |own: &&v1::OwnContainer| own.task.as_ref().is_some_and(|own| own.id == task.id);
-    let own = own.iter().find(is_it);
+    let is_match = |standalone: &&v1::OwnContainer| {
+        standalone
+            .task
+            .as_ref()
+            .is_some_and(|standalone| standalone.id == task.id)
+    };
+    let standalone = standalone.iter().find(is_match);
     let status = task.status.as_ref()?;
     if status.state() > v1::TaskState::Running {
         return None;
     }
-    let container = match own {
-        Some(own) => own.id.clone(),
+    let container = match standalone {
+        Some(standalone) => standalone.id.clone(),
         None => status.container.clone()?,
     };
     let id = network["Id"].as_str()?;
@@ -333,17 +343,17 @@ fn place(summary: &v1::TaskSummary, network: &Value, own: &[v1::OwnContainer]) -
         .find(|attachment| attachment.network == id)?;
     let addresses = addresses(attachment.addresses.as_ref(), network);
     let address = |is_v6: bool| addresses.iter().find(|address| address.contains(':') == is_v6);
-    let place = json!({
-        "Name": if own.is_some() { summary.service_name.clone() } else { crate::tasks::name(summary) },
+    let endpoint = json!({
+        "Name": if standalone.is_some() { summary.service_name.clone() } else { crate::tasks::name(summary) },
         "EndpointID": "", "MacAddress": "",
         "IPv4Address": address(false).cloned().unwrap_or_default(),
         "IPv6Address": address(true).cloned().unwrap_or_default(),
     });
-    Some((container, place))
+    Some((container, endpoint))
 }
 
-/// With the lengths of the network's prefixes, without which clients do not read them. An address of a family that the network
-/// is not shown with is not either: a client that took it would not reach a program that listens on IPv4 alone.
+/// Returns addresses in CIDR notation, which clients require. Omits families for which the network shows no
+/// subnet: a client using such an address would not reach an IPv4-only process.
 pub(crate) fn addresses(addresses: Option<&v1::Addresses>, network: &Value) -> Vec<String> {
     let Some(addresses) = addresses else {
         return Vec::new();
@@ -375,30 +385,33 @@ fn service(service: &v1::NetworkService) -> (String, Value) {
     )
 }
 
-async fn remove(app: App, request: Request) -> Result<Answer, Refusal> {
+async fn remove(app: App, request: Request) -> Result<HttpResponse, ApiError> {
     let reference = request.name();
-    if NODES_OWN.iter().any(|(own, _)| *own == reference) {
+    if PREDEFINED
+        .iter()
+        .any(|(predefined_name, _)| *predefined_name == reference)
+    {
         let message = format!("{reference} is a pre-defined network and cannot be removed");
-        return Err(Refusal::new(StatusCode::FORBIDDEN, message));
+        return Err(ApiError::new(StatusCode::FORBIDDEN, message));
     }
     let mut control = app.shoald.control();
-    let asked = v1::GetNetworkRequest { reference };
-    let found = control
-        .get_network(asked)
+    let rpc = v1::GetNetworkRequest { reference };
+    let summary = control
+        .get_network(rpc)
         .await?
         .into_inner()
         .network
         .unwrap_or_default();
-    let asked = v1::RemoveNetworkRequest {
-        reference: found.network.unwrap_or_default().id,
+    let rpc = v1::RemoveNetworkRequest {
+        reference: summary.network.unwrap_or_default().id,
         request_id: request_id(),
     };
-    control.remove_network(asked).await?;
-    stacks::forget_empty(&app, &found.stack_name).await?;
+    control.remove_network(rpc).await?;
+    stacks::remove_if_empty(&app, &summary.stack_name).await?;
     Ok(empty(StatusCode::NO_CONTENT))
 }
 
-async fn prune(app: App, request: Request) -> Result<Answer, Refusal> {
+async fn prune(app: App, request: Request) -> Result<HttpResponse, ApiError> {
     let filters = request.filters(&["label", "label!", "until"])?;
     let until = filters.values("until").first();
     let until = until.map(|text| time::parse("until", text)).transpose()?;
@@ -414,12 +427,12 @@ async fn prune(app: App, request: Request) -> Result<Answer, Refusal> {
         {
             continue;
         }
-        let asked = v1::RemoveNetworkRequest {
+        let rpc = v1::RemoveNetworkRequest {
             reference: network.id,
             request_id: request_id(),
         };
-        // Whoever began to use it meanwhile keeps it.
-        if app.shoald.control().remove_network(asked).await.is_ok() {
+        // Fails for a network that came into use in the meantime, which is kept.
+        if app.shoald.control().remove_network(rpc).await.is_ok() {
             removed.push(spec.name);
         }
     }
@@ -430,12 +443,12 @@ async fn prune(app: App, request: Request) -> Result<Answer, Refusal> {
 mod tests {
     use super::*;
 
-    fn spec_of(body: Value) -> Result<v1::NetworkSpec, Refusal> {
-        spec(Fields::of("", body).unwrap())
+    fn spec_of(body: Value) -> Result<v1::NetworkSpec, ApiError> {
+        parse_spec(Fields::new("", body).unwrap())
     }
 
     #[test]
-    fn what_the_client_sends_makes_a_spec() {
+    fn parses_create_request() {
         let body = json!({
             "Driver": "bridge", "Scope": "", "IPAM": {"Driver": "default", "Options": {}, "Config": [{"Subnet": "10.9.0.0/24"}]},
             "Internal": true, "Attachable": false, "Ingress": false, "ConfigOnly": false, "ConfigFrom": null,
@@ -454,14 +467,14 @@ mod tests {
     }
 
     #[test]
-    fn what_is_said_of_a_subnet_is_kept_and_shown() {
-        let own = json!({
+    fn ipam_config_round_trips() {
+        let full = json!({
             "Subnet": "10.9.0.0/24", "IPRange": "10.9.0.128/25", "Gateway": "10.9.0.1",
             "AuxiliaryAddresses": {"router": "10.9.0.2"},
         });
         let other = json!({"Subnet": "10.10.0.0/24"});
-        let spec = spec_of(json!({"Name": "a", "IPAM": {"Config": [own, other]}})).unwrap();
-        assert_eq!(config(&spec, &spec.subnets[0]), own);
+        let spec = spec_of(json!({"Name": "a", "IPAM": {"Config": [full, other]}})).unwrap();
+        assert_eq!(config(&spec, &spec.subnets[0]), full);
         assert_eq!(config(&spec, &spec.subnets[1]), other);
         let v6 = spec_of(json!({"Name": "a", "EnableIPv4": false})).unwrap();
         assert!(v6.without_ipv4 && v6.ipv6_names == Some(true));

@@ -1,12 +1,10 @@
-//! `/nodes`: the machines of the cluster.
-//!
-//! Only managers know them.
+//! `/nodes`: the cluster's nodes. Available only on managers.
 
 use crate::{
-    answer::{Answer, empty, json},
     calls::{App, Call, served},
-    refusal::Refusal,
+    error::ApiError,
     request::Request,
+    response::{HttpResponse, empty, json},
     shoald::request_id,
     time::rfc3339,
 };
@@ -33,7 +31,7 @@ pub(crate) const CALLS: &[Call] = &[
     ),
 ];
 
-pub(crate) async fn all(app: &App) -> Result<Vec<v1::NodeSummary>, Refusal> {
+pub(crate) async fn all(app: &App) -> Result<Vec<v1::NodeSummary>, ApiError> {
     let mut batches = app
         .shoald
         .control()
@@ -47,10 +45,10 @@ pub(crate) async fn all(app: &App) -> Result<Vec<v1::NodeSummary>, Refusal> {
     Ok(nodes)
 }
 
-async fn list(app: App, request: Request) -> Result<Answer, Refusal> {
+async fn list(app: App, request: Request) -> Result<HttpResponse, ApiError> {
     let filters = request.filters(&["id", "label", "membership", "name", "node.label", "role"])?;
     let nodes = all(&app).await?;
-    let found = nodes.iter().filter(|summary| {
+    let matching = nodes.iter().filter(|summary| {
         let node = summary.node.clone().unwrap_or_default();
         let spec = node.spec.unwrap_or_default();
         let description = node.description.unwrap_or_default();
@@ -59,9 +57,11 @@ async fn list(app: App, request: Request) -> Result<Answer, Refusal> {
             && filters.any("role", |role| role == role_name(spec.role()))
             && filters.any("membership", |state| state == "accepted")
             && filters.labels(&description.engine_labels)
-            && filters.any("node.label", |label| crate::filters::has(&spec.labels, label))
+            && filters.any("node.label", |label| {
+                crate::filters::has_label(&spec.labels, label)
+            })
     });
-    Ok(json(&found.map(details).collect()))
+    Ok(json(&matching.map(details).collect()))
 }
 
 fn role_name(role: Role) -> &'static str {
@@ -79,14 +79,14 @@ fn availability_name(availability: Availability) -> &'static str {
     }
 }
 
-/// The number of an availability on the wire; nothing is active.
-pub(crate) fn availability(text: &str) -> Result<i32, Refusal> {
+/// Parses an availability into its protobuf value. An empty string means active.
+pub(crate) fn parse_availability(text: &str) -> Result<i32, ApiError> {
     Ok(match text {
         "" | "active" => Availability::Active,
         "pause" => Availability::Pause,
         "drain" => Availability::Drain,
         other => {
-            return Err(Refusal::bad(format!(
+            return Err(ApiError::bad_request(format!(
                 "Availability: expected active, pause or drain, found {other:?}"
             )));
         }
@@ -99,8 +99,8 @@ fn details(summary: &v1::NodeSummary) -> Value {
     let meta = node.meta.unwrap_or_default();
     let spec = node.spec.unwrap_or_default();
     let status = node.status.unwrap_or_default();
-    let said = node.description.unwrap_or_default();
-    let resources = said.resources.unwrap_or_default();
+    let description = node.description.unwrap_or_default();
+    let resources = description.resources.unwrap_or_default();
     let state = match status.state() {
         NodeState::Ready => "ready",
         NodeState::Down => "down",
@@ -123,25 +123,26 @@ fn details(summary: &v1::NodeSummary) -> Value {
             "Labels": spec.labels, "Role": role_name(spec.role()), "Availability": availability_name(spec.availability()),
         },
         "Description": {
-            "Hostname": said.hostname,
-            "Platform": {"Architecture": said.arch, "OS": said.os},
+            "Hostname": description.hostname,
+            "Platform": {"Architecture": description.arch, "OS": description.os},
             "Resources": {
                 "NanoCPUs": resources.cpu_nanos, "MemoryBytes": resources.memory_bytes,
-                "GenericResources": said.generic.iter().flat_map(generic).collect::<Vec<_>>(),
+                "GenericResources": description.generic.iter().flat_map(generic).collect::<Vec<_>>(),
             },
             "Engine": {
-                "EngineVersion": said.engine_version, "Labels": said.engine_labels,
+                "EngineVersion": description.engine_version, "Labels": description.engine_labels,
                 "Plugins": plugins.map(plugin),
             },
             "TLSInfo": {},
         },
-        "Status": {"State": state, "Addr": said.address},
+        "Status": {"State": state, "Addr": description.address},
     });
     if !status.message.is_empty() {
         details["Status"]["Message"] = status.message.into();
     }
     if let Some(manager) = node.manager {
-        // A node that nobody else has spoken to has said no address. Prometheus looks for it at this one.
+        // A node that never connected to another has reported no address. Prometheus needs one, so use the
+        // manager address.
         if details["Status"]["Addr"] == "" {
             let host = manager.address.rsplit_once(':').map_or("", |(host, _)| host);
             details["Status"]["Addr"] = host.trim_matches(['[', ']']).into();
@@ -159,7 +160,7 @@ fn details(summary: &v1::NodeSummary) -> Value {
     details
 }
 
-/// One entry for a number, and one for each name.
+/// Returns one entry for a counted resource, or one per name for a named resource.
 fn generic(resource: &v1::GenericResource) -> Vec<Value> {
     let kind = &resource.kind;
     match resource.amount.as_ref().and_then(|amount| amount.amount.as_ref()) {
@@ -174,39 +175,39 @@ fn generic(resource: &v1::GenericResource) -> Vec<Value> {
     }
 }
 
-async fn found(app: &App, reference: String) -> Result<v1::NodeSummary, Refusal> {
-    let found = app
+async fn response(app: &App, reference: String) -> Result<v1::NodeSummary, ApiError> {
+    let response = app
         .shoald
         .control()
         .get_node(v1::GetNodeRequest { reference })
         .await?;
-    Ok(found.into_inner().node.unwrap_or_default())
+    Ok(response.into_inner().node.unwrap_or_default())
 }
 
-async fn inspect(app: App, request: Request) -> Result<Answer, Refusal> {
-    Ok(json(&details(&found(&app, request.name()).await?)))
+async fn inspect(app: App, request: Request) -> Result<HttpResponse, ApiError> {
+    Ok(json(&details(&response(&app, request.name()).await?)))
 }
 
-async fn remove(app: App, request: Request) -> Result<Answer, Refusal> {
-    let asked = v1::RemoveNodeRequest {
+async fn remove(app: App, request: Request) -> Result<HttpResponse, ApiError> {
+    let rpc = v1::RemoveNodeRequest {
         reference: request.name(),
         request_id: request_id(),
         force: request.flag("force"),
     };
-    app.shoald.control().remove_node(asked).await?;
+    app.shoald.control().remove_node(rpc).await?;
     Ok(empty(StatusCode::OK))
 }
 
-async fn update(app: App, request: Request) -> Result<Answer, Refusal> {
+async fn update(app: App, request: Request) -> Result<HttpResponse, ApiError> {
     let reference = request.name();
     let version = request.number("version")?.unwrap_or(0);
     let mut fields = request.fields().await?;
-    fields.pass_over(&["Name"]);
+    fields.ignore(&["Name"]);
     let role = match fields.take::<String>("Role")?.as_str() {
         "manager" => Role::Manager,
         "worker" => Role::Worker,
         other => {
-            return Err(Refusal::bad(format!(
+            return Err(ApiError::bad_request(format!(
                 "Role: expected manager or worker, found {other:?}"
             )));
         }
@@ -214,17 +215,17 @@ async fn update(app: App, request: Request) -> Result<Answer, Refusal> {
     let spec = v1::NodeSpec {
         labels: fields.take("Labels")?,
         role: role.into(),
-        availability: availability(&fields.take::<String>("Availability")?)?,
+        availability: parse_availability(&fields.take::<String>("Availability")?)?,
     };
     fields.finish()?;
-    let asked = v1::UpdateNodeRequest {
+    let rpc = v1::UpdateNodeRequest {
         reference,
         version,
         spec: Some(spec),
         request_id: request_id(),
         force: false,
     };
-    app.shoald.control().update_node(asked).await?;
+    app.shoald.control().update_node(rpc).await?;
     Ok(empty(StatusCode::OK))
 }
 
@@ -233,7 +234,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_leader_is_shown_as_docker_shows_it() {
+    fn leader_matches_docker_format() {
         let summary = v1::NodeSummary {
             node: Some(v1::Node {
                 id: "n".to_owned(),

@@ -1,12 +1,12 @@
-//! `/secrets` and `/configs`: the same but for the kind, and that a secret's content never comes back.
+//! `/secrets` and `/configs`, which share their handlers. A secret's data is never returned.
 //!
-//! Unlike Docker's, both can be given another content: their services are updated with it.
+//! Unlike in Docker, the data of both can be updated, which also updates the services that use them.
 
 use crate::{
-    answer::{Answer, created, empty, json},
     calls::{App, Call, served},
-    refusal::Refusal,
+    error::ApiError,
     request::Request,
+    response::{HttpResponse, created, empty, json},
     shoald::request_id,
     stacks,
     time::rfc3339,
@@ -92,20 +92,20 @@ of_both_kinds! {
     update: update_secret, update_config;
 }
 
-async fn list(app: App, request: Request, kind: PayloadKind) -> Result<Answer, Refusal> {
+async fn list(app: App, request: Request, kind: PayloadKind) -> Result<HttpResponse, ApiError> {
     let filters = request.filters(&["id", "label", "name", "names"])?;
-    let asked = v1::ListPayloadsRequest { kind: kind.into() };
+    let rpc = v1::ListPayloadsRequest { kind: kind.into() };
     let mut payloads = app
         .shoald
         .payloads()
-        .list_payloads(asked)
+        .list_payloads(rpc)
         .await?
         .into_inner()
         .payloads;
     payloads.retain(|summary| {
         let payload = summary.payload.clone().unwrap_or_default();
         let spec = payload.spec.unwrap_or_default();
-        let labels = stacks::shown(spec.labels.into_iter().collect(), &summary.stack_name);
+        let labels = stacks::with_stack_label(spec.labels.into_iter().collect(), &summary.stack_name);
         login_of(&spec.name).is_none()
             && filters.any("id", |id| payload.id.starts_with(id))
             && filters.any("name", |name| spec.name.starts_with(name))
@@ -121,7 +121,7 @@ fn details(summary: &v1::PayloadSummary, content: Option<&[u8]>) -> Value {
     let payload = summary.payload.clone().unwrap_or_default();
     let meta = payload.meta.unwrap_or_default();
     let spec = payload.spec.unwrap_or_default();
-    let labels = stacks::shown(spec.labels.into_iter().collect(), &summary.stack_name);
+    let labels = stacks::with_stack_label(spec.labels.into_iter().collect(), &summary.stack_name);
     let mut details = json!({
         "ID": payload.id,
         "Version": {"Index": meta.version},
@@ -138,36 +138,40 @@ fn details(summary: &v1::PayloadSummary, content: Option<&[u8]>) -> Value {
     details
 }
 
-async fn found(app: &App, reference: String, kind: PayloadKind) -> Result<v1::GetPayloadResponse, Refusal> {
+async fn get_payload(
+    app: &App,
+    reference: String,
+    kind: PayloadKind,
+) -> Result<v1::GetPayloadResponse, ApiError> {
     let kind = kind.into();
-    let found = app
+    let response = app
         .shoald
         .payloads()
         .get_payload(v1::GetPayloadRequest { kind, reference })
         .await?;
-    Ok(found.into_inner())
+    Ok(response.into_inner())
 }
 
-async fn inspect(app: App, request: Request, kind: PayloadKind) -> Result<Answer, Refusal> {
-    let found = found(&app, request.name(), kind).await?;
+async fn inspect(app: App, request: Request, kind: PayloadKind) -> Result<HttpResponse, ApiError> {
+    let response = get_payload(&app, request.name(), kind).await?;
     Ok(json(&details(
-        &found.payload.unwrap_or_default(),
-        found.content.as_deref(),
+        &response.payload.unwrap_or_default(),
+        response.content.as_deref(),
     )))
 }
 
-/// What a client says of a secret or a config.
+/// A parsed secret or config from a request body.
 #[derive(Debug)]
-struct Said {
+struct PayloadBody {
     spec: v1::PayloadSpec,
     content: Option<Vec<u8>>,
 }
 
-fn said(mut fields: crate::fields::Fields, kind: PayloadKind) -> Result<Said, Refusal> {
+fn parse_body(mut fields: crate::fields::Fields, kind: PayloadKind) -> Result<PayloadBody, ApiError> {
     let data: Option<String> = fields.take_optional("Data")?;
     let content = data.map(|data| {
         let content = STANDARD.decode(data);
-        content.map_err(|error| Refusal::bad(format!("Data: expected base64: {error}")))
+        content.map_err(|error| ApiError::bad_request(format!("Data: expected base64: {error}")))
     });
     let mut templating = fields.object("Templating")?;
     let template = templating.has("Name");
@@ -180,51 +184,51 @@ fn said(mut fields: crate::fields::Fields, kind: PayloadKind) -> Result<Said, Re
     };
     templating.finish()?;
     fields.finish()?;
-    Ok(Said {
+    Ok(PayloadBody {
         spec,
         content: content.transpose()?,
     })
 }
 
-async fn create(app: App, request: Request, kind: PayloadKind) -> Result<Answer, Refusal> {
-    let said = said(request.fields().await?, kind)?;
-    let asked = v1::CreatePayloadRequest {
-        spec: Some(said.spec),
-        content: said.content.unwrap_or_default(),
+async fn create(app: App, request: Request, kind: PayloadKind) -> Result<HttpResponse, ApiError> {
+    let parsed = parse_body(request.fields().await?, kind)?;
+    let rpc = v1::CreatePayloadRequest {
+        spec: Some(parsed.spec),
+        content: parsed.content.unwrap_or_default(),
         request_id: request_id(),
     };
-    let made = app.shoald.payloads().create_payload(asked).await?.into_inner();
-    Ok(created(&json!({ "ID": made.id })))
+    let response = app.shoald.payloads().create_payload(rpc).await?.into_inner();
+    Ok(created(&json!({ "ID": response.id })))
 }
 
-async fn remove(app: App, request: Request, kind: PayloadKind) -> Result<Answer, Refusal> {
-    let found = found(&app, request.name(), kind)
+async fn remove(app: App, request: Request, kind: PayloadKind) -> Result<HttpResponse, ApiError> {
+    let response = get_payload(&app, request.name(), kind)
         .await?
         .payload
         .unwrap_or_default();
-    let asked = v1::RemovePayloadRequest {
+    let rpc = v1::RemovePayloadRequest {
         kind: kind.into(),
-        reference: found.payload.unwrap_or_default().id,
+        reference: response.payload.unwrap_or_default().id,
         request_id: request_id(),
     };
-    app.shoald.payloads().remove_payload(asked).await?;
-    stacks::forget_empty(&app, &found.stack_name).await?;
+    app.shoald.payloads().remove_payload(rpc).await?;
+    stacks::remove_if_empty(&app, &response.stack_name).await?;
     Ok(empty(StatusCode::NO_CONTENT))
 }
 
-async fn update(app: App, request: Request, kind: PayloadKind) -> Result<Answer, Refusal> {
+async fn update(app: App, request: Request, kind: PayloadKind) -> Result<HttpResponse, ApiError> {
     let reference = request.name();
     let version = request.number("version")?.unwrap_or(0);
-    let said = said(request.fields().await?, kind)?;
-    let asked = v1::UpdatePayloadRequest {
+    let parsed = parse_body(request.fields().await?, kind)?;
+    let rpc = v1::UpdatePayloadRequest {
         kind: kind.into(),
         reference,
         version,
-        labels: said.spec.labels,
-        content: said.content.filter(|content| !content.is_empty()),
+        labels: parsed.spec.labels,
+        content: parsed.content.filter(|content| !content.is_empty()),
         request_id: request_id(),
     };
-    app.shoald.payloads().update_payload(asked).await?;
+    app.shoald.payloads().update_payload(rpc).await?;
     Ok(empty(StatusCode::OK))
 }
 
@@ -234,11 +238,11 @@ mod tests {
     use crate::fields::Fields;
 
     #[test]
-    fn contents_travel_in_base64() {
-        let read = |body: Value| said(Fields::of("", body).unwrap(), PayloadKind::Secret);
-        let found = read(json!({"Name": "s1", "Labels": {}, "Data": "czNjcmV0Cg=="})).unwrap();
-        assert_eq!(found.content.as_deref(), Some(&b"s3cret\n"[..]));
-        assert!(!found.spec.template);
+    fn data_is_base64() {
+        let read = |body: Value| parse_body(Fields::new("", body).unwrap(), PayloadKind::Secret);
+        let response = read(json!({"Name": "s1", "Labels": {}, "Data": "czNjcmV0Cg=="})).unwrap();
+        assert_eq!(response.content.as_deref(), Some(&b"s3cret\n"[..]));
+        assert!(!response.spec.template);
         assert!(
             read(json!({"Name": "s1", "Templating": {"Name": "golang"}}))
                 .unwrap()
@@ -256,8 +260,8 @@ mod tests {
                 "Templating.Name \"other\" is not",
             ),
         ] {
-            let refusal = read(body).unwrap_err();
-            assert!(refusal.message.starts_with(expect), "{refusal:?}");
+            let error = read(body).unwrap_err();
+            assert!(error.message.starts_with(expect), "{error:?}");
         }
         let shown = details(&v1::PayloadSummary::default(), Some(b"s3cret\n"));
         assert_eq!(shown["Spec"]["Data"], "czNjcmV0Cg==");

@@ -1,12 +1,13 @@
-//! `/plugins`: Shoal has none.
+//! `/plugins`: Shoal has no plugins.
 //!
-//! Clients list and inspect plugins in passing, as `docker inspect NAME` does; all other calls are refused.
+//! Listing and inspecting are served because clients call them incidentally, as `docker inspect NAME` does.
+//! All other calls are rejected.
 
 use crate::{
-    answer::{Answer, json},
     calls::{App, Call, refused, served},
-    refusal::Refusal,
+    error::ApiError,
     request::Request,
+    response::{HttpResponse, json},
 };
 use serde_json::json;
 use std::future::{Ready, ready};
@@ -31,12 +32,12 @@ pub(crate) const CALLS: &[Call] = &[
     refused!("POST", "/plugins/{plugin}/set", "there are no plugins"),
 ];
 
-fn list(_: App, _: Request) -> Ready<Result<Answer, Refusal>> {
+fn list(_: App, _: Request) -> Ready<Result<HttpResponse, ApiError>> {
     ready(Ok(json(&json!([]))))
 }
 
-fn inspect(_: App, request: Request) -> Ready<Result<Answer, Refusal>> {
-    ready(Err(Refusal::not_found(format!(
+fn inspect(_: App, request: Request) -> Ready<Result<HttpResponse, ApiError>> {
+    ready(Err(ApiError::not_found(format!(
         "plugin {:?} not found",
         request.name()
     ))))

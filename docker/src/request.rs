@@ -1,16 +1,16 @@
-//! Requests as handlers see them: the call they are, its parameters, query, headers and body.
+//! Parsed requests: the matched call, path parameters, query, headers and body.
 //!
-//! Paths begin with a version of the API or with none. A query parameter that a call does not know is refused by name when
-//! it says something: what is not carried out is not dropped either.
+//! A path may start with an API version. An unknown query parameter with a non-zero value is rejected by
+//! name, so that no option is silently ignored.
 
-mod sent;
+mod body;
 
 use crate::{
     API_VERSION, MIN_API_VERSION,
     calls::{self, Call, Way},
+    error::ApiError,
     fields::Fields,
     filters::Filters,
-    refusal::Refusal,
     time,
 };
 use base64::{
@@ -18,32 +18,32 @@ use base64::{
     alphabet::URL_SAFE,
     engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig},
 };
+use body::DrainOnDrop;
 use bytes::Bytes;
 use futures::{Stream, StreamExt};
 use http::{HeaderMap, StatusCode, request::Parts};
 use http_body_util::{BodyExt, Limited};
 use hyper::{body::Incoming, upgrade::OnUpgrade};
 use percent_encoding::percent_decode_str;
-use sent::Sent;
 use serde_json::Value;
 use std::{collections::BTreeMap, io};
 
-/// Largest JSON body: what the cluster takes as one write is a quarter of it.
-const MOST_JSON: usize = 16 << 20;
+/// Maximum size of a JSON body, four times the cluster's limit for one write.
+const MAX_JSON_BYTES: usize = 16 << 20;
 
 #[derive(Debug)]
 pub(crate) struct Request {
-    /// What stands for the placeholders of the call's path.
+    /// Values of the path parameters.
     parameters: Vec<String>,
     query: BTreeMap<String, Vec<String>>,
     pub(crate) headers: HeaderMap,
-    body: Sent,
-    /// The connection itself, if the client asked for it.
+    body: DrainOnDrop,
+    /// Set if the client requested a connection upgrade.
     pub(crate) upgrade: Option<OnUpgrade>,
 }
 
-/// Finds the call that a request makes.
-pub(crate) fn read(mut request: http::Request<Incoming>) -> Result<(&'static Call, Request), Refusal> {
+/// Routes and parses an HTTP request.
+pub(crate) fn parse(mut request: http::Request<Incoming>) -> Result<(&'static Call, Request), ApiError> {
     let wants_upgrade = request.headers().contains_key(http::header::UPGRADE);
     let upgrade = wants_upgrade.then(|| hyper::upgrade::on(&mut request));
     let (
@@ -52,13 +52,13 @@ pub(crate) fn read(mut request: http::Request<Incoming>) -> Result<(&'static Cal
         },
         body,
     ) = request.into_parts();
-    let body = Sent::from(body);
-    let path = without_version(uri.path())?;
+    let body = DrainOnDrop::from(body);
+    let path = strip_version(uri.path())?;
     let segments = path.split('/').filter(|segment| !segment.is_empty());
     let segments = segments.map(decoded).collect::<Result<Vec<_>, _>>()?;
     let (call, parameters) = calls::find(&method, &segments)?;
     let query = query(uri.query().unwrap_or_default())?;
-    refuse_unknown(call, &query)?;
+    reject_unknown_parameters(call, &query)?;
     let request = Request {
         parameters,
         query,
@@ -69,20 +69,20 @@ pub(crate) fn read(mut request: http::Request<Incoming>) -> Result<(&'static Cal
     Ok((call, request))
 }
 
-fn refuse_unknown(call: &Call, query: &BTreeMap<String, Vec<String>>) -> Result<(), Refusal> {
-    // Python writes `False` and `None`.
-    let says = |value: &String| {
+fn reject_unknown_parameters(call: &Call, query: &BTreeMap<String, Vec<String>>) -> Result<(), ApiError> {
+    // Python clients send `False` and `None`.
+    let is_set = |value: &String| {
         let value = value.to_ascii_lowercase();
         !matches!(value.as_str(), "" | "0" | "false" | "none" | "null" | "[]" | "{}")
     };
     let is_unknown = |(name, values): &(&String, &Vec<String>)| {
-        !call.query.contains(&name.as_str()) && values.iter().any(says)
+        !call.query.contains(&name.as_str()) && values.iter().any(is_set)
     };
     match query.iter().find(is_unknown) {
-        // A call that is refused says why itself.
+        // An unsupported call reports its own reason.
         Some((name, _)) if matches!(call.way, Way::Served { .. }) => {
             let (method, path) = (call.method, call.path);
-            Err(Refusal::unsupported(format!(
+            Err(ApiError::unsupported(format!(
                 "the parameter {name:?} of {method} {path}"
             )))
         }
@@ -90,8 +90,8 @@ fn refuse_unknown(call: &Call, query: &BTreeMap<String, Vec<String>>) -> Result<
     }
 }
 
-/// `/v1.45/info` is `/info`.
-fn without_version(path: &str) -> Result<&str, Refusal> {
+/// Checks and strips the version prefix: `/v1.45/info` becomes `/info`.
+fn strip_version(path: &str) -> Result<&str, ApiError> {
     let versioned = path.strip_prefix("/v").and_then(|rest| {
         let (version, _) = rest.split_once('/')?;
         Some((parse_version(version)?, version, &rest[version.len()..]))
@@ -100,12 +100,12 @@ fn without_version(path: &str) -> Result<&str, Refusal> {
         return Ok(path);
     };
     if Some(number) > parse_version(API_VERSION) {
-        return Err(Refusal::bad(format!(
+        return Err(ApiError::bad_request(format!(
             "client version {version} is too new. Maximum supported API version is {API_VERSION}"
         )));
     }
     if Some(number) < parse_version(MIN_API_VERSION) {
-        return Err(Refusal::bad(format!(
+        return Err(ApiError::bad_request(format!(
             "client version {version} is too old. Minimum supported API version is {MIN_API_VERSION}, please upgrade your client to a newer version"
         )));
     }
@@ -117,13 +117,13 @@ fn parse_version(text: &str) -> Option<(u32, u32)> {
     Some((major.parse().ok()?, minor.parse().ok()?))
 }
 
-fn decoded(text: &str) -> Result<String, Refusal> {
+fn decoded(text: &str) -> Result<String, ApiError> {
     let text = percent_decode_str(text).decode_utf8();
-    let text = text.map_err(|_other| Refusal::bad("expected UTF-8 in the address of the request"))?;
+    let text = text.map_err(|_other| ApiError::bad_request("expected UTF-8 in the request URL"))?;
     Ok(text.into_owned())
 }
 
-fn query(text: &str) -> Result<BTreeMap<String, Vec<String>>, Refusal> {
+fn query(text: &str) -> Result<BTreeMap<String, Vec<String>>, ApiError> {
     let mut query = BTreeMap::<_, Vec<_>>::new();
     for pair in text.split('&').filter(|pair| !pair.is_empty()) {
         let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
@@ -134,17 +134,17 @@ fn query(text: &str) -> Result<BTreeMap<String, Vec<String>>, Refusal> {
 }
 
 impl Request {
-    /// The first placeholder of the path.
+    /// Returns the first path parameter.
     pub(crate) fn name(&self) -> String {
         self.parameters.first().cloned().unwrap_or_default()
     }
 
-    /// The second one.
-    pub(crate) fn second(&self) -> String {
+    /// Returns the second path parameter.
+    pub(crate) fn second_parameter(&self) -> String {
         self.parameters.get(1).cloned().unwrap_or_default()
     }
 
-    /// A query parameter; empty if it is not given.
+    /// Returns a query parameter, or `""` if it is absent.
     pub(crate) fn text(&self, name: &str) -> &str {
         let values = self.query.get(name);
         values
@@ -157,13 +157,14 @@ impl Request {
         values.filter(|value| !value.is_empty()).cloned().collect()
     }
 
-    /// As Docker reads them: whatever does not say no says yes.
+    /// Returns a boolean parameter. As in Docker, anything but an explicit false value or an empty one is
+    /// true.
     pub(crate) fn flag(&self, name: &str) -> bool {
         let text = self.text(name).trim().to_lowercase();
         !matches!(text.as_str(), "" | "0" | "no" | "false" | "none")
     }
 
-    /// The same for one that is on unless it is switched off.
+    /// Returns a boolean parameter, or `default` if it is absent.
     pub(crate) fn flag_or(&self, name: &str, default: bool) -> bool {
         if self.text(name).is_empty() {
             default
@@ -172,58 +173,59 @@ impl Request {
         }
     }
 
-    pub(crate) fn number<T: std::str::FromStr>(&self, name: &str) -> Result<Option<T>, Refusal> {
+    pub(crate) fn number<T: std::str::FromStr>(&self, name: &str) -> Result<Option<T>, ApiError> {
         let text = self.text(name);
         if text.is_empty() {
             return Ok(None);
         }
         let number = text.parse().ok();
-        let refusal = || Refusal::bad(format!("{name}: expected a number, found {text:?}"));
-        number.ok_or_else(refusal).map(Some)
+        let error = || ApiError::bad_request(format!("{name}: expected a number, found {text:?}"));
+        number.ok_or_else(error).map(Some)
     }
 
-    /// A time in nanoseconds since 1970.
-    pub(crate) fn time(&self, name: &str) -> Result<Option<i64>, Refusal> {
+    /// Returns a time parameter in nanoseconds since the Unix epoch.
+    pub(crate) fn time(&self, name: &str) -> Result<Option<i64>, ApiError> {
         match self.text(name) {
             "" => Ok(None),
             text => time::parse(name, text).map(Some),
         }
     }
 
-    /// Filters by these keys; any other is refused.
-    pub(crate) fn filters(&self, known: &[&str]) -> Result<Filters, Refusal> {
-        Filters::read(self.text("filters"), known)
+    /// Parses the `filters` parameter, rejecting other keys than those given.
+    pub(crate) fn filters(&self, allowed_keys: &[&str]) -> Result<Filters, ApiError> {
+        Filters::parse(self.text("filters"), allowed_keys)
     }
 
-    /// The body as JSON; without one an empty object.
-    pub(crate) async fn json(self) -> Result<Value, Refusal> {
-        let body = Limited::new(self.body, MOST_JSON).collect().await;
+    /// Parses the body as JSON. An empty body yields an empty object.
+    pub(crate) async fn json(self) -> Result<Value, ApiError> {
+        let body = Limited::new(self.body, MAX_JSON_BYTES).collect().await;
         let body =
-            body.map_err(|error| Refusal::bad(format!("the body of the request broke off: {error}")))?;
+            body.map_err(|error| ApiError::bad_request(format!("cannot read the request body: {error}")))?;
         let bytes = body.to_bytes();
         if bytes.trim_ascii().is_empty() {
             return Ok(Value::Object(serde_json::Map::new()));
         }
-        serde_json::from_slice(&bytes)
-            .map_err(|error| Refusal::bad(format!("expected JSON as the body of the request: {error}")))
+        serde_json::from_slice(&bytes).map_err(|error| {
+            ApiError::bad_request(format!("expected JSON as the body of the request: {error}"))
+        })
     }
 
-    pub(crate) async fn fields(self) -> Result<Fields, Refusal> {
-        Fields::of("", self.json().await?)
+    pub(crate) async fn fields(self) -> Result<Fields, ApiError> {
+        Fields::new("", self.json().await?)
     }
 
-    /// The body piece by piece, each of at most so many bytes.
-    pub(crate) fn pieces(
+    /// Streams the body in chunks of at most `max_bytes`.
+    pub(crate) fn chunks(
         self,
-        most: usize,
+        max_bytes: usize,
     ) -> impl Stream<Item = io::Result<Bytes>> + Send + Unpin + 'static {
         let data = self.body.into_data_stream();
-        let split = move |piece: Result<Bytes, hyper::Error>| {
+        let split = move |chunk: Result<Bytes, hyper::Error>| {
             let mut parts = Vec::new();
-            match piece {
-                Ok(mut piece) => {
-                    while !piece.is_empty() {
-                        parts.push(Ok(piece.split_to(most.min(piece.len()))));
+            match chunk {
+                Ok(mut chunk) => {
+                    while !chunk.is_empty() {
+                        parts.push(Ok(chunk.split_to(max_bytes.min(chunk.len()))));
                     }
                 }
                 Err(error) => parts.push(Err(io::Error::other(error))),
@@ -233,24 +235,27 @@ impl Request {
         Box::pin(data.flat_map(split))
     }
 
-    /// The same of an archive. One that breaks off lacks its end, which the daemon sees.
-    pub(crate) fn uploaded(self, most: usize) -> impl Stream<Item = Vec<u8>> + Send + 'static {
-        self.pieces(most)
-            .take_while(|piece| std::future::ready(piece.is_ok()))
-            .filter_map(|piece| std::future::ready(piece.ok().map(Vec::from)))
+    /// Streams an uploaded archive, stopping at a read error. The daemon detects the truncated archive.
+    pub(crate) fn archive_chunks(self, max_bytes: usize) -> impl Stream<Item = Vec<u8>> + Send + 'static {
+        self.chunks(max_bytes)
+            .take_while(|chunk| std::future::ready(chunk.is_ok()))
+            .filter_map(|chunk| std::future::ready(chunk.ok().map(Vec::from)))
     }
 
-    /// The login that came along for a registry, as Docker's `AuthConfig`; nothing if it says nothing.
-    pub(crate) fn login(&self) -> Result<Option<Vec<u8>>, Refusal> {
+    /// Returns the credentials in `X-Registry-Auth` as Docker's `AuthConfig` JSON, or `None` if there are
+    /// none.
+    pub(crate) fn login(&self) -> Result<Option<Vec<u8>>, ApiError> {
         let Some(text) = self.headers.get("x-registry-auth") else {
             return Ok(None);
         };
         let json = decode_url_safe(text.as_bytes());
         let json = json.and_then(|bytes| serde_json::from_slice::<Value>(&bytes).ok());
         let Some(Value::Object(login)) = json else {
-            return Err(Refusal::bad("X-Registry-Auth: expected JSON in base64 for URLs"));
+            return Err(ApiError::bad_request(
+                "X-Registry-Auth: expected base64url-encoded JSON",
+            ));
         };
-        let says = |name: &str| {
+        let is_set = |name: &str| {
             login
                 .get(name)
                 .and_then(Value::as_str)
@@ -258,21 +263,24 @@ impl Request {
         };
         let is_login = ["username", "identitytoken", "registrytoken"]
             .into_iter()
-            .any(says);
+            .any(is_set);
         Ok(is_login.then(|| Value::Object(login).to_string().into_bytes()))
     }
 }
 
-/// Docker's clients pad it, others do not.
+/// Decodes base64url with optional padding: Docker's clients pad it, others do not.
 pub(crate) fn decode_url_safe(text: &[u8]) -> Option<Vec<u8>> {
     let config = GeneralPurposeConfig::new().with_decode_padding_mode(DecodePaddingMode::Indifferent);
     GeneralPurpose::new(&URL_SAFE, config).decode(text).ok()
 }
 
-/// 501 for a call that Docker has and Shoal does not.
-pub(crate) fn not_served(call: &Call, why: &str) -> Refusal {
-    let message = format!("{} {} is not supported by Shoal: {why}", call.method, call.path);
-    Refusal::new(StatusCode::NOT_IMPLEMENTED, message)
+/// Returns 501 for a Docker call that Shoal does not support.
+pub(crate) fn not_served(call: &Call, reason: &str) -> ApiError {
+    let message = format!(
+        "{} {} is not supported by Shoal: {reason}",
+        call.method, call.path
+    );
+    ApiError::new(StatusCode::NOT_IMPLEMENTED, message)
 }
 
 #[cfg(test)]
@@ -280,7 +288,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn versions_of_the_api() {
+    fn checks_api_version() {
         for (path, expect) in [
             ("/v1.45/info", Ok("/info")),
             ("/v1.24/volumes/a", Ok("/volumes/a")),
@@ -301,12 +309,9 @@ mod tests {
                 ),
             ),
         ] {
-            let found = without_version(path);
+            let found = strip_version(path);
             assert_eq!(
-                found
-                    .as_ref()
-                    .copied()
-                    .map_err(|refusal| refusal.message.as_str()),
+                found.as_ref().copied().map_err(|error| error.message.as_str()),
                 expect,
                 "{path}"
             );

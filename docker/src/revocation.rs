@@ -1,7 +1,8 @@
-//! Revocation for TLS clients that show a Shoal certificate, which is possible if `ca.pem` holds the cluster's root.
+//! Revocation checks for TLS clients with a Shoal certificate, which is accepted if `ca.pem` holds the
+//! cluster's root.
 //!
-//! Such a connection is served once a manager has confirmed the certificate, and closed when one reports it as revoked. An
-//! open connection outlasts a restart of `shoald` and the loss of the managers.
+//! Such a connection is served once a manager has confirmed the certificate, and closed when one reports it
+//! as revoked. An open connection survives a restart of `shoald` and the loss of the managers.
 
 use crate::shoald::Shoald;
 use shoal_api::{convert::details_of, identity::Identity, v1};
@@ -30,8 +31,8 @@ pub(crate) fn cluster_certificate(stream: &TlsStream<TcpStream>) -> Option<Vec<u
         .then(|| certificate.to_vec())
 }
 
-/// Returns the reason why a new connection is refused, if it is.
-pub(crate) async fn refusal(shoald: &Shoald, certificate: &[u8]) -> Option<String> {
+/// Returns the reason to reject a new connection, if any.
+pub(crate) async fn rejection_reason(shoald: &Shoald, certificate: &[u8]) -> Option<String> {
     check(shoald, certificate).await.unwrap_or_else(|error| {
         Some(format!(
             "cannot check whether the certificate is revoked: {error}"
@@ -66,7 +67,7 @@ pub(crate) async fn serve_until_revoked(
     }
 }
 
-/// Returns the manager's refusal, or an error if no manager responds.
+/// Returns the manager's reason for rejecting the certificate, if any, or an error if no manager responds.
 async fn check(shoald: &Shoald, certificate: &[u8]) -> Result<Option<String>, String> {
     let request = v1::CheckCertificateRequest {
         certificate: certificate.to_vec(),

@@ -1,17 +1,17 @@
-//! Serves HTTP on the listening socket that is this process's standard input, until SIGTERM.
+//! Serves HTTP on the listening socket passed as stdin, until SIGTERM.
 //!
-//! The listener stays the standard input: the daemon takes it from there when it starts another build of this program.
-//! After SIGTERM connections that are open are served to their end.
+//! The listener stays open as stdin, where the daemon retrieves it when it starts a new build of this
+//! program. After SIGTERM, open connections are served until they close.
 
 mod barrier;
 
 use crate::{
     API_VERSION,
-    answer::{Answer, Body},
     calls::App,
-    reading,
-    refusal::Refusal,
-    request, revocation, tls,
+    error::ApiError,
+    read_only, request,
+    response::{Body, HttpResponse},
+    revocation, tls,
 };
 use barrier::Barrier;
 use http::{HeaderValue, Request, StatusCode};
@@ -33,19 +33,20 @@ use tokio::{
 };
 use tokio_rustls::server::TlsStream;
 
-/// Connections at a time: each costs a few descriptors and some memory. Further ones wait until one ends.
-const MOST_CONNECTIONS: usize = 1024;
-/// After a failed accept, which most likely found no free descriptor.
-const PAUSE: Duration = Duration::from_millis(100);
+/// Maximum number of concurrent connections, each of which costs a few descriptors and some memory. Further
+/// clients wait in the backlog.
+const MAX_CONNECTIONS: usize = 1024;
+/// Delay after a failed accept, most likely caused by running out of descriptors.
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
-/// What the socket is for.
+/// Access mode of the socket.
 #[derive(Clone, Debug)]
-pub(crate) enum Kind {
-    /// Whoever may open it may do anything.
+pub(crate) enum SocketMode {
+    /// A Unix socket with full access for any client that can open it.
     Local,
-    /// For those who watch.
-    Reading,
-    /// A TCP socket. Who has a certificate may do anything; the folder says whose count.
+    /// A read-only Unix socket.
+    ReadOnly,
+    /// A TCP socket with full access for clients with a valid certificate. The directory holds the TLS files.
     Remote(PathBuf),
 }
 
@@ -54,19 +55,19 @@ enum Listener {
     Tcp(TcpListener, PathBuf),
 }
 
-/// A client that came; of another machine it has yet to show a certificate.
+/// An accepted connection. A TCP client has yet to authenticate.
 enum Client {
     Unix(UnixStream),
     Tcp(TcpStream, PathBuf),
 }
 
 impl Listener {
-    fn of_stdin(kind: &Kind) -> io::Result<Self> {
+    fn from_stdin(mode: &SocketMode) -> io::Result<Self> {
         let socket = io::stdin().as_fd().try_clone_to_owned()?;
-        if let Kind::Remote(folder) = kind {
+        if let SocketMode::Remote(dir) = mode {
             let listener = StdTcpListener::from(socket);
             listener.set_nonblocking(true)?;
-            return Ok(Self::Tcp(TcpListener::from_std(listener)?, folder.clone()));
+            return Ok(Self::Tcp(TcpListener::from_std(listener)?, dir.clone()));
         }
         let listener = StdListener::from(socket);
         listener.set_nonblocking(true)?;
@@ -76,70 +77,70 @@ impl Listener {
     async fn accept(&self) -> io::Result<Client> {
         match self {
             Self::Unix(listener) => Ok(Client::Unix(listener.accept().await?.0)),
-            Self::Tcp(listener, folder) => Ok(Client::Tcp(listener.accept().await?.0, folder.clone())),
+            Self::Tcp(listener, dir) => Ok(Client::Tcp(listener.accept().await?.0, dir.clone())),
         }
     }
 }
 
-/// Serves until told to end.
+/// Serves until SIGTERM.
 ///
 /// # Errors
-/// Standard input is no listening socket, or signals cannot be heard.
-pub(crate) async fn run(daemon: PathBuf, kind: Kind) -> io::Result<()> {
-    let listener = Listener::of_stdin(&kind)?;
-    let reads = matches!(kind, Kind::Reading);
+/// Fails if stdin is not a listening socket or the signal handler cannot be installed.
+pub(crate) async fn run(daemon: PathBuf, mode: SocketMode) -> io::Result<()> {
+    let listener = Listener::from_stdin(&mode)?;
+    let read_only = matches!(mode, SocketMode::ReadOnly);
     let mut terminate = signal(SignalKind::terminate())?;
     let app = App::new(daemon);
-    let mut open = JoinSet::new();
+    let mut connections = JoinSet::new();
     loop {
-        while open.try_join_next().is_some() {}
+        while connections.try_join_next().is_some() {}
         tokio::select! {
             _ = terminate.recv() => break,
-            Some(_) = open.join_next(), if open.len() >= MOST_CONNECTIONS => {}
-            accepted = listener.accept(), if open.len() < MOST_CONNECTIONS => match accepted {
-                Ok(client) => drop(open.spawn(serve(client, app.clone(), reads))),
+            Some(_) = connections.join_next(), if connections.len() >= MAX_CONNECTIONS => {}
+            accepted = listener.accept(), if connections.len() < MAX_CONNECTIONS => match accepted {
+                Ok(client) => drop(connections.spawn(serve(client, app.clone(), read_only))),
                 Err(error) => {
-                    tracing::warn!(%error, "a client could not be answered");
-                    tokio::time::sleep(PAUSE).await;
+                    tracing::warn!(%error, "cannot accept a connection");
+                    tokio::time::sleep(ACCEPT_BACKOFF).await;
                 }
             },
         }
     }
     drop(listener);
-    // The last descriptor of it here: clients that come now are another process's.
-    let nothing = std::fs::File::open("/dev/null")?;
-    rustix::stdio::dup2_stdin(&nothing)?;
-    while open.join_next().await.is_some() {}
+    // Close this process's last descriptor of the listener, so that new clients go to another process.
+    let null = std::fs::File::open("/dev/null")?;
+    rustix::stdio::dup2_stdin(&null)?;
+    while connections.join_next().await.is_some() {}
     Ok(())
 }
 
-async fn serve(client: Client, app: App, reads: bool) {
+async fn serve(client: Client, app: App, read_only: bool) {
     let barrier = Barrier::default();
     match client {
-        Client::Unix(stream) => talk(barrier.wrap(stream), barrier, app, reads).await,
-        Client::Tcp(stream, folder) => match tls::accept(&folder, stream).await {
+        Client::Unix(stream) => serve_http(barrier.wrap(stream), barrier, app, read_only).await,
+        Client::Tcp(stream, dir) => match tls::accept(&dir, stream).await {
             Ok(stream) => serve_tls(stream, barrier, app).await,
-            Err(error) => tracing::warn!(%error, "a client of another machine is not let in"),
+            Err(error) => tracing::warn!(%error, "cannot accept a TLS client"),
         },
     }
 }
 
 async fn serve_tls(stream: TlsStream<TcpStream>, barrier: Barrier, app: App) {
     let Some(certificate) = revocation::cluster_certificate(&stream) else {
-        return talk(stream, barrier, app, false).await;
+        return serve_http(stream, barrier, app, false).await;
     };
     let shoald = app.shoald.clone();
-    if let Some(reason) = revocation::refusal(&shoald, &certificate).await {
-        return refuse(stream, reason).await;
+    if let Some(reason) = revocation::rejection_reason(&shoald, &certificate).await {
+        return reject(stream, reason).await;
     }
-    let serve = async move |stream| talk(stream, barrier, app, false).await;
+    let serve = async move |stream| serve_http(stream, barrier, app, false).await;
     revocation::serve_until_revoked(stream, (&shoald, &certificate), serve).await;
 }
 
 /// Responds to one request with the reason, and closes the connection.
-async fn refuse(stream: TlsStream<TcpStream>, reason: String) {
+async fn reject(stream: TlsStream<TcpStream>, reason: String) {
     let service = service_fn(|_| {
-        let mut response = Refusal::new(StatusCode::FORBIDDEN, reason.clone()).answer();
+        let mut response = ApiError::new(StatusCode::FORBIDDEN, reason.clone()).to_response();
         add_headers(&mut response);
         std::future::ready(Ok::<_, Infallible>(response))
     });
@@ -148,23 +149,23 @@ async fn refuse(stream: TlsStream<TcpStream>, reason: String) {
         .keep_alive(false)
         .serve_connection(TokioIo::new(stream), service);
     if let Err(error) = serving.await {
-        tracing::debug!(%error, "a refused client went away");
+        tracing::debug!(%error, "rejected client disconnected");
     }
 }
 
-async fn talk(
+async fn serve_http(
     stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
     barrier: Barrier,
     mut app: App,
-    reads: bool,
+    read_only: bool,
 ) {
-    // A client that stops reading must hold up only itself.
-    app.shoald = app.shoald.separate();
+    // Use a separate connection to `shoald`, so that a client that stops reading blocks only itself.
+    app.shoald = app.shoald.with_new_connection();
     let service = service_fn(move |request: Request<Incoming>| {
         let app = app.clone();
         let barrier = barrier::is_needed(request.headers()).then(|| barrier.clone());
         async move {
-            let response = respond(app, request, reads).await;
+            let response = respond(app, request, read_only).await;
             if let Some(barrier) = barrier.filter(|_| response.status() == StatusCode::SWITCHING_PROTOCOLS) {
                 barrier.after_next_write();
             }
@@ -176,26 +177,26 @@ async fn talk(
         .serve_connection(TokioIo::new(stream), service)
         .with_upgrades();
     if let Err(error) = serving.await {
-        tracing::debug!(%error, "a client went away");
+        tracing::debug!(%error, "client disconnected");
     }
 }
 
-async fn respond(app: App, request: Request<Incoming>, reads: bool) -> http::Response<Body> {
-    let answered = async {
-        let (call, request) = request::read(request)?;
-        if !reads {
-            return call.answer(app, request).await;
+async fn respond(app: App, request: Request<Incoming>, read_only: bool) -> http::Response<Body> {
+    let result = async {
+        let (call, request) = request::parse(request)?;
+        if !read_only {
+            return call.handle(app, request).await;
         }
-        reading::check(call)?;
-        Ok(reading::cleared(call, call.answer(app, request).await?).await)
+        read_only::check(call)?;
+        Ok(read_only::redact_response(call, call.handle(app, request).await?).await)
     };
-    let mut response = answered.await.unwrap_or_else(|refusal: Refusal| refusal.answer());
+    let mut response = result.await.unwrap_or_else(|error: ApiError| error.to_response());
     add_headers(&mut response);
     response
 }
 
-/// What Docker says with each answer; clients read the version.
-fn add_headers(response: &mut Answer) {
+/// Adds the headers that Docker sends with every response. Clients read the API version from them.
+fn add_headers(response: &mut HttpResponse) {
     let server = concat!("Shoal/", env!("CARGO_PKG_VERSION"), " (linux)");
     let is_upgrade = response.status() == StatusCode::SWITCHING_PROTOCOLS;
     let headers = response.headers_mut();

@@ -1,20 +1,20 @@
-//! `/services`: what shall run in the cluster.
+//! `/services`: listing, creating, updating and removing services.
 //!
-//! Docker's JSON of a service says less than Shoal's spec. So an update takes from the client what it changed, and leaves
-//! everything else as it is.
+//! Docker's JSON cannot express all of Shoal's spec, so an update applies only the fields that the client
+//! changed.
 
 mod merge;
 mod read;
 mod write;
 
 use crate::{
-    answer::{Answer, created, empty, json},
     calls::{App, Call, served},
+    error::ApiError,
     fields::Fields,
     images::transfer::login_for,
     logs, networks,
-    refusal::Refusal,
     request::Request,
+    response::{HttpResponse, created, empty, json},
     shoald::request_id,
     stacks,
 };
@@ -23,7 +23,7 @@ pub(crate) use read::{
     container::{
         environment, health as container_health, mount as container_mount, ulimit as container_ulimit,
     },
-    log_of as container_log,
+    parse_log_driver as container_log,
 };
 use serde_json::{Value, json};
 use shoal_api::v1;
@@ -59,12 +59,12 @@ pub(crate) const CALLS: &[Call] = &[
         "/services/{id}/logs",
         logs::PARAMETERS,
         "returns or follows the logs of a service's tasks",
-        logs::of_service
+        logs::service_logs
     ),
 ];
 
-/// All services, each as core has it and as it was sent.
-pub(crate) async fn all(app: &App) -> Result<Vec<(Service, v1::ServiceSummary)>, Refusal> {
+/// Lists all services, each as the model type and as the protobuf summary.
+pub(crate) async fn all(app: &App) -> Result<Vec<(Service, v1::ServiceSummary)>, ApiError> {
     let mut batches = app
         .shoald
         .control()
@@ -74,21 +74,21 @@ pub(crate) async fn all(app: &App) -> Result<Vec<(Service, v1::ServiceSummary)>,
     let mut services = Vec::new();
     while let Some(batch) = batches.message().await? {
         for summary in batch.services {
-            services.push((service_of(&summary)?, summary));
+            services.push((to_model(&summary)?, summary));
         }
     }
     Ok(services)
 }
 
-fn service_of(summary: &v1::ServiceSummary) -> Result<Service, Refusal> {
+fn to_model(summary: &v1::ServiceSummary) -> Result<Service, ApiError> {
     Ok(summary.service.clone().unwrap_or_default().try_into()?)
 }
 
-async fn list(app: App, request: Request) -> Result<Answer, Refusal> {
+async fn list(app: App, request: Request) -> Result<HttpResponse, ApiError> {
     let filters = request.filters(&["id", "label", "mode", "name", "runtime"])?;
     let services = all(&app).await?;
-    let found = services.iter().filter(|(service, summary)| {
-        let labels = stacks::shown(service.spec.labels.clone(), &summary.stack_name);
+    let matching = services.iter().filter(|(service, summary)| {
+        let labels = stacks::with_stack_label(service.spec.labels.clone(), &summary.stack_name);
         filters.any("id", |id| service.id.as_str().starts_with(id))
             && filters.any("name", |name| service.spec.name.starts_with(name))
             && filters.any("mode", |mode| mode == mode_name(service.spec.mode))
@@ -105,7 +105,7 @@ async fn list(app: App, request: Request) -> Result<Answer, Refusal> {
         }
         details
     };
-    Ok(json(&found.map(details).collect()))
+    Ok(json(&matching.map(details).collect()))
 }
 
 fn mode_name(mode: Mode) -> &'static str {
@@ -117,18 +117,18 @@ fn mode_name(mode: Mode) -> &'static str {
     }
 }
 
-async fn found(app: &App, reference: String) -> Result<(Service, v1::ServiceSummary), Refusal> {
-    let found = app
+async fn response(app: &App, reference: String) -> Result<(Service, v1::ServiceSummary), ApiError> {
+    let response = app
         .shoald
         .control()
         .get_service(v1::GetServiceRequest { reference })
         .await?;
-    let summary = found.into_inner().service.unwrap_or_default();
-    Ok((service_of(&summary)?, summary))
+    let summary = response.into_inner().service.unwrap_or_default();
+    Ok((to_model(&summary)?, summary))
 }
 
-async fn inspect(app: App, request: Request) -> Result<Answer, Refusal> {
-    let (service, summary) = found(&app, request.name()).await?;
+async fn inspect(app: App, request: Request) -> Result<HttpResponse, ApiError> {
+    let (service, summary) = response(&app, request.name()).await?;
     let with_defaults = request.flag("insertDefaults");
     Ok(json(&write::service(
         &service,
@@ -137,19 +137,19 @@ async fn inspect(app: App, request: Request) -> Result<Answer, Refusal> {
     )))
 }
 
-async fn remove(app: App, request: Request) -> Result<Answer, Refusal> {
-    let (service, summary) = found(&app, request.name()).await?;
-    let asked = v1::RemoveServiceRequest {
+async fn remove(app: App, request: Request) -> Result<HttpResponse, ApiError> {
+    let (service, summary) = response(&app, request.name()).await?;
+    let rpc = v1::RemoveServiceRequest {
         reference: service.id.to_string(),
         request_id: request_id(),
     };
-    app.shoald.control().remove_service(asked).await?;
-    stacks::forget_empty(&app, &summary.stack_name).await?;
+    app.shoald.control().remove_service(rpc).await?;
+    stacks::remove_if_empty(&app, &summary.stack_name).await?;
     Ok(empty(StatusCode::OK))
 }
 
-/// Clients name networks by their ids, and people read names.
-async fn known_networks(app: &App) -> Result<Vec<read::NamedNetwork>, Refusal> {
+/// Lists network ids with their names. Clients send ids, but specs are more readable with names.
+async fn named_networks(app: &App) -> Result<Vec<read::NamedNetwork>, ApiError> {
     let networks = networks::all(app).await?;
     let named = networks
         .into_iter()
@@ -161,32 +161,32 @@ async fn known_networks(app: &App) -> Result<Vec<read::NamedNetwork>, Refusal> {
     Ok(named.collect())
 }
 
-/// Has the cluster keep the login that came along, for the nodes that fetch the image.
-async fn keep_login(app: &App, login: Option<v1::RegistryLogin>) -> Result<(), Refusal> {
+/// Stores the request's registry credentials in the cluster, for the nodes that pull the image.
+async fn store_login(app: &App, login: Option<v1::RegistryLogin>) -> Result<(), ApiError> {
     if let Some(login) = login {
-        let asked = v1::KeepLoginRequest {
+        let rpc = v1::KeepLoginRequest {
             login: Some(login),
             request_id: request_id(),
         };
-        app.shoald.images().keep_login(asked).await?;
+        app.shoald.images().keep_login(rpc).await?;
     }
     Ok(())
 }
 
-async fn create(app: App, request: Request) -> Result<Answer, Refusal> {
+async fn create(app: App, request: Request) -> Result<HttpResponse, ApiError> {
     let login = request.login()?;
-    let networks = known_networks(&app).await?;
+    let networks = named_networks(&app).await?;
     let mut spec = read::spec(request.fields().await?, &networks)?;
-    resolved_anew(&mut spec);
-    keep_login(&app, login_for(login, &spec.task.container.image)).await?;
-    let asked = v1::CreateServiceRequest {
+    clear_digest(&mut spec);
+    store_login(&app, login_for(login, &spec.task.container.image)).await?;
+    let rpc = v1::CreateServiceRequest {
         spec: Some(spec.into()),
         request_id: request_id(),
         no_resolve_image: false,
     };
-    let made = app.shoald.control().create_service(asked).await?.into_inner();
+    let response = app.shoald.control().create_service(rpc).await?.into_inner();
     Ok(created(
-        &json!({"ID": made.id, "Warnings": warnings(made.warnings)}),
+        &json!({"ID": response.id, "Warnings": warnings(response.warnings)}),
     ))
 }
 
@@ -198,36 +198,36 @@ fn warnings(warnings: Vec<String>) -> Value {
     }
 }
 
-/// The managers find the digest of a tag, and with it what the image was built for, which the client does not tell.
-fn resolved_anew(spec: &mut ServiceSpec) {
+/// Clears the digest so that the managers resolve the tag, which also gives them the image's platforms.
+fn clear_digest(spec: &mut ServiceSpec) {
     spec.task.container.image_digest = None;
 }
 
-async fn update(app: App, request: Request) -> Result<Answer, Refusal> {
+async fn update(app: App, request: Request) -> Result<HttpResponse, ApiError> {
     let reference = request.name();
     let version = request.number("version")?.unwrap_or(0);
     match request.text("rollback") {
         "" => {}
         "previous" => return roll_back(app, reference, version).await,
         other => {
-            return Err(Refusal::bad(format!(
+            return Err(ApiError::bad_request(format!(
                 "rollback: expected previous, found {other:?}"
             )));
         }
     }
     let login = request.login()?;
-    let (service, summary) = found(&app, reference).await?;
-    let networks = known_networks(&app).await?;
-    let asked = read::spec(request.fields().await?, &networks)?;
+    let (service, summary) = response(&app, reference).await?;
+    let networks = named_networks(&app).await?;
+    let rpc = read::spec(request.fields().await?, &networks)?;
     let shown = write::service(&service, &summary.stack_name, false)["Spec"].take();
-    let shown = read::spec(Fields::of("Spec", shown)?, &networks)?;
-    let mut spec = merge::changed(&service.spec, &shown, &asked)?;
+    let shown = read::spec(Fields::new("Spec", shown)?, &networks)?;
+    let mut spec = merge::apply_changes(&service.spec, &shown, &rpc)?;
     let (old, new) = (&service.spec.task.container, &spec.task.container);
     if (&old.image, &old.image_digest) != (&new.image, &new.image_digest) {
-        resolved_anew(&mut spec);
+        clear_digest(&mut spec);
     }
-    keep_login(&app, login_for(login, &spec.task.container.image)).await?;
-    let asked = v1::UpdateServiceRequest {
+    store_login(&app, login_for(login, &spec.task.container.image)).await?;
+    let rpc = v1::UpdateServiceRequest {
         reference: service.id.to_string(),
         version,
         spec: Some(spec.into()),
@@ -235,17 +235,17 @@ async fn update(app: App, request: Request) -> Result<Answer, Refusal> {
         request_id: request_id(),
         no_resolve_image: false,
     };
-    let done = app.shoald.control().update_service(asked).await?.into_inner();
-    Ok(json(&json!({"Warnings": warnings(done.warnings)})))
+    let response = app.shoald.control().update_service(rpc).await?.into_inner();
+    Ok(json(&json!({"Warnings": warnings(response.warnings)})))
 }
 
-async fn roll_back(app: App, reference: String, version: u64) -> Result<Answer, Refusal> {
-    let asked = v1::RollbackServiceRequest {
+async fn roll_back(app: App, reference: String, version: u64) -> Result<HttpResponse, ApiError> {
+    let rpc = v1::RollbackServiceRequest {
         reference,
         version,
         to: None,
         request_id: request_id(),
     };
-    let done = app.shoald.control().rollback_service(asked).await?.into_inner();
-    Ok(json(&json!({"Warnings": warnings(done.warnings)})))
+    let response = app.shoald.control().rollback_service(rpc).await?.into_inner();
+    Ok(json(&json!({"Warnings": warnings(response.warnings)})))
 }

@@ -1,15 +1,15 @@
-//! Conversations with a program: the client's connection becomes its standard input and output.
+//! Attach and exec sessions, in which the client's connection carries a process's standard streams.
 //!
-//! The client asks by HTTP and gets the connection itself. It may close its direction at once and still listen: that is the end
-//! of the input and no more. Whoever has no such connection is answered by a stream that only listens.
+//! The client upgrades its HTTP connection to a raw stream. It may half-close the connection, which only ends
+//! stdin. A client that does not upgrade gets an output-only response.
 
 mod detach;
 
 use crate::{
-    answer::{Answer, Body, stream},
-    logs::{FRAMES, RAW, frame},
-    refusal::Refusal,
+    error::ApiError,
+    logs::{MULTIPLEXED, RAW, frame},
     request::Request,
+    response::{Body, HttpResponse, stream},
 };
 use bytes::{Bytes, BytesMut};
 pub(crate) use detach::DetachKeys;
@@ -30,145 +30,152 @@ use tokio::{
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 
-/// What the client wants of a program.
+/// Streams and terminal settings that a client requests.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Wishes {
+pub(crate) struct AttachOptions {
     pub(crate) stdin: bool,
     pub(crate) stdout: bool,
     pub(crate) stderr: bool,
-    /// The program has a terminal: its output is not framed.
+    /// Whether the process has a TTY, in which case output is not framed.
     pub(crate) tty: bool,
-    /// What leaves the program to itself; only with a terminal.
+    /// Key sequence that detaches from the process. Applies only with a TTY.
     pub(crate) detach: DetachKeys,
 }
 
-/// Where what is said to the program goes.
-pub(crate) type Speaker = mpsc::Sender<v1::ExecRequest>;
+/// Sender of input and control messages to the process.
+pub(crate) type StdinSender = mpsc::Sender<v1::ExecRequest>;
 
-/// The client's side of a call whose first message is this.
-pub(crate) async fn open(first: Said) -> (Speaker, ReceiverStream<v1::ExecRequest>) {
-    let (speaker, outgoing) = mpsc::channel(STREAM_CHUNKS);
-    // There is room: the channel is new.
-    say(&speaker, first).await;
-    (speaker, ReceiverStream::new(outgoing))
+/// Creates the request stream of an RPC, with `first` as its first message.
+pub(crate) async fn open(first: Said) -> (StdinSender, ReceiverStream<v1::ExecRequest>) {
+    let (sender, outgoing) = mpsc::channel(STREAM_CHUNKS);
+    // Cannot block: the channel is empty.
+    send(&sender, first).await;
+    (sender, ReceiverStream::new(outgoing))
 }
 
-/// Whether anybody still listens.
-pub(crate) async fn say(speaker: &Speaker, said: Said) -> bool {
-    speaker
-        .send(v1::ExecRequest { request: Some(said) })
+/// Sends a message and returns whether the receiver is still open.
+pub(crate) async fn send(sender: &StdinSender, input: Said) -> bool {
+    sender
+        .send(v1::ExecRequest { request: Some(input) })
         .await
         .is_ok()
 }
 
-/// The connection of a client that asked for it, and the answer that gives it.
-pub(crate) struct Taken {
-    pub(crate) answer: Answer,
+/// A pending connection upgrade and the 101 response that completes it.
+pub(crate) struct PendingUpgrade {
+    pub(crate) response: HttpResponse,
     connection: OnUpgrade,
 }
 
-/// Takes the connection over if the client wants that.
-pub(crate) fn taken(request: &mut Request, tty: bool) -> Option<Taken> {
+/// Takes over the connection if the client requested an upgrade.
+pub(crate) fn take_upgrade(request: &mut Request, tty: bool) -> Option<PendingUpgrade> {
     request
         .upgrade
         .take()
-        .map(|connection| Taken::of(connection, tty))
+        .map(|connection| PendingUpgrade::new(connection, tty))
 }
 
-fn answer_of(tty: bool) -> Answer {
-    switched("tcp", Some(content_type(tty)))
+fn upgrade_response(tty: bool) -> HttpResponse {
+    switching_protocols("tcp", Some(content_type(tty)))
 }
 
-/// The answer after which a connection speaks another protocol.
-pub(crate) fn switched(protocol: &'static str, content_type: Option<&'static str>) -> Answer {
+/// Returns a 101 response that switches to `protocol`.
+pub(crate) fn switching_protocols(
+    protocol: &'static str,
+    content_type: Option<&'static str>,
+) -> HttpResponse {
     let body: Body = Empty::new().map_err(|never| match never {}).boxed_unsync();
-    let mut answer = Response::new(body);
-    *answer.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
-    let headers = answer.headers_mut();
+    let mut response = Response::new(body);
+    *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
+    let headers = response.headers_mut();
     headers.insert(header::CONNECTION, HeaderValue::from_static("Upgrade"));
     headers.insert(header::UPGRADE, HeaderValue::from_static(protocol));
     if let Some(content_type) = content_type {
         headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(content_type));
     }
-    answer
+    response
 }
 
-/// What there is to hear, over the connection if the client asked for it, which ends with it.
-pub(crate) fn played(
+/// Sends `chunks` over the upgraded connection and closes it, or as a response body if the client did not
+/// upgrade.
+pub(crate) fn replay_response(
     request: &mut Request,
     tty: bool,
-    pieces: impl Stream<Item = io::Result<Bytes>> + Send + 'static,
-) -> Answer {
-    let Some(taken) = taken(request, tty) else {
-        return stream(content_type(tty), pieces);
+    chunks: impl Stream<Item = io::Result<Bytes>> + Send + 'static,
+) -> HttpResponse {
+    let Some(upgrade) = take_upgrade(request, tty) else {
+        return stream(content_type(tty), chunks);
     };
-    let (answer, connection) = taken.split();
+    let (response, connection) = upgrade.split();
     tokio::spawn(async move {
         if let Some(mut connection) = connection.await {
-            connection.play(pieces).await;
+            connection.write_stream(chunks).await;
             connection.close().await;
         }
     });
-    answer
+    response
 }
 
 fn content_type(tty: bool) -> &'static str {
-    if tty { RAW } else { FRAMES }
+    if tty { RAW } else { MULTIPLEXED }
 }
 
-impl Taken {
-    pub(crate) fn of(connection: OnUpgrade, tty: bool) -> Self {
+impl PendingUpgrade {
+    pub(crate) fn new(connection: OnUpgrade, tty: bool) -> Self {
         Self {
-            answer: answer_of(tty),
+            response: upgrade_response(tty),
             connection,
         }
     }
 
-    /// The client's connection, once the answer is sent.
-    pub(crate) fn split(self) -> (Answer, impl Future<Output = Option<Connection>> + Send) {
+    /// Returns the response and a future that yields the connection once the response is sent.
+    pub(crate) fn split(self) -> (HttpResponse, impl Future<Output = Option<Connection>> + Send) {
         let connection = self.connection;
         let ready = async move {
             let upgraded = connection.await.ok()?;
-            let (from, to) = split(TokioIo::new(upgraded));
-            Some(Connection { from, to })
+            let (reader, writer) = split(TokioIo::new(upgraded));
+            Some(Connection { reader, writer })
         };
-        (self.answer, ready)
+        (self.response, ready)
     }
 }
 
-/// Both directions of a connection that was taken over.
+/// Both halves of an upgraded connection.
 pub(crate) struct Connection {
-    from: ReadHalf<TokioIo<Upgraded>>,
-    to: WriteHalf<TokioIo<Upgraded>>,
+    reader: ReadHalf<TokioIo<Upgraded>>,
+    writer: WriteHalf<TokioIo<Upgraded>>,
 }
 
 impl Connection {
-    /// Passes on what client and program say until the program has ended; nothing where the client left before. The
-    /// connection is open still: clients ask for the exit code as soon as it ends.
-    pub(crate) async fn talk(
+    /// Relays between client and process until the process exits. Returns `None` if the client or the session
+    /// ends first.
+    ///
+    /// The connection stays open, so that the caller can record the exit code: clients request it as soon as
+    /// the connection closes.
+    pub(crate) async fn relay(
         &mut self,
-        speaker: &Speaker,
+        sender: &StdinSender,
         mut program: Streaming<v1::ExecResponse>,
-        wishes: Wishes,
+        options: AttachOptions,
     ) -> Option<ExecExit> {
         let mut output = BytesMut::new();
-        let listening = async {
+        let output_loop = async {
             loop {
                 let message = program.next().await;
                 let end = match message.map(|message| message.map(|message| message.response)) {
                     Some(Ok(Some(Heard::Exit(exit)))) => Some(exit),
-                    Some(Ok(Some(heard))) => {
-                        put(&mut output, &heard, &wishes);
+                    Some(Ok(Some(event))) => {
+                        encode_output(&mut output, &event, &options);
                         None
                     }
                     Some(Ok(None)) => None,
-                    // The session broke off: the client sees its end.
+                    // The RPC failed; the client only sees the connection close.
                     Some(Err(_)) | None => return None,
                 };
                 if let Some(exit) = &end {
-                    put_reason(&mut output, exit, &wishes);
+                    encode_exit_message(&mut output, exit, &options);
                 }
-                if self.to.write_all_buf(&mut output).await.is_err() {
+                if self.writer.write_all_buf(&mut output).await.is_err() {
                     return None;
                 }
                 if end.is_some() {
@@ -176,111 +183,116 @@ impl Connection {
                 }
             }
         };
-        let speaking = async {
-            if !wishes.stdin || pass_on(&mut self.from, speaker, &wishes).await {
+        let input_loop = async {
+            if !options.stdin || forward_input(&mut self.reader, sender, &options).await {
                 pending::<()>().await;
             }
         };
         tokio::select! {
-            ended = listening => ended,
-            () = speaking => None,
+            ended = output_loop => ended,
+            () = input_loop => None,
         }
     }
 
-    /// Passes on what there is to hear, as long as the client listens.
-    pub(crate) async fn play(&mut self, pieces: impl Stream<Item = io::Result<Bytes>>) {
-        let mut pieces = std::pin::pin!(pieces);
-        while let Some(Ok(piece)) = pieces.next().await {
-            if self.to.write_all(&piece).await.is_err() {
+    /// Writes `chunks` until they end or the client disconnects.
+    pub(crate) async fn write_stream(&mut self, chunks: impl Stream<Item = io::Result<Bytes>>) {
+        let mut chunks = std::pin::pin!(chunks);
+        while let Some(Ok(chunk)) = chunks.next().await {
+            if self.writer.write_all(&chunk).await.is_err() {
                 return;
             }
         }
     }
 
     pub(crate) async fn close(mut self) {
-        // The client may be gone.
-        drop(self.to.shutdown().await);
+        // The client may have disconnected.
+        drop(self.writer.shutdown().await);
     }
 
-    /// Says why there is no program to talk to.
-    pub(crate) async fn refuse(mut self, refusal: &Refusal, tty: bool) {
+    /// Writes an error to the client's stderr and closes the connection.
+    pub(crate) async fn fail(mut self, error: &ApiError, tty: bool) {
         let mut output = BytesMut::new();
-        let text = format!("{}\r\n", refusal.message);
+        let text = format!("{}\r\n", error.message);
         match tty {
             true => output.extend_from_slice(text.as_bytes()),
             false => frame(&mut output, Stdio::Stderr, text.as_bytes()),
         }
-        drop(self.to.write_all_buf(&mut output).await);
+        drop(self.writer.write_all_buf(&mut output).await);
         self.close().await;
     }
 }
 
-/// Whether the end of the input was reached, after which the client listens on; it has left by its keys otherwise.
-async fn pass_on(from: &mut ReadHalf<TokioIo<Upgraded>>, speaker: &Speaker, wishes: &Wishes) -> bool {
-    let mut keys = wishes.detach.clone();
+/// Forwards the client's input. Returns `true` when the input ends and `false` if the client detached.
+async fn forward_input(
+    reader: &mut ReadHalf<TokioIo<Upgraded>>,
+    sender: &StdinSender,
+    options: &AttachOptions,
+) -> bool {
+    let mut keys = options.detach.clone();
     loop {
         let mut chunk = vec![0; CHUNK_BYTES];
-        // A connection that broke is found out by who writes to it.
-        let length = from.read(&mut chunk).await.unwrap_or(0);
+        // Treat an error as EOF. The writing side detects a broken connection.
+        let length = reader.read(&mut chunk).await.unwrap_or(0);
         if length == 0 {
-            say(speaker, Said::StdinClose(v1::StdinClose {})).await;
+            send(sender, Said::StdinClose(v1::StdinClose {})).await;
             return true;
         }
         chunk.truncate(length);
-        let (typed, has_left) = match wishes.tty {
-            true => keys.take(&chunk),
+        let (typed, detached) = match options.tty {
+            true => keys.scan(&chunk),
             false => (chunk, false),
         };
-        if has_left {
+        if detached {
             return false;
         }
-        if !typed.is_empty() && !say(speaker, Said::Stdin(typed)).await {
+        if !typed.is_empty() && !send(sender, Said::Stdin(typed)).await {
             return true;
         }
     }
 }
 
-fn put(out: &mut BytesMut, heard: &Heard, wishes: &Wishes) {
-    let (stdio, data, is_wanted) = match heard {
-        Heard::Stdout(data) => (Stdio::Stdout, data, wishes.stdout),
-        Heard::Stderr(data) => (Stdio::Stderr, data, wishes.stderr),
+fn encode_output(out: &mut BytesMut, event: &Heard, options: &AttachOptions) {
+    let (stdio, data, is_wanted) = match event {
+        Heard::Stdout(data) => (Stdio::Stdout, data, options.stdout),
+        Heard::Stderr(data) => (Stdio::Stderr, data, options.stderr),
         Heard::Started(_) | Heard::Exit(_) => return,
     };
-    match wishes.tty {
+    match options.tty {
         _ if !is_wanted || data.is_empty() => {}
         true => out.extend_from_slice(data),
         false => frame(out, stdio, data),
     }
 }
 
-/// Why a program could not be run is said where its errors would stand.
-fn put_reason(out: &mut BytesMut, exit: &ExecExit, wishes: &Wishes) {
+/// Writes the reason why the process could not start to stderr.
+fn encode_exit_message(out: &mut BytesMut, exit: &ExecExit, options: &AttachOptions) {
     if !exit.message.is_empty() {
         let text = format!("{}\r\n", exit.message);
-        put(out, &Heard::Stderr(text.into_bytes()), wishes);
+        encode_output(out, &Heard::Stderr(text.into_bytes()), options);
     }
 }
 
-/// What a program writes, for a client without a connection of its own; `at_end` is told how it ended.
-pub(crate) fn listened(
+/// Returns the process's output as a response body, for a client that did not upgrade. Calls `on_exit` with
+/// the exit status.
+pub(crate) fn output_response(
     program: Streaming<v1::ExecResponse>,
-    wishes: Wishes,
-    at_end: impl Fn(Option<ExecExit>) + Send + 'static,
-) -> Answer {
-    let tty = wishes.tty;
-    let pieces = program.map(move |message| {
+    options: AttachOptions,
+    on_exit: impl Fn(Option<ExecExit>) + Send + 'static,
+) -> HttpResponse {
+    let tty = options.tty;
+    let chunks = program.map(move |message| {
         let mut out = BytesMut::new();
         match message.map_err(io::Error::other)?.response {
             Some(Heard::Exit(exit)) => {
-                put_reason(&mut out, &exit, &wishes);
-                at_end(Some(exit));
+                encode_exit_message(&mut out, &exit, &options);
+                on_exit(Some(exit));
             }
-            Some(heard) => put(&mut out, &heard, &wishes),
+            Some(event) => encode_output(&mut out, &event, &options),
             None => {}
         }
         Ok(out.freeze())
     });
-    stream(content_type(tty), pieces)
+    stream(content_type(tty), chunks)
 }
 
 #[cfg(test)]
@@ -288,24 +300,24 @@ mod tests {
     use super::*;
 
     fn written(tty: bool, stderr: bool) -> Vec<u8> {
-        let wishes = Wishes {
+        let options = AttachOptions {
             stdout: true,
             stderr,
             tty,
-            ..Wishes::default()
+            ..AttachOptions::default()
         };
         let mut out = BytesMut::new();
-        put(&mut out, &Heard::Stdout("a".into()), &wishes);
+        encode_output(&mut out, &Heard::Stdout("a".into()), &options);
         let exit = ExecExit {
             code: 127,
             message: "no".to_owned(),
         };
-        put_reason(&mut out, &exit, &wishes);
+        encode_exit_message(&mut out, &exit, &options);
         out.to_vec()
     }
 
     #[test]
-    fn only_what_is_wanted_is_sent_and_framed_without_a_terminal() {
+    fn sends_requested_streams_framed_unless_tty() {
         assert_eq!(
             written(false, true),
             b"\x01\0\0\0\0\0\0\x01a\x02\0\0\0\0\0\0\x04no\r\n"

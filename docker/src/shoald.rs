@@ -1,8 +1,8 @@
-//! The way to `shoald`: its local socket, as the command line uses it.
+//! gRPC clients for `shoald`'s local socket.
 //!
-//! While the daemon is being restarted calls wait for it a few seconds, so that a client of Docker does not notice.
+//! While the daemon restarts, calls wait a few seconds for it, so that Docker clients do not notice.
 
-use crate::{refusal::Refusal, time};
+use crate::{error::ApiError, time};
 use hyper_util::rt::TokioIo;
 use shoal_api::{
     access::FIRST_TRY,
@@ -27,24 +27,25 @@ use tonic::{
     transport::{Channel, Endpoint},
 };
 
-/// A daemon that is replaced serves again within a second or two.
-const PATIENCE: Duration = Duration::from_secs(5);
-const LOOK_AGAIN: Duration = Duration::from_millis(50);
+/// A restarted daemon serves again within a second or two.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
-type Marking = fn(tonic::Request<()>) -> Result<tonic::Request<()>, Status>;
-type Through = InterceptedService<Channel, Marking>;
+type InterceptorFn = fn(tonic::Request<()>) -> Result<tonic::Request<()>, Status>;
+type Through = InterceptedService<Channel, InterceptorFn>;
 
-/// Cheap to clone; clones share one connection, which is made when it is needed, and again when it was lost.
+/// Handle to `shoald`. Clones are cheap and share one connection, which is opened lazily and reopened when
+/// lost.
 #[derive(Clone, Debug)]
 pub(crate) struct Shoald {
     socket: PathBuf,
     channel: Channel,
 }
 
-/// Who serves the logs and streams of a task.
+/// Where a task's logs and streams are requested.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Route {
-    /// The manager on this node, for any task of the cluster.
+    /// The manager on this node, for any task in the cluster.
     Manager,
     /// The node itself, for its own tasks.
     Node,
@@ -59,13 +60,13 @@ macro_rules! clients {
 }
 
 impl Shoald {
-    pub(crate) fn at(socket: PathBuf) -> Self {
+    pub(crate) fn new(socket: PathBuf) -> Self {
         let path = socket.clone();
         let connector = tower::service_fn(move |_| {
             let socket = path.clone();
             async move { Ok::<_, io::Error>(TokioIo::new(connect(&socket).await?)) }
         });
-        // The address is only a name: the connector knows the way.
+        // The URL is a dummy: the connector opens the socket.
         let endpoint = Endpoint::from_static("http://shoald.local");
         Self {
             socket,
@@ -73,10 +74,10 @@ impl Shoald {
         }
     }
 
-    /// The same daemon over another connection. The streams of one connection share HTTP/2's flow-control window, so a few
-    /// that nobody reads stop all others.
-    pub(crate) fn separate(&self) -> Self {
-        Self::at(self.socket.clone())
+    /// Returns a handle with its own connection. Streams on one connection share HTTP/2's flow-control
+    /// window, so a few unread streams would stall all others.
+    pub(crate) fn with_new_connection(&self) -> Self {
+        Self::new(self.socket.clone())
     }
 
     clients!(
@@ -91,46 +92,46 @@ impl Shoald {
         watch: WatchClient,
     );
 
-    /// Whether the node is a member of a cluster and no manager: it knows only its own containers then.
-    pub(crate) async fn is_worker(&self) -> Result<bool, Refusal> {
+    /// Returns whether the node is a worker in a cluster, and therefore knows only its own containers.
+    pub(crate) async fn is_worker(&self) -> Result<bool, ApiError> {
         let status = self.status().await?;
         Ok(!status.cluster_id.is_empty() && status.role() == v1::Role::Worker)
     }
 
-    /// How the node stands in its cluster.
-    pub(crate) async fn status(&self) -> Result<v1::StatusResponse, Refusal> {
+    /// Returns the node's membership status.
+    pub(crate) async fn status(&self) -> Result<v1::StatusResponse, ApiError> {
         Ok(self.bootstrap().status(v1::StatusRequest {}).await?.into_inner())
     }
 }
 
 async fn connect(socket: &std::path::Path) -> io::Result<UnixStream> {
-    let patience = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + CONNECT_TIMEOUT;
     loop {
         match UnixStream::connect(socket).await {
             Err(error)
                 if matches!(
                     error.kind(),
                     io::ErrorKind::NotFound | io::ErrorKind::ConnectionRefused
-                ) && Instant::now() < patience =>
+                ) && Instant::now() < deadline =>
             {
-                sleep(LOOK_AGAIN).await;
+                sleep(RETRY_INTERVAL).await;
             }
             connected => return connected,
         }
     }
 }
 
-/// Says that no earlier try of the request is on its way: each is made once.
+/// Marks a request as the first attempt. This client never retries.
 fn first_try(mut request: tonic::Request<()>) -> Result<tonic::Request<()>, Status> {
     let metadata = request.metadata_mut();
     metadata.insert(FIRST_TRY, MetadataValue::from_static("true"));
     Ok(request)
 }
 
-/// A name for a write, by which it takes effect once.
+/// Returns a new idempotency key for a write.
 pub(crate) fn request_id() -> String {
     let mut seed = [0; 32];
-    // The kernel's generator is seeded long before anybody runs containers.
+    // The kernel's generator is seeded long before containers run, so this does not fail.
     let _filled = rustix::rand::getrandom(&mut seed, rustix::rand::GetRandomFlags::empty());
     RequestId::mint_at(&mut IdGen::new(seed), WallTime(time::now())).to_string()
 }

@@ -1,15 +1,18 @@
-//! Stacks: for Docker's client a label on everything that belongs to one, for Shoal an object of its own.
+//! Maps between Docker's stacks, which are only a label on their members, and Shoal's stack objects.
 //!
-//! What `shoal stack deploy` made is shown with the label. What is made with the label belongs to the stack: the managers see
-//! to that. Docker's client removes a stack piece by piece, and the last piece takes the stack along.
+//! Members of a stack are shown with the label, and the managers add objects created with the label to the
+//! stack. The Docker CLI removes a stack member by member, so removing the last one also removes the stack.
 
-use crate::{calls::App, refusal::Refusal, shoald::request_id};
+use crate::{calls::App, error::ApiError, shoald::request_id};
 use shoal_api::v1;
 use shoal_core::model::STACK_LABEL;
 use std::collections::BTreeMap;
 
-/// Labels as clients see them.
-pub(crate) fn shown(mut labels: BTreeMap<String, String>, stack: &str) -> BTreeMap<String, String> {
+/// Adds the stack label, unless it is already set or `stack` is empty.
+pub(crate) fn with_stack_label(
+    mut labels: BTreeMap<String, String>,
+    stack: &str,
+) -> BTreeMap<String, String> {
     if !stack.is_empty() {
         labels
             .entry(STACK_LABEL.to_owned())
@@ -18,37 +21,37 @@ pub(crate) fn shown(mut labels: BTreeMap<String, String>, stack: &str) -> BTreeM
     labels
 }
 
-/// Removes a stack that has nothing left. `stack` is its name, empty for none.
-pub(crate) async fn forget_empty(app: &App, stack: &str) -> Result<(), Refusal> {
+/// Removes the named stack if it has no members left. Does nothing if `stack` is empty.
+pub(crate) async fn remove_if_empty(app: &App, stack: &str) -> Result<(), ApiError> {
     if stack.is_empty() {
         return Ok(());
     }
     let reference = stack.to_owned();
-    let found = app
+    let response = app
         .shoald
         .control()
         .get_stack(v1::GetStackRequest { reference })
         .await;
-    let Ok(found) = found else {
-        // Somebody else removed it.
+    let Ok(response) = response else {
+        // The stack was removed concurrently.
         return Ok(());
     };
-    let found = found.into_inner();
-    if !found.services.is_empty() || !found.networks.is_empty() {
+    let response = response.into_inner();
+    if !response.services.is_empty() || !response.networks.is_empty() {
         return Ok(());
     }
     for kind in [v1::PayloadKind::Secret, v1::PayloadKind::Config] {
-        let asked = v1::ListPayloadsRequest { kind: kind.into() };
-        let listed = app.shoald.payloads().list_payloads(asked).await?.into_inner();
+        let rpc = v1::ListPayloadsRequest { kind: kind.into() };
+        let listed = app.shoald.payloads().list_payloads(rpc).await?.into_inner();
         if listed.payloads.iter().any(|payload| payload.stack_name == stack) {
             return Ok(());
         }
     }
-    let asked = v1::RemoveStackRequest {
-        reference: found.stack.unwrap_or_default().id,
+    let rpc = v1::RemoveStackRequest {
+        reference: response.stack.unwrap_or_default().id,
         request_id: request_id(),
     };
-    app.shoald.control().remove_stack(asked).await?;
+    app.shoald.control().remove_stack(rpc).await?;
     Ok(())
 }
 
@@ -64,11 +67,14 @@ mod tests {
                 .map(|(key, value)| ((*key).to_owned(), (*value).to_owned()))
                 .collect()
         };
-        let own = labels(&[("a", "b")]);
-        assert_eq!(shown(own.clone(), ""), own);
-        assert_eq!(shown(own, "st"), labels(&[("a", "b"), (STACK_LABEL, "st")]));
-        // A user's own word stays.
+        let user_labels = labels(&[("a", "b")]);
+        assert_eq!(with_stack_label(user_labels.clone(), ""), user_labels);
+        assert_eq!(
+            with_stack_label(user_labels, "st"),
+            labels(&[("a", "b"), (STACK_LABEL, "st")])
+        );
+        // A label set by the user is kept.
         let other = labels(&[(STACK_LABEL, "other")]);
-        assert_eq!(shown(other.clone(), "st"), other);
+        assert_eq!(with_stack_label(other.clone(), "st"), other);
     }
 }

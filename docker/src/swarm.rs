@@ -1,23 +1,23 @@
-//! `/swarm`: the cluster, and this node's membership.
+//! `/swarm`: the cluster and this node's membership.
 //!
-//! The settings are translated in `settings`.
+//! `settings` converts the cluster spec.
 
 mod settings;
 
 pub(crate) use settings::cluster;
 
 use crate::{
-    alone,
-    answer::{Answer, empty, json},
     calls::{App, Call, served},
+    error::ApiError,
     fields::Fields,
-    refusal::Refusal,
+    implicit_cluster,
     request::Request,
+    response::{HttpResponse, empty, json},
     shoald::request_id,
 };
 use http::StatusCode;
 use serde_json::json;
-use settings::changed;
+use settings::apply_settings;
 use shoal_api::v1;
 
 pub(crate) const CALLS: &[Call] = &[
@@ -65,7 +65,7 @@ pub(crate) const CALLS: &[Call] = &[
     ),
 ];
 
-async fn found(app: &App) -> Result<v1::GetClusterResponse, Refusal> {
+async fn get_cluster(app: &App) -> Result<v1::GetClusterResponse, ApiError> {
     Ok(app
         .shoald
         .control()
@@ -74,32 +74,33 @@ async fn found(app: &App) -> Result<v1::GetClusterResponse, Refusal> {
         .into_inner())
 }
 
-/// Docker's answer where it is in no swarm.
-fn not_in_a_swarm() -> Refusal {
+/// Returns Docker's error for a node outside a swarm.
+fn not_in_a_swarm() -> ApiError {
     let message = "This node is not a swarm manager. Use \"docker swarm init\" or \"docker swarm join\" to connect this node to swarm and try again.";
-    Refusal::new(StatusCode::SERVICE_UNAVAILABLE, message)
+    ApiError::new(StatusCode::SERVICE_UNAVAILABLE, message)
 }
 
-async fn inspect(app: App, _: Request) -> Result<Answer, Refusal> {
-    let found = found(&app).await?;
-    if alone::is_alone(&found) {
+async fn inspect(app: App, _: Request) -> Result<HttpResponse, ApiError> {
+    let response = get_cluster(&app).await?;
+    if implicit_cluster::is_implicit(&response) {
         return Err(not_in_a_swarm());
     }
-    let mut swarm = cluster(&found);
-    swarm["JoinTokens"] = json!({"Worker": found.worker_join_token, "Manager": found.manager_join_token});
+    let mut swarm = cluster(&response);
+    swarm["JoinTokens"] =
+        json!({"Worker": response.worker_join_token, "Manager": response.manager_join_token});
     Ok(json(&swarm))
 }
 
-fn availability(fields: &mut Fields) -> Result<i32, Refusal> {
-    crate::nodes::availability(&fields.take::<String>("Availability")?)
+fn availability(fields: &mut Fields) -> Result<i32, ApiError> {
+    crate::nodes::parse_availability(&fields.take::<String>("Availability")?)
 }
 
-async fn init(app: App, request: Request) -> Result<Answer, Refusal> {
+async fn init(app: App, request: Request) -> Result<HttpResponse, ApiError> {
     let mut fields = request.fields().await?;
     let settings = fields.object("Spec")?;
-    // What cannot be carried out is refused before there is a cluster.
-    let spec = changed(settings.clone(), v1::ClusterSpec::default())?;
-    let asked = v1::InitRequest {
+    // Reject unsupported settings before creating the cluster.
+    let spec = apply_settings(settings.clone(), v1::ClusterSpec::default())?;
+    let rpc = v1::InitRequest {
         name: settings.clone().take("Name")?,
         listen_address: fields.take("ListenAddr")?,
         advertise_address: fields.take("AdvertiseAddr")?,
@@ -111,64 +112,65 @@ async fn init(app: App, request: Request) -> Result<Answer, Refusal> {
         external_cas: spec.external_cas.unwrap_or_default().list,
         ..v1::InitRequest::default()
     };
-    // Docker's client always says 24, which means something with pools alone.
+    // The Docker CLI always sends 24, which only applies together with address pools.
     let length = fields.take("SubnetSize")?;
-    let asked = v1::InitRequest {
-        default_addr_pool_mask_length: if asked.default_addr_pools.is_empty() {
+    let rpc = v1::InitRequest {
+        default_addr_pool_mask_length: if rpc.default_addr_pools.is_empty() {
             0
         } else {
             length
         },
-        ..asked
+        ..rpc
     };
     fields.finish()?;
-    alone::end(&app).await?;
-    let made = app.shoald.bootstrap().init(asked).await?.into_inner();
-    alone::settled(&app).await?;
-    let current = found(&app).await?.cluster.unwrap_or_default();
+    implicit_cluster::leave(&app).await?;
+    let response = app.shoald.bootstrap().init(rpc).await?.into_inner();
+    implicit_cluster::wait_until_ready(&app).await?;
+    let current = get_cluster(&app).await?.cluster.unwrap_or_default();
     let version = current.meta.unwrap_or_default().version;
     let before = current.spec.unwrap_or_default();
-    // Clients in Go send `false` in the spec where only `AutoLockManagers` beside it was chosen.
+    // Go clients send `false` in the spec when only the top-level `AutoLockManagers` is set.
     let spec = v1::ClusterSpec {
         autolock: before.autolock,
-        ..changed(settings, before.clone())?
+        ..apply_settings(settings, before.clone())?
     };
-    set(&app, version, (spec, before)).await?;
-    Ok(json(&made.node_id.into()))
+    update_spec(&app, version, (spec, before)).await?;
+    Ok(json(&response.node_id.into()))
 }
 
-async fn join(app: App, request: Request) -> Result<Answer, Refusal> {
+async fn join(app: App, request: Request) -> Result<HttpResponse, ApiError> {
     let mut fields = request.fields().await?;
-    let asked = v1::JoinClusterRequest {
+    let rpc = v1::JoinClusterRequest {
         token: fields.take("JoinToken")?,
         managers: fields.take("RemoteAddrs")?,
         listen_address: fields.take("ListenAddr")?,
         advertise_address: fields.take("AdvertiseAddr")?,
         data_path_address: fields.take("DataPathAddr")?,
         availability: availability(&mut fields)?,
-        // Docker refuses a node that is in a swarm already.
+        // Docker rejects a join from a node that is already in a swarm.
         reconnect: false,
     };
     fields.finish()?;
-    alone::end(&app).await?;
-    app.shoald.bootstrap().join(asked).await?;
+    implicit_cluster::leave(&app).await?;
+    app.shoald.bootstrap().join(rpc).await?;
     Ok(empty(StatusCode::OK))
 }
 
-async fn leave(app: App, request: Request) -> Result<Answer, Refusal> {
+async fn leave(app: App, request: Request) -> Result<HttpResponse, ApiError> {
     let force = request.flag("force");
     let is_member = !app.shoald.status().await?.cluster_id.is_empty();
-    if !is_member || alone::stands_alone(&app).await? {
+    if !is_member || implicit_cluster::is_active(&app).await? {
         let message = "This node is not part of a swarm";
-        return Err(Refusal::new(StatusCode::SERVICE_UNAVAILABLE, message));
+        return Err(ApiError::new(StatusCode::SERVICE_UNAVAILABLE, message));
     }
-    let left = app.shoald.bootstrap().leave(v1::LeaveRequest { force }).await;
-    // Docker's clients know by the status that the node stays.
-    left.map_err(|status| Refusal::new(StatusCode::SERVICE_UNAVAILABLE, Refusal::from(status).message))?;
+    let result = app.shoald.bootstrap().leave(v1::LeaveRequest { force }).await;
+    // Docker clients take this status to mean that the node did not leave.
+    result
+        .map_err(|status| ApiError::new(StatusCode::SERVICE_UNAVAILABLE, ApiError::from(status).message))?;
     Ok(empty(StatusCode::OK))
 }
 
-async fn update(app: App, request: Request) -> Result<Answer, Refusal> {
+async fn update(app: App, request: Request) -> Result<HttpResponse, ApiError> {
     let version = request.number("version")?.unwrap_or(0);
     let roles = [
         ("rotateWorkerToken", v1::Role::Worker),
@@ -180,58 +182,58 @@ async fn update(app: App, request: Request) -> Result<Answer, Refusal> {
         .map(|(_, role)| role)
         .collect();
     let rotates_unlock_key = request.flag("rotateManagerUnlockKey");
-    let current = found(&app).await?.cluster.unwrap_or_default();
+    let current = get_cluster(&app).await?.cluster.unwrap_or_default();
     let before = current.spec.unwrap_or_default();
-    let spec = changed(request.fields().await?, before.clone())?;
-    set(&app, version, (spec, before)).await?;
+    let spec = apply_settings(request.fields().await?, before.clone())?;
+    update_spec(&app, version, (spec, before)).await?;
     for role in rotated {
-        let asked = v1::RotateJoinTokenRequest {
+        let rpc = v1::RotateJoinTokenRequest {
             role: role.into(),
             request_id: request_id(),
         };
-        app.shoald.control().rotate_join_token(asked).await?;
+        app.shoald.control().rotate_join_token(rpc).await?;
     }
     if rotates_unlock_key {
-        let asked = v1::RotateUnlockKeyRequest {
+        let rpc = v1::RotateUnlockKeyRequest {
             request_id: request_id(),
         };
-        app.shoald.control().rotate_unlock_key(asked).await?;
+        app.shoald.control().rotate_unlock_key(rpc).await?;
     }
     Ok(empty(StatusCode::OK))
 }
 
-async fn unlock_key(app: App, _: Request) -> Result<Answer, Refusal> {
-    let answer = app
+async fn unlock_key(app: App, _: Request) -> Result<HttpResponse, ApiError> {
+    let response = app
         .shoald
         .control()
         .get_unlock_key(v1::GetUnlockKeyRequest {})
         .await?;
-    Ok(json(&json!({"UnlockKey": answer.into_inner().unlock_key})))
+    Ok(json(&json!({"UnlockKey": response.into_inner().unlock_key})))
 }
 
-async fn unlock(app: App, request: Request) -> Result<Answer, Refusal> {
+async fn unlock(app: App, request: Request) -> Result<HttpResponse, ApiError> {
     let mut fields = request.fields().await?;
-    let asked = v1::UnlockRequest {
+    let rpc = v1::UnlockRequest {
         unlock_key: fields.take("UnlockKey")?,
     };
     fields.finish()?;
-    app.shoald.bootstrap().unlock(asked).await?;
+    app.shoald.bootstrap().unlock(rpc).await?;
     Ok(empty(StatusCode::OK))
 }
 
-/// Gives the cluster other settings, if they are others.
-async fn set(
+/// Updates the cluster spec if it has changed.
+async fn update_spec(
     app: &App,
     version: u64,
     (spec, before): (v1::ClusterSpec, v1::ClusterSpec),
-) -> Result<(), Refusal> {
+) -> Result<(), ApiError> {
     if spec != before {
-        let asked = v1::UpdateClusterRequest {
+        let rpc = v1::UpdateClusterRequest {
             version,
             spec: Some(spec),
             request_id: request_id(),
         };
-        app.shoald.control().update_cluster(asked).await?;
+        app.shoald.control().update_cluster(rpc).await?;
     }
     Ok(())
 }

@@ -1,6 +1,4 @@
-//! What clients ask of the engine itself.
-//!
-//! Whether it is there, what it is, what happens in it, what it has on disk, and who may use a registry.
+//! System calls of the API: ping, version, info, events, disk usage and registry login.
 
 mod disk;
 mod events;
@@ -8,10 +6,10 @@ mod info;
 
 use crate::{
     API_VERSION, MIN_API_VERSION,
-    answer::{Answer, json, text},
     calls::{App, Call, served},
-    refusal::Refusal,
+    error::ApiError,
     request::Request,
+    response::{HttpResponse, json, text},
 };
 use http::{HeaderValue, StatusCode};
 use serde_json::{Value, json};
@@ -23,7 +21,7 @@ pub(crate) const CALLS: &[Call] = &[
         "GET",
         "/_ping",
         [],
-        "answers `OK`, with the API version in the headers",
+        "returns `OK`, with the API version in the headers",
         ping
     ),
     served!(
@@ -63,16 +61,16 @@ pub(crate) const CALLS: &[Call] = &[
     ),
 ];
 
-/// Clients ask this first, each time: it must be quick, and answer while the daemon is replaced.
-async fn ping(app: App, _: Request) -> Result<Answer, Refusal> {
-    let mut answer = text("OK");
-    let headers = answer.headers_mut();
+/// Clients ping before every command, so this must be fast and work while the daemon restarts.
+async fn ping(app: App, _: Request) -> Result<HttpResponse, ApiError> {
+    let mut response = text("OK");
+    let headers = response.headers_mut();
     headers.insert(
         "cache-control",
         HeaderValue::from_static("no-cache, no-store, must-revalidate"),
     );
     headers.insert("pragma", HeaderValue::from_static("no-cache"));
-    // The classic builder.
+    // Version 1 is the classic builder.
     headers.insert("builder-version", HeaderValue::from_static("1"));
     if let Ok(status) = app.shoald.status().await {
         let swarm = match (status.cluster_id.is_empty(), status.role()) {
@@ -83,10 +81,10 @@ async fn ping(app: App, _: Request) -> Result<Answer, Refusal> {
         };
         headers.insert("swarm", HeaderValue::from_static(swarm));
     }
-    Ok(answer)
+    Ok(response)
 }
 
-/// As Go names architectures.
+/// Returns Go's name for this architecture.
 pub(crate) fn go_arch() -> &'static str {
     match std::env::consts::ARCH {
         "x86_64" => "amd64",
@@ -95,7 +93,7 @@ pub(crate) fn go_arch() -> &'static str {
     }
 }
 
-async fn version(app: App, _: Request) -> Result<Answer, Refusal> {
+async fn version(app: App, _: Request) -> Result<HttpResponse, ApiError> {
     let info = app.shoald.local().info(v1::InfoRequest {}).await?.into_inner();
     Ok(json(&json!({
         "Platform": {"Name": "Shoal"},
@@ -119,25 +117,26 @@ async fn version(app: App, _: Request) -> Result<Answer, Refusal> {
     })))
 }
 
-async fn login(app: App, request: Request) -> Result<Answer, Refusal> {
+async fn login(app: App, request: Request) -> Result<HttpResponse, ApiError> {
     let body = request.json().await?;
     let server = body.get("serveraddress").and_then(Value::as_str);
-    let asked = v1::RegistryLogin {
-        registry: host_of(server.unwrap_or_default()).to_owned(),
+    let rpc = v1::RegistryLogin {
+        registry: registry_host(server.unwrap_or_default()).to_owned(),
         credential: body.to_string().into_bytes(),
     };
-    app.shoald.local().check_login(asked).await.map_err(|status| {
-        let refusal = Refusal::from(status);
-        match refusal.status {
-            StatusCode::NOT_FOUND => Refusal::new(StatusCode::UNAUTHORIZED, refusal.message),
-            _ => refusal,
+    app.shoald.local().check_login(rpc).await.map_err(|status| {
+        let error = ApiError::from(status);
+        match error.status {
+            StatusCode::NOT_FOUND => ApiError::new(StatusCode::UNAUTHORIZED, error.message),
+            _ => error,
         }
     })?;
     Ok(json(&json!({"Status": "Login Succeeded", "IdentityToken": ""})))
 }
 
-/// `https://registry.example/v1/` is `registry.example`; nothing, or Docker Hub's index, is Docker Hub.
-pub(crate) fn host_of(server: &str) -> &str {
+/// Returns the registry host of a server address such as `https://registry.example/v1/`. An empty address and
+/// Docker Hub's aliases yield `docker.io`.
+pub(crate) fn registry_host(server: &str) -> &str {
     let host = server.split_once("://").map_or(server, |(_, rest)| rest);
     let host = host.split('/').next().unwrap_or(host);
     match host {
@@ -151,14 +150,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn registries_by_their_host() {
+    fn extracts_registry_host() {
         for (server, expect) in [
             ("", "docker.io"),
             ("https://index.docker.io/v1/", "docker.io"),
             ("https://registry.example/v1/", "registry.example"),
             ("127.0.0.1:5000", "127.0.0.1:5000"),
         ] {
-            assert_eq!(host_of(server), expect, "{server}");
+            assert_eq!(registry_host(server), expect, "{server}");
         }
     }
 }

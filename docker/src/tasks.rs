@@ -1,14 +1,14 @@
-//! `/tasks`: what became of each replica.
+//! `/tasks`: listing and inspecting tasks.
 //!
-//! The states have the same names as Docker's.
+//! Task states have the same names as in Docker.
 
 use crate::{
-    answer::{Answer, json},
     calls::{App, Call, served},
+    error::ApiError,
     filters::Filters,
     logs, networks,
-    refusal::Refusal,
     request::Request,
+    response::{HttpResponse, json},
     services, stacks,
     time::rfc3339,
 };
@@ -25,11 +25,11 @@ pub(crate) const CALLS: &[Call] = &[
         "/tasks/{id}/logs",
         logs::PARAMETERS,
         "returns or follows a task's log",
-        logs::of_task
+        logs::task_logs
     ),
 ];
 
-/// The container's name, as Swarm makes it.
+/// Returns the name that Swarm gives a task's container.
 pub(crate) fn name(summary: &v1::TaskSummary) -> String {
     let task = summary.task.clone().unwrap_or_default();
     match task.slot.and_then(|slot| slot.slot) {
@@ -39,8 +39,8 @@ pub(crate) fn name(summary: &v1::TaskSummary) -> String {
     }
 }
 
-pub(crate) async fn all(app: &App, asked: v1::ListTasksRequest) -> Result<Vec<v1::TaskSummary>, Refusal> {
-    let mut batches = app.shoald.control().list_tasks(asked).await?.into_inner();
+pub(crate) async fn all(app: &App, rpc: v1::ListTasksRequest) -> Result<Vec<v1::TaskSummary>, ApiError> {
+    let mut batches = app.shoald.control().list_tasks(rpc).await?.into_inner();
     let mut tasks = Vec::new();
     while let Some(batch) = batches.message().await? {
         tasks.extend(batch.tasks);
@@ -48,7 +48,7 @@ pub(crate) async fn all(app: &App, asked: v1::ListTasksRequest) -> Result<Vec<v1
     Ok(tasks)
 }
 
-async fn list(app: App, request: Request) -> Result<Answer, Refusal> {
+async fn list(app: App, request: Request) -> Result<HttpResponse, ApiError> {
     let filters = request.filters(&[
         "_up-to-date",
         "desired-state",
@@ -63,103 +63,106 @@ async fn list(app: App, request: Request) -> Result<Answer, Refusal> {
     let services: BTreeMap<String, Owner> = services
         .into_iter()
         .map(|(service, summary)| {
-            let labels = stacks::shown(service.spec.labels.clone(), &summary.stack_name);
+            let labels = stacks::with_stack_label(service.spec.labels.clone(), &summary.stack_name);
             (service.id.to_string(), Owner { service, labels })
         })
         .collect();
-    // One service is what is mostly asked for. Another than these is no error, and has no tasks.
+    // Filtering by one service is the common case, so pass it to the manager. An unknown service yields an
+    // empty list.
     let service = match filters.values("service") {
         [one] => one.clone(),
         _ => String::new(),
     };
-    let is_it =
+    let is_match =
         |owner: &Owner| owner.service.id.as_str().starts_with(&service) || owner.service.spec.name == service;
-    if !services.values().any(is_it) {
+    if !services.values().any(is_match) {
         return Ok(json(&json!([])));
     }
-    let asked = v1::ListTasksRequest {
+    let rpc = v1::ListTasksRequest {
         service,
         ..v1::ListTasksRequest::default()
     };
-    let wanted = Wanted {
+    let filter = TaskFilter {
         up_to_date: filters.flag("_up-to-date")?.unwrap_or(false),
-        own: match filters.values("node").iter().any(|node| node == "self") {
+        local_node: match filters.values("node").iter().any(|node| node == "self") {
             true => app.shoald.status().await?.node_id,
             false => String::new(),
         },
         filters,
     };
     let networks = networks::all(&app).await?;
-    let mut found = Vec::new();
-    for summary in all(&app, asked).await? {
-        // Containers that a client made have none, and are no tasks to it.
+    let mut tasks = Vec::new();
+    for summary in all(&app, rpc).await? {
+        // Tasks of standalone containers have no listed service and are hidden.
         let owner = summary.task.as_ref().and_then(|task| services.get(&task.service));
-        if let Some(owner) = owner.filter(|owner| wanted.has(&summary, owner)) {
-            found.push(details(&summary, Some(&owner.service.spec.task), &networks));
+        if let Some(owner) = owner.filter(|owner| filter.matches(&summary, owner)) {
+            tasks.push(details(&summary, Some(&owner.service.spec.task), &networks));
         }
     }
-    Ok(json(&found.into()))
+    Ok(json(&tasks.into()))
 }
 
-/// The service of a task, and its labels as clients see them.
+/// A task's service and its labels as clients see them.
 struct Owner {
     service: Service,
     labels: BTreeMap<String, String>,
 }
 
-struct Wanted {
+struct TaskFilter {
     filters: Filters,
     up_to_date: bool,
-    /// The id of the node that is asked, where `self` is asked for.
-    own: String,
+    /// This node's id, if the filter `node=self` is used.
+    local_node: String,
 }
 
-impl Wanted {
-    fn has(&self, summary: &v1::TaskSummary, owner: &Owner) -> bool {
+impl TaskFilter {
+    fn matches(&self, summary: &v1::TaskSummary, owner: &Owner) -> bool {
         let task = summary.task.clone().unwrap_or_default();
         let node = task.node.unwrap_or_default();
         let filters = &self.filters;
-        let is_node = |wanted: &str| {
-            node.starts_with(wanted) || summary.node_name == wanted || wanted == "self" && node == self.own
+        let is_node = |value: &str| {
+            node.starts_with(value)
+                || summary.node_name == value
+                || value == "self" && node == self.local_node
         };
         (!self.up_to_date || owner.service.revision == task.revision)
             && filters.any("id", |id| task.id.starts_with(id))
             && filters.any("name", |part| {
                 name(summary).starts_with(part) || summary.service_name == part
             })
-            && filters.any("desired-state", |state| state == desired(summary))
+            && filters.any("desired-state", |state| state == desired_state(summary))
             && filters.any("node", is_node)
-            && filters.any("service", |wanted| {
-                task.service.starts_with(wanted) || summary.service_name == wanted
+            && filters.any("service", |value| {
+                task.service.starts_with(value) || summary.service_name == value
             })
             && filters.any("runtime", |runtime| runtime == "container")
             && filters.labels(&owner.labels)
     }
 }
 
-async fn inspect(app: App, request: Request) -> Result<Answer, Refusal> {
+async fn inspect(app: App, request: Request) -> Result<HttpResponse, ApiError> {
     let reference = request.name();
-    let found = app
+    let response = app
         .shoald
         .control()
         .get_task(v1::GetTaskRequest { reference })
         .await?
         .into_inner();
-    let spec = found
+    let spec = response
         .revision
         .and_then(|revision| revision.task)
         .map(TaskSpec::try_from)
         .transpose()?;
     let networks = networks::all(&app).await?;
     Ok(json(&details(
-        &found.task.unwrap_or_default(),
+        &response.task.unwrap_or_default(),
         spec.as_ref(),
         &networks,
     )))
 }
 
-/// Jobs' tasks shall complete.
-fn desired(summary: &v1::TaskSummary) -> &'static str {
+/// Returns the desired state, which is `complete` for a job's task.
+fn desired_state(summary: &v1::TaskSummary) -> &'static str {
     let task = summary.task.clone().unwrap_or_default();
     match task.desired() {
         DesiredState::Running if summary.job => "complete",
@@ -170,7 +173,7 @@ fn desired(summary: &v1::TaskSummary) -> &'static str {
     }
 }
 
-/// `spec` is its own, or that of its service, which may have changed since.
+/// Renders a task. `spec` is the task's own, or its service's current one.
 fn details(summary: &v1::TaskSummary, spec: Option<&TaskSpec>, networks: &[v1::NetworkSummary]) -> Value {
     let task = summary.task.clone().unwrap_or_default();
     let meta = task.meta.unwrap_or_default();
@@ -180,13 +183,13 @@ fn details(summary: &v1::TaskSummary, spec: Option<&TaskSpec>, networks: &[v1::N
     );
     template["ContainerSpec"]["Image"] = summary.image.clone().into();
     let attachments = task.attachments.iter().filter_map(|attachment| {
-        let is_it = |network: &&v1::NetworkSummary| {
+        let is_match = |network: &&v1::NetworkSummary| {
             network
                 .network
                 .as_ref()
                 .is_some_and(|network| network.id == attachment.network)
         };
-        Some(self::attachment(attachment, networks.iter().find(is_it)?))
+        Some(self::attachment(attachment, networks.iter().find(is_match)?))
     });
     let mut details = json!({
         "ID": task.id,
@@ -198,7 +201,7 @@ fn details(summary: &v1::TaskSummary, spec: Option<&TaskSpec>, networks: &[v1::N
         "ServiceID": task.service,
         "NodeID": task.node.clone().unwrap_or_default(),
         "Status": status(&task.status.clone().unwrap_or_default(), summary),
-        "DesiredState": desired(summary),
+        "DesiredState": desired_state(summary),
         "NetworksAttachments": attachments.collect::<Vec<_>>(),
         "Volumes": null,
     });
@@ -210,46 +213,46 @@ fn details(summary: &v1::TaskSummary, spec: Option<&TaskSpec>, networks: &[v1::N
 
 fn status(status: &v1::TaskStatus, summary: &v1::TaskSummary) -> Value {
     let state = TaskState::try_from(status.state());
-    let mut shown = json!({
+    let mut rendered = json!({
         "Timestamp": rfc3339(status.wall),
         "State": state.map_or("new", TaskState::name),
         "Message": status.message,
         "PortStatus": {"Ports": summary.ports.iter().filter(|port| port.mode() == v1::PortMode::Host).map(services::port).collect::<Vec<_>>()},
     });
     if let Some(error) = &status.error {
-        shown["Err"] = error.clone().into();
+        rendered["Err"] = error.clone().into();
     }
     if let Some(container) = &status.container {
-        shown["ContainerStatus"] = json!({
+        rendered["ContainerStatus"] = json!({
             "ContainerID": container, "PID": status.pid.unwrap_or(0), "ExitCode": status.exit_code.unwrap_or(0),
         });
     }
-    shown
+    rendered
 }
 
 fn attachment(attachment: &v1::Attachment, network: &v1::NetworkSummary) -> Value {
-    let shown = networks::details(network);
+    let rendered = networks::details(network);
     let meta = network
         .network
         .clone()
         .unwrap_or_default()
         .meta
         .unwrap_or_default();
-    let driver = json!({"Name": shown["Driver"]});
+    let driver = json!({"Name": rendered["Driver"]});
     json!({
         "Network": {
-            "ID": shown["Id"],
+            "ID": rendered["Id"],
             "Version": {"Index": meta.version},
             "CreatedAt": rfc3339(meta.created_at),
             "UpdatedAt": rfc3339(meta.updated_at),
             "Spec": {
-                "Name": shown["Name"], "Labels": shown["Labels"], "DriverConfiguration": driver,
-                "Attachable": shown["Attachable"], "Ingress": shown["Ingress"], "Scope": shown["Scope"],
+                "Name": rendered["Name"], "Labels": rendered["Labels"], "DriverConfiguration": driver,
+                "Attachable": rendered["Attachable"], "Ingress": rendered["Ingress"], "Scope": rendered["Scope"],
             },
             "DriverState": driver,
-            "IPAMOptions": {"Driver": {"Name": "default"}, "Configs": shown["IPAM"]["Config"]},
+            "IPAMOptions": {"Driver": {"Name": "default"}, "Configs": rendered["IPAM"]["Config"]},
         },
-        "Addresses": networks::addresses(attachment.addresses.as_ref(), &shown),
+        "Addresses": networks::addresses(attachment.addresses.as_ref(), &rendered),
     })
 }
 
@@ -258,7 +261,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_task_has_what_service_ps_looks_at() {
+    fn task_has_fields_for_service_ps() {
         let summary = v1::TaskSummary {
             task: Some(v1::Task {
                 id: "t".to_owned(),
@@ -287,6 +290,6 @@ mod tests {
         assert_eq!(task["Status"]["ContainerStatus"]["ContainerID"], "c");
         assert_eq!(name(&summary), "web.2.t");
         let job = v1::TaskSummary { job: true, ..summary };
-        assert_eq!(desired(&job), "complete");
+        assert_eq!(desired_state(&job), "complete");
     }
 }

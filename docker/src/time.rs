@@ -1,16 +1,16 @@
-//! Times as Docker writes and reads them.
+//! Docker's time formats.
 //!
-//! JSON has RFC 3339; queries have seconds with a fraction, and durations.
+//! JSON uses RFC 3339. Queries also accept fractional Unix seconds and durations.
 
-use crate::refusal::Refusal;
+use crate::error::ApiError;
 use jiff::Timestamp;
 
-/// Go's zero time, which clients take for "never".
+/// Go's zero time, which clients treat as "never".
 pub(crate) const NEVER: &str = "0001-01-01T00:00:00Z";
 
 const SECOND: i64 = 1_000_000_000;
 
-/// Nanoseconds since 1970 in RFC 3339; 0 is never.
+/// Formats Unix nanoseconds as RFC 3339, and 0 as `NEVER`.
 pub(crate) fn rfc3339(nanoseconds: i64) -> String {
     match Timestamp::from_nanosecond(nanoseconds.into()) {
         Ok(time) if nanoseconds != 0 => time.to_string(),
@@ -18,7 +18,7 @@ pub(crate) fn rfc3339(nanoseconds: i64) -> String {
     }
 }
 
-/// Whole seconds since 1970.
+/// Converts Unix nanoseconds to whole seconds.
 pub(crate) fn seconds(nanoseconds: i64) -> i64 {
     nanoseconds.div_euclid(SECOND)
 }
@@ -27,10 +27,11 @@ pub(crate) fn now() -> i64 {
     i64::try_from(Timestamp::now().as_nanosecond()).unwrap_or(i64::MAX)
 }
 
-/// A time of a query in nanoseconds: `1797558193`, `1797558193.000000001`, RFC 3339, or a duration before now (`10m`).
-pub(crate) fn parse(name: &str, text: &str) -> Result<i64, Refusal> {
+/// Parses a query time into Unix nanoseconds: `1797558193`, `1797558193.000000001`, RFC 3339, or a duration
+/// before now (`10m`).
+pub(crate) fn parse(name: &str, text: &str) -> Result<i64, ApiError> {
     let fail = || {
-        Refusal::bad(format!(
+        ApiError::bad_request(format!(
             "{name}: expected a time such as 1797558193 or 2026-12-18T01:43:13Z, found {text:?}"
         ))
     };
@@ -38,7 +39,7 @@ pub(crate) fn parse(name: &str, text: &str) -> Result<i64, Refusal> {
         return Ok(nanoseconds);
     }
     if let Ok(time) = text.parse::<Timestamp>() {
-        return i64::try_from(time.as_nanosecond()).map_err(|_far| fail());
+        return i64::try_from(time.as_nanosecond()).map_err(|_overflow| fail());
     }
     duration(text)
         .map(|before| now().saturating_sub(before))
@@ -58,7 +59,7 @@ fn unix(text: &str) -> Option<i64> {
         .checked_add(fraction)
 }
 
-/// Go's durations: `1h30m`, `90s`, `1.5h`, `250ms`.
+/// Parses a Go duration into nanoseconds: `1h30m`, `90s`, `1.5h`, `250ms`.
 pub(crate) fn duration(text: &str) -> Option<i64> {
     const UNITS: [(&str, f64); 6] = [
         ("ns", 1.0),
@@ -79,7 +80,7 @@ pub(crate) fn duration(text: &str) -> Option<i64> {
         total += value * factor;
         rest = &rest[unit..];
     }
-    // Beyond 292 years nobody looks back.
+    // Saturating at 292 years is harmless.
     #[expect(clippy::cast_possible_truncation, reason = "the cast saturates")]
     (!text.is_empty()).then_some(total as i64)
 }
@@ -89,7 +90,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_of_queries() {
+    fn parses_query_times() {
         for (text, expect) in [
             ("0", Some(0)),
             ("1797558193", Some(1_797_558_193_000_000_000)),

@@ -1,12 +1,12 @@
-//! `/volumes`: those of this node.
+//! `/volumes`: this node's volumes.
 //!
-//! A service's volumes are made on the nodes where its tasks run.
+//! A service's volumes are created on the nodes where its tasks run.
 
 use crate::{
-    answer::{Answer, created, empty, json},
     calls::{App, Call, refused, served},
-    refusal::Refusal,
+    error::ApiError,
     request::Request,
+    response::{HttpResponse, created, empty, json},
     time::rfc3339,
 };
 use http::StatusCode;
@@ -40,11 +40,11 @@ pub(crate) const CALLS: &[Call] = &[
     refused!(
         "PUT",
         "/volumes/{name}",
-        "it changes volumes of plugins, and there are none"
+        "it only applies to plugin volumes, and there are no plugins"
     ),
 ];
 
-async fn list(app: App, request: Request) -> Result<Answer, Refusal> {
+async fn list(app: App, request: Request) -> Result<HttpResponse, ApiError> {
     let filters = request.filters(&["dangling", "driver", "label", "name"])?;
     let dangling = filters.flag("dangling")?;
     let listed = app.shoald.local().volume_list(v1::VolumeListRequest {}).await?;
@@ -64,7 +64,7 @@ fn is_unused(volume: &v1::Volume) -> bool {
     volume.containers == 0 && volume.users.is_empty()
 }
 
-/// Daemons of earlier releases do not name the only driver that they have.
+/// Returns the driver name. Older daemons omit it because they only have `local`.
 fn driver(volume: &v1::Volume) -> &str {
     match volume.driver.as_str() {
         "" => "local",
@@ -84,51 +84,49 @@ pub(crate) fn details(volume: &v1::Volume) -> Value {
     })
 }
 
-async fn create(app: App, request: Request) -> Result<Answer, Refusal> {
+async fn create(app: App, request: Request) -> Result<HttpResponse, ApiError> {
     let mut fields = request.fields().await?;
-    let asked = v1::VolumeCreateRequest {
+    let rpc = v1::VolumeCreateRequest {
         name: fields.take("Name")?,
         driver: fields.take("Driver")?,
         options: fields.take("DriverOpts")?,
         labels: fields.take("Labels")?,
     };
     fields.finish()?;
-    let is_own = matches!(asked.driver.as_str(), "" | "local");
-    let made = app.shoald.local().volume_create(asked).await;
-    let made = made.map_err(|status| match Refusal::from(status) {
-        // A driver is a plugin to Docker's clients, and this one is not there.
-        refusal if !is_own && refusal.status == StatusCode::BAD_REQUEST => {
-            Refusal::not_found(refusal.message)
-        }
-        refusal => refusal,
+    let is_local = matches!(rpc.driver.as_str(), "" | "local");
+    let response = app.shoald.local().volume_create(rpc).await;
+    let response = response.map_err(|status| match ApiError::from(status) {
+        // To Docker clients a driver is a plugin, so an unknown one is 404.
+        error if !is_local && error.status == StatusCode::BAD_REQUEST => ApiError::not_found(error.message),
+        error => error,
     })?;
-    let made = made.into_inner();
-    Ok(created(&details(&made.volume.unwrap_or_default())))
+    let response = response.into_inner();
+    Ok(created(&details(&response.volume.unwrap_or_default())))
 }
 
-async fn inspect(app: App, request: Request) -> Result<Answer, Refusal> {
-    let asked = v1::VolumeInspectRequest { name: request.name() };
-    let found = app.shoald.local().volume_inspect(asked).await?.into_inner();
-    Ok(json(&details(&found.volume.unwrap_or_default())))
+async fn inspect(app: App, request: Request) -> Result<HttpResponse, ApiError> {
+    let rpc = v1::VolumeInspectRequest { name: request.name() };
+    let response = app.shoald.local().volume_inspect(rpc).await?.into_inner();
+    Ok(json(&details(&response.volume.unwrap_or_default())))
 }
 
-async fn remove(app: App, request: Request) -> Result<Answer, Refusal> {
-    let asked = v1::VolumeRemoveRequest {
+async fn remove(app: App, request: Request) -> Result<HttpResponse, ApiError> {
+    let rpc = v1::VolumeRemoveRequest {
         name: request.name(),
         force: request.flag("force"),
     };
-    app.shoald.local().volume_remove(asked).await?;
+    app.shoald.local().volume_remove(rpc).await?;
     Ok(empty(StatusCode::NO_CONTENT))
 }
 
-async fn prune(app: App, request: Request) -> Result<Answer, Refusal> {
+async fn prune(app: App, request: Request) -> Result<HttpResponse, ApiError> {
     let filters = request.filters(&["all", "label", "label!"])?;
-    let asked = v1::VolumePruneRequest {
+    let rpc = v1::VolumePruneRequest {
         all: filters.flag("all")?.unwrap_or(false),
         labels: filters.values("label").to_vec(),
         without_labels: filters.values("label!").to_vec(),
     };
-    let pruned = app.shoald.local().volume_prune(asked).await?.into_inner();
+    let pruned = app.shoald.local().volume_prune(rpc).await?.into_inner();
     Ok(json(&json!({
         "VolumesDeleted": pruned.removed,
         "SpaceReclaimed": pruned.reclaimed_bytes,

@@ -1,25 +1,31 @@
-//! The address by which others reach this node: what was said, else what the host's routes say.
+//! Determines the address at which other nodes reach this one: the configured address, or else one derived
+//! from the host's routes.
 //!
-//! Used when a cluster is made and when one is joined. Nothing is sent: the kernel is asked which address it would use.
+//! Used when bootstrapping or joining a cluster. No packets are sent: connecting a UDP socket makes the
+//! kernel pick a source address.
 
-use crate::routes::way_out;
+use crate::routes::egress_next_hop;
 use shoal_core::model::host_of;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use tokio::net::lookup_host;
 
-/// Any port: nothing is sent there.
+/// An arbitrary port for route and name lookups. Nothing is sent to it.
 const PORT: u16 = 9;
 
-/// `host:port` of a manager: the port is the listener's where none is said.
-pub(crate) fn of_manager(advertise: Option<&str>, bound: SocketAddr, otherwise: Option<IpAddr>) -> String {
+/// Returns the `host:port` that a manager advertises. The port defaults to the listener's.
+pub(crate) fn manager_address(
+    advertise: Option<&str>,
+    bound: SocketAddr,
+    fallback: Option<IpAddr>,
+) -> String {
     let Some(text) = advertise else {
         let ip = if bound.ip().is_unspecified() {
-            otherwise
+            fallback
         } else {
             None
         };
         return ip
-            .map_or_else(|| own(bound), |ip| SocketAddr::new(ip, bound.port()))
+            .map_or_else(|| local_address(bound), |ip| SocketAddr::new(ip, bound.port()))
             .to_string();
     };
     if text.parse::<SocketAddr>().is_ok() {
@@ -32,7 +38,8 @@ pub(crate) fn of_manager(advertise: Option<&str>, bound: SocketAddr, otherwise: 
     }
 }
 
-/// Where a node listens whose address, or else whose manager's, is `host`, if the configured `0.0.0.0` would not hear others.
+/// Returns `[::]:PORT` if the configured address is `0.0.0.0` but `host` is IPv6. `host` is the node's own
+/// address, or else its manager's.
 pub(crate) fn ipv6_listener(configured: SocketAddr, host: Option<&str>) -> Option<SocketAddr> {
     let host = host?;
     let is_v6 = host.starts_with('[') || host.parse::<Ipv6Addr>().is_ok();
@@ -40,8 +47,8 @@ pub(crate) fn ipv6_listener(configured: SocketAddr, host: Option<&str>) -> Optio
         .then(|| (Ipv6Addr::UNSPECIFIED, configured.port()).into())
 }
 
-/// Where this machine reaches its own listener.
-pub(crate) fn own(listen: SocketAddr) -> SocketAddr {
+/// Returns the address at which this host can connect to its own listener.
+pub(crate) fn local_address(listen: SocketAddr) -> SocketAddr {
     let ip = match listen.ip() {
         IpAddr::V4(ip) if ip.is_unspecified() => IpAddr::V4(Ipv4Addr::LOCALHOST),
         IpAddr::V6(ip) if ip.is_unspecified() => IpAddr::V6(Ipv6Addr::LOCALHOST),
@@ -50,8 +57,8 @@ pub(crate) fn own(listen: SocketAddr) -> SocketAddr {
     SocketAddr::new(ip, listen.port())
 }
 
-/// This host's address on the way to another.
-pub(crate) fn toward(to: IpAddr) -> Option<IpAddr> {
+/// Returns the source address that this host would use to reach `to`.
+pub(crate) fn source_for(to: IpAddr) -> Option<IpAddr> {
     let any: IpAddr = match to {
         IpAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
         IpAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
@@ -61,35 +68,37 @@ pub(crate) fn toward(to: IpAddr) -> Option<IpAddr> {
     socket.local_addr().ok().map(|address| address.ip())
 }
 
-/// This host's address on its way to the first of these managers, else on its way out, if it has any.
-pub(crate) fn found(managers: &[String]) -> Option<IpAddr> {
+/// Returns this host's source address for the first manager that is given by IP address, or else for the
+/// default route.
+pub(crate) fn detect(managers: &[String]) -> Option<IpAddr> {
     let manager = managers
         .iter()
         .find_map(|address| address.parse::<SocketAddr>().ok());
-    toward(manager.map(|manager| manager.ip()).or_else(way_out)?)
+    source_for(manager.map(|manager| manager.ip()).or_else(egress_next_hop)?)
 }
 
-/// The IP address by which other nodes reach this one; empty where it listens on this machine alone.
-pub(crate) fn of_node(
+/// Returns the IP address at which other nodes reach this one, or an empty string if it only listens on
+/// loopback.
+pub(crate) fn node_address(
     advertised: Option<IpAddr>,
     listen: Option<SocketAddr>,
-    found: Option<IpAddr>,
+    detected: Option<IpAddr>,
 ) -> String {
     let listen = listen.map(|listen| listen.ip()).filter(|ip| !ip.is_unspecified());
-    let ip = advertised.or(listen).or(found);
+    let ip = advertised.or(listen).or(detected);
     let ip = ip.filter(|ip| !ip.is_loopback() && !ip.is_unspecified());
     ip.map(|ip| ip.to_string()).unwrap_or_default()
 }
 
-/// The IP address of an advertised `host[:port]`, which tunnels need; of a name's addresses, one of IPv4 first.
-/// Debian maps a machine's own name to 127.0.1.1, so a name's loopback addresses do not count.
+/// Resolves an advertised `host[:port]` to the IP address that tunnels need, preferring IPv4. A name's
+/// loopback addresses are ignored, because Debian maps the host's own name to 127.0.1.1.
 pub(crate) async fn resolve(advertise: &str) -> Option<IpAddr> {
     let host = host_of(advertise);
     if let Ok(ip) = advertise.parse().or(host.parse()) {
         return Some(ip);
     }
-    let found = lookup_host((host, PORT)).await.ok()?.map(|address| address.ip());
-    found.filter(|ip| !ip.is_loopback()).min()
+    let addresses = lookup_host((host, PORT)).await.ok()?.map(|address| address.ip());
+    addresses.filter(|ip| !ip.is_loopback()).min()
 }
 
 #[cfg(test)]
@@ -97,8 +106,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_said_wins_over_what_is_found() {
-        let found = Some("10.0.0.5".parse().unwrap());
+    fn configured_address_overrides_detected() {
+        let detected = Some("10.0.0.5".parse().unwrap());
         for (advertise, bound, expect) in [
             (None, "0.0.0.0:2377", "10.0.0.5:2377"),
             (None, "10.0.0.9:2377", "10.0.0.9:2377"),
@@ -109,18 +118,18 @@ mod tests {
             (Some("one.example:99"), "0.0.0.0:2377", "one.example:99"),
             (Some("fd00::1"), "[::]:2377", "[fd00::1]:2377"),
         ] {
-            let address = of_manager(advertise, bound.parse().unwrap(), found);
+            let address = manager_address(advertise, bound.parse().unwrap(), detected);
             assert_eq!(address, expect, "{advertise:?} {bound}");
         }
         assert_eq!(
-            of_manager(None, "0.0.0.0:1".parse().unwrap(), None),
+            manager_address(None, "0.0.0.0:1".parse().unwrap(), None),
             "127.0.0.1:1"
         );
     }
 
     #[test]
-    fn a_node_that_listens_locally_has_no_address_for_others() {
-        let found = Some("10.0.0.5".parse().unwrap());
+    fn loopback_node_has_no_address() {
+        let detected = Some("10.0.0.5".parse().unwrap());
         for (advertise, listen, expect) in [
             (None, None, "10.0.0.5"),
             (None, Some("0.0.0.0:2377"), "10.0.0.5"),
@@ -132,7 +141,7 @@ mod tests {
             let advertise = advertise.map(|ip| ip.parse().unwrap());
             let listen = listen.map(|listen| listen.parse().unwrap());
             assert_eq!(
-                of_node(advertise, listen, found),
+                node_address(advertise, listen, detected),
                 expect,
                 "{advertise:?} {listen:?}"
             );
@@ -140,7 +149,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_advertised_host_is_an_ip_address_or_nothing() {
+    async fn resolves_advertised_host() {
         for (advertise, expect) in [
             ("192.0.2.1:99", Some("192.0.2.1")),
             ("fd00::1", Some("fd00::1")),
@@ -152,9 +161,9 @@ mod tests {
     }
 
     #[test]
-    fn the_way_to_this_machine_is_known() {
+    fn source_for_localhost_is_localhost() {
         assert_eq!(
-            toward(Ipv4Addr::LOCALHOST.into()),
+            source_for(Ipv4Addr::LOCALHOST.into()),
             Some(Ipv4Addr::LOCALHOST.into())
         );
     }

@@ -1,99 +1,100 @@
-//! The command line of `shoald`, raw: what was said and nothing more.
+//! The raw command-line arguments of `shoald`, without defaults or validation.
 //!
-//! Every flag has an environment variable and, except for the settings file itself, a key in that file.
+//! Every flag has an environment variable and, except for `--config`, a key in the settings file.
 
 use clap::parser::ValueSource;
 use clap::{ArgMatches, CommandFactory, FromArgMatches, Parser, Subcommand};
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-/// The daemon of a Shoal node.
+/// The Shoal node daemon.
 ///
-/// A flag wins over its environment variable, which wins over the settings file.
+/// Flags override environment variables, which override the settings file.
 #[derive(Clone, Debug, Default, Parser)]
 #[command(name = "shoald", version, about)]
 pub struct NodeArgs {
-    /// Run a one-node cluster for this machine alone: made on the first start, taken up on every later one.
+    /// Run a local single-node cluster, created on the first start and resumed on later ones.
     ///
-    /// It listens on 127.0.0.1 and its socket only, and keeps its own state beside that of a real node. It does not read
-    /// that one's settings: a settings file must be named, and SHOAL_LISTEN and SHOAL_ADVERTISE are left alone.
+    /// It listens only on 127.0.0.1 and its socket, and keeps its state separate from that of an installed
+    /// node. It ignores that node's settings: a settings file is read only if given with --config, and
+    /// SHOAL_LISTEN and SHOAL_ADVERTISE have no effect.
     #[arg(long, global = true, env = "SHOAL_DEV", value_parser = clap::builder::BoolishValueParser::new(), num_args = 0..=1, default_missing_value = "true", require_equals = true)]
     pub dev: Option<bool>,
 
-    /// Settings file [default: /etc/shoal/shoald.toml, if it exists; with --dev none]
+    /// Settings file [default: /etc/shoal/shoald.toml if it exists, with --dev none]
     #[arg(long, global = true, env = "SHOAL_CONFIG", value_name = "FILE")]
     pub config: Option<PathBuf>,
 
-    /// Where state is kept [default: /var/lib/shoal, with --dev /var/lib/shoal-dev]
+    /// Directory for persistent state [default: /var/lib/shoal, with --dev /var/lib/shoal-dev]
     #[arg(long, global = true, env = "SHOAL_STATE_DIR", value_name = "DIR")]
     pub state_dir: Option<PathBuf>,
 
-    /// Where run-time files are kept [default: /run/shoal, with --dev /run/shoal-dev]
+    /// Directory for runtime files [default: /run/shoal, with --dev /run/shoal-dev]
     #[arg(long, global = true, env = "SHOAL_RUN_DIR", value_name = "DIR")]
     pub run_dir: Option<PathBuf>,
 
-    /// Where a manager listens [default: 0.0.0.0:2377, with --dev 127.0.0.1 and a free port]
+    /// Listen address of a manager [default: 0.0.0.0:2377, with --dev 127.0.0.1 and a free port]
     #[arg(long, env = "SHOAL_LISTEN", value_name = "ADDRESS:PORT")]
     pub listen: Option<SocketAddr>,
 
-    /// The address or network interface by which other nodes reach this one [default: the listen address]
+    /// Address or network interface advertised to other nodes [default: the listen address]
     #[arg(long, env = "SHOAL_ADVERTISE", value_name = "ADDRESS[:PORT]")]
     pub advertise: Option<String>,
 
-    /// Where Prometheus reads metrics, at /metrics over plain HTTP and without a login, such as 127.0.0.1:9323 [default:
-    /// nowhere]
+    /// Address on which to serve Prometheus metrics at /metrics, over plain HTTP without authentication, such
+    /// as 127.0.0.1:9323 [default: disabled]
     #[arg(long, env = "SHOAL_METRICS_ADDRESS", value_name = "ADDRESS:PORT")]
     pub metrics_address: Option<SocketAddr>,
 
     #[command(flatten)]
     pub registries: RegistryArgs,
 
-    /// What is logged: error, warn, info, debug, trace, or directives as of tracing's EnvFilter [default: info]
+    /// Log level: error, warn, info, debug, trace, or tracing EnvFilter directives [default: info]
     #[arg(long, env = "SHOAL_LOG", value_name = "LEVEL")]
     pub log_level: Option<String>,
 
-    /// Log lines as JSON
+    /// Write logs as JSON
     #[arg(long, env = "SHOAL_LOG_JSON", value_parser = clap::builder::BoolishValueParser::new(), num_args = 0..=1, default_missing_value = "true", require_equals = true)]
     pub log_json: Option<bool>,
 
-    /// Remount cgroup2 with favordynmods: containers start faster, for the whole machine
+    /// Remount cgroup2 with favordynmods so that containers start faster; affects the whole host
     #[arg(long, env = "SHOAL_FAVORDYNMODS", value_parser = clap::builder::BoolishValueParser::new(), num_args = 0..=1, default_missing_value = "true", require_equals = true)]
     pub favordynmods: Option<bool>,
 
-    /// The shoal-shim program [default: beside shoald, else in ../libexec/shoal]
+    /// Path to shoal-shim [default: next to shoald, or in ../libexec/shoal]
     #[arg(long, global = true, env = "SHOAL_SHIM", value_name = "FILE")]
     pub shim: Option<PathBuf>,
 
-    /// The shoal-spawn program [default: beside shoald, else in ../libexec/shoal]
+    /// Path to shoal-spawn [default: next to shoald, or in ../libexec/shoal]
     #[arg(long, global = true, env = "SHOAL_SPAWN", value_name = "FILE")]
     pub spawn: Option<PathBuf>,
 
-    /// The shoal-net program [default: beside shoald, else in ../libexec/shoal]
+    /// Path to shoal-net [default: next to shoald, or in ../libexec/shoal]
     #[arg(long, global = true, env = "SHOAL_NET", value_name = "FILE")]
     pub net: Option<PathBuf>,
 
-    /// The shoal-docker program [default: beside shoald, else in ../libexec/shoal]
+    /// Path to shoal-docker [default: next to shoald, or in ../libexec/shoal]
     #[arg(long, global = true, env = "SHOAL_DOCKER", value_name = "FILE")]
     pub docker: Option<PathBuf>,
 
-    /// Answer Docker's clients on the socket docker.sock in the run directory [default: true]
+    /// Serve the Docker API on docker.sock in the run directory [default: true]
     #[arg(long, env = "SHOAL_DOCKER_API", value_parser = clap::builder::BoolishValueParser::new(), num_args = 0..=1, default_missing_value = "true", require_equals = true)]
     pub docker_api: Option<bool>,
 
-    /// Answer those of Docker's clients who only watch on the socket docker-read.sock in the run directory [default: false]
+    /// Serve a read-only Docker API on docker-read.sock in the run directory [default: false]
     #[arg(long, env = "SHOAL_DOCKER_READ_API", value_parser = clap::builder::BoolishValueParser::new(), num_args = 0..=1, default_missing_value = "true", require_equals = true)]
     pub docker_read_api: Option<bool>,
 
-    /// Answer Docker's clients of other machines here, with TLS and certificates on both sides [default: nowhere]
+    /// Serve the Docker API to remote clients on this address, with mutual TLS [default: disabled]
     #[arg(long, env = "SHOAL_DOCKER_LISTEN", value_name = "IP:PORT")]
     pub docker_listen: Option<SocketAddr>,
 
-    /// The directory with ca.pem, cert.pem and key.pem for --docker-listen [default: /etc/shoal/docker]
+    /// Directory with ca.pem, cert.pem and key.pem for --docker-listen [default: /etc/shoal/docker]
     #[arg(long, env = "SHOAL_DOCKER_CERTS_DIR", value_name = "DIR")]
     pub docker_certs_dir: Option<PathBuf>,
 
-    /// A label of this node, which constraints and spread preferences name as engine.labels.KEY; may be repeated [default:
-    /// none]
+    /// Node label, available to constraints and spread preferences as engine.labels.KEY; may be repeated
+    /// [default: none]
     #[arg(
         long = "label",
         env = "SHOAL_LABELS",
@@ -102,7 +103,8 @@ pub struct NodeArgs {
     )]
     pub labels: Vec<String>,
 
-    /// A generic resource of this node, KIND=COUNT or KIND=NAME, which services reserve; may be repeated [default: none]
+    /// Generic resource that services can reserve on this node, KIND=COUNT or KIND=NAME; may be repeated
+    /// [default: none]
     #[arg(
         long = "generic-resource",
         alias = "node-generic-resource",
@@ -112,7 +114,7 @@ pub struct NodeArgs {
     )]
     pub generic_resources: Vec<String>,
 
-    /// A directory with CDI files, which describe devices for containers; may be repeated, and a later one wins [default:
+    /// Directory with CDI device specifications; may be repeated, later directories take precedence [default:
     /// /etc/cdi and /var/run/cdi]
     #[arg(
         long = "cdi-spec-dir",
@@ -122,7 +124,7 @@ pub struct NodeArgs {
     )]
     pub cdi_spec_dirs: Vec<PathBuf>,
 
-    /// A port of this host that containers may reach under host-gateway; may be repeated [default: none]
+    /// Host port that containers may reach through host-gateway; may be repeated [default: none]
     #[arg(
         long = "open-host-port",
         env = "SHOAL_OPEN_HOST_PORTS",
@@ -131,8 +133,8 @@ pub struct NodeArgs {
     )]
     pub open_host_ports: Vec<String>,
 
-    /// A range of IPv4 addresses that the networks of a cluster made here get theirs from; may be repeated [default: a
-    /// free one]
+    /// IPv4 address pool for network subnets, used when this node creates a cluster; may be repeated
+    /// [default: an unused range]
     #[arg(
         long = "default-addr-pool",
         env = "SHOAL_DEFAULT_ADDR_POOLS",
@@ -141,30 +143,29 @@ pub struct NodeArgs {
     )]
     pub default_addr_pools: Vec<String>,
 
-    /// The length of the prefix of each such network's IPv4 subnet [default: 22]
+    /// Prefix length of the subnets allocated from the IPv4 address pool [default: 22]
     #[arg(long, env = "SHOAL_DEFAULT_ADDR_POOL_MASK_LENGTH", value_name = "LENGTH")]
     pub default_addr_pool_mask_length: Option<u8>,
 
-    /// A /48 of IPv6 addresses for them [default: a random one]
+    /// IPv6 address pool (a /48) for network subnets [default: random]
     #[arg(long, env = "SHOAL_DEFAULT_ADDR_POOL_IPV6", value_name = "CIDR")]
     pub default_addr_pool_ipv6: Option<String>,
 
     #[command(flatten)]
     pub images: ImageArgs,
 
-    /// What the environment alone says.
+    /// The settings that were set by environment variable rather than by flag.
     #[arg(skip)]
-    pub ambient: Ambient,
+    pub ambient: FromEnv,
 
     #[command(subcommand)]
     pub command: Option<NodeCommand>,
 }
 
-/// How registries are reached.
+/// Registry access options.
 #[derive(Clone, Debug, Default, clap::Args)]
 pub struct RegistryArgs {
-    /// A registry, or a range of addresses, that may speak plain HTTP or have a certificate that is not checked; may be
-    /// repeated
+    /// Allow plain HTTP and unverified certificates for a registry or address range; may be repeated
     #[arg(
         long = "insecure-registry",
         env = "SHOAL_INSECURE_REGISTRIES",
@@ -173,7 +174,7 @@ pub struct RegistryArgs {
     )]
     pub insecure: Vec<String>,
 
-    /// A mirror of a registry, or of Docker Hub if none is named, which is asked first; may be repeated
+    /// Mirror to try before a registry (Docker Hub if none is named); may be repeated
     #[arg(
         long = "registry-mirror",
         env = "SHOAL_REGISTRY_MIRRORS",
@@ -182,8 +183,8 @@ pub struct RegistryArgs {
     )]
     pub mirrors: Vec<String>,
 
-    /// A directory with a folder HOST[:PORT] for each registry that has certificates of its own; may be repeated, and the
-    /// first that has one counts [default: /etc/shoal/certs.d and /etc/docker/certs.d]
+    /// Directory with registry certificates in HOST[:PORT] subdirectories; may be repeated, the first match
+    /// is used [default: /etc/shoal/certs.d and /etc/docker/certs.d]
     #[arg(
         long = "registry-certs-dir",
         env = "SHOAL_REGISTRY_CERTS_DIRS",
@@ -193,10 +194,10 @@ pub struct RegistryArgs {
     pub certs_dirs: Vec<PathBuf>,
 }
 
-/// When images that nothing uses are removed, so that they do not fill the disk.
+/// Image garbage collection options.
 #[derive(Clone, Copy, Debug, Default, clap::Args)]
 pub struct ImageArgs {
-    /// Remove unused images once the disk is so full; 100 for never [default: 85]
+    /// Disk usage above which unused images are removed; 100 disables removal [default: 85]
     #[arg(
         long = "image-gc-high-threshold",
         env = "SHOAL_IMAGE_GC_HIGH_THRESHOLD",
@@ -204,7 +205,7 @@ pub struct ImageArgs {
     )]
     pub high: Option<u8>,
 
-    /// Remove them until the disk is no fuller than this [default: 80]
+    /// Disk usage at which the removal of unused images stops [default: 80]
     #[arg(
         long = "image-gc-low-threshold",
         env = "SHOAL_IMAGE_GC_LOW_THRESHOLD",
@@ -212,7 +213,7 @@ pub struct ImageArgs {
     )]
     pub low: Option<u8>,
 
-    /// Keep images that were used within so many seconds [default: 120]
+    /// Keep images that were used within this many seconds [default: 120]
     #[arg(
         long = "image-gc-min-age",
         env = "SHOAL_IMAGE_GC_MIN_AGE",
@@ -221,45 +222,45 @@ pub struct ImageArgs {
     pub min_age: Option<u64>,
 }
 
-/// Which settings come from the environment. It may be that of an installed node, with which a node of `--dev` has
-/// nothing to do.
+/// Records which settings came from the environment. `--dev` ignores these, because the environment may be
+/// meant for an installed node.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Ambient {
+pub struct FromEnv {
     pub listen: bool,
     pub advertise: bool,
 }
 
 impl NodeArgs {
-    /// The command line of this process. Ends it where that cannot be understood, or asks for help only.
-    pub fn of_process() -> Self {
+    /// Parses this process's command line. Exits on a usage error or `--help`.
+    pub fn parse_process_args() -> Self {
         let matches = Self::command().get_matches();
-        Self::of_matches(&matches).unwrap_or_else(|error| error.exit())
+        Self::from_matches(&matches).unwrap_or_else(|error| error.exit())
     }
 
-    fn of_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
-        let ambient = |id| matches.value_source(id) == Some(ValueSource::EnvVariable);
+    fn from_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
+        let from_env = |id| matches.value_source(id) == Some(ValueSource::EnvVariable);
         Ok(Self {
-            ambient: Ambient {
-                listen: ambient("listen"),
-                advertise: ambient("advertise"),
+            ambient: FromEnv {
+                listen: from_env("listen"),
+                advertise: from_env("advertise"),
             },
             ..Self::from_arg_matches(matches)?
         })
     }
 }
 
-/// What `shoald` does instead of serving.
+/// Subcommands that run instead of the daemon.
 #[derive(Clone, Debug, Subcommand)]
 pub enum NodeCommand {
-    /// End every container of a stopped daemon and take away what it left at run time.
+    /// Stop all containers of a stopped daemon and clean up its runtime state.
     ///
-    /// Refused while the daemon runs. Images, volumes and the cluster's state stay, unless --purge is given.
+    /// Fails while the daemon is running. Images, volumes and cluster state are kept unless --purge is given.
     Down {
-        /// Remove the state directory too: images, volumes, logs and the cluster itself
+        /// Also remove the state directory: images, volumes, logs and cluster state
         #[arg(long)]
         purge: bool,
     },
-    /// Print the names of all points at which a test build can be made to end, one a line.
+    /// List the crash points of a test build, one per line.
     #[command(hide = true)]
     CrashPoints,
 }
@@ -269,31 +270,31 @@ mod tests {
     use super::*;
     use std::process::Command;
 
-    /// Set for the process whose environment speaks of listening.
-    const AMBIENT: &str = "SHOAL_TEST_AMBIENT";
+    /// Set in the child process that runs the test with `SHOAL_LISTEN` in its environment.
+    const CHILD_ENV: &str = "SHOAL_TEST_AMBIENT";
 
     #[test]
     fn what_the_environment_says_is_known_as_such() {
         let read = |words: &[&str]| {
             let matches = NodeArgs::command().get_matches_from([&["shoald"], words].concat());
-            let args = NodeArgs::of_matches(&matches).unwrap();
+            let args = NodeArgs::from_matches(&matches).unwrap();
             (args.listen.map(|listen| listen.port()), args.ambient.listen)
         };
-        if std::env::var_os(AMBIENT).is_some() {
+        if std::env::var_os(CHILD_ENV).is_some() {
             assert_eq!(read(&[]), (Some(7), true));
             assert_eq!(read(&["--listen", "127.0.0.1:8"]), (Some(8), false));
             return;
         }
-        let ended = Command::new(std::env::current_exe().unwrap())
+        let output = Command::new(std::env::current_exe().unwrap())
             .args([
                 "--exact",
                 "args::tests::what_the_environment_says_is_known_as_such",
             ])
-            .env(AMBIENT, "1")
+            .env(CHILD_ENV, "1")
             .env("SHOAL_LISTEN", "127.0.0.1:7")
             .output()
             .unwrap();
-        let said = String::from_utf8_lossy(&ended.stdout);
-        assert!(ended.status.success() && said.contains("1 passed"), "{said}");
+        let stdout = String::from_utf8_lossy(&output.stdout);
+        assert!(output.status.success() && stdout.contains("1 passed"), "{stdout}");
     }
 }

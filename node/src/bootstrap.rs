@@ -1,14 +1,14 @@
-//! The node's own membership on the local socket: how it begins and ends, and how far the node is.
+//! The `Bootstrap` service on the local socket: init, join, leave, recover, unlock and node status.
 //!
-//! Called by the client, before there is a cluster too; never by another node.
+//! Only clients call it, never other nodes. It is available before the node is in a cluster.
 
 use crate::config::PORT;
-use crate::gate::HINT_UNLOCK;
 use crate::identity::IdentityError;
 use crate::interfaces::{AddressError, Interfaces};
 use crate::joining::{JoinError, JoinSpec};
 use crate::key_file::{MalformedKey, UnlockKey};
 use crate::roles::{InitSpec, Reconnect, Roles, RolesError};
+use crate::router::HINT_UNLOCK;
 use shoal_api::convert::{self, Details, Malformed, details_of, status};
 use shoal_api::v1::{self, ErrorCode, bootstrap_server::Bootstrap};
 use shoal_core::model::{Availability, ClusterSpec, host_of};
@@ -20,7 +20,6 @@ use std::time::Duration;
 use tokio::net::lookup_host;
 use tonic::{Request, Response, Status};
 
-/// The service.
 #[derive(Clone, Debug)]
 pub(crate) struct BootstrapService {
     roles: Arc<Roles>,
@@ -31,10 +30,15 @@ impl BootstrapService {
         Self { roles }
     }
 
-    /// Reads the addresses of a request, in which an empty one is not given.
-    async fn addresses(&self, listen: &str, advertise: &str, data_path: &str) -> Result<Addresses, Status> {
+    /// Parses the addresses of a request. An empty string means that the address was not given.
+    async fn parse_addresses(
+        &self,
+        listen: &str,
+        advertise: &str,
+        data_path: &str,
+    ) -> Result<Addresses, Status> {
         let config = self.roles.config();
-        let interfaces = Interfaces::of_host().map_err(|error| refuse(&error.into()))?;
+        let interfaces = Interfaces::list().map_err(|error| to_status(&error.into()))?;
         let mut addresses = Addresses::default();
         if !listen.is_empty() {
             let listen = interfaces.listen(listen, PORT);
@@ -42,11 +46,11 @@ impl BootstrapService {
         }
         let advertise = Some(advertise).filter(|text| !text.is_empty());
         if let Some(text) = advertise.or(config.advertise.as_deref()) {
-            let refused = |error| invalid("advertise_address", &error);
-            let advertise = interfaces.advertise(text).map_err(refused)?;
-            refuse_unknown_name(&interfaces, &advertise)
+            let to_invalid = |error| invalid("advertise_address", &error);
+            let advertise = interfaces.advertise(text).map_err(to_invalid)?;
+            reject_unknown_name(&interfaces, &advertise)
                 .await
-                .map_err(refused)?;
+                .map_err(to_invalid)?;
             addresses.advertise = Some(advertise);
         }
         if !data_path.is_empty() {
@@ -67,7 +71,7 @@ impl BootstrapService {
         let reconnect = Reconnect {
             managers: request.managers,
             listen: addresses.listen,
-            // The daemon's setting was applied at its start.
+            // The daemon's own `advertise` setting was already applied at startup.
             advertise: addresses
                 .advertise
                 .filter(|_| !request.advertise_address.is_empty()),
@@ -77,8 +81,8 @@ impl BootstrapService {
             .roles
             .reconnect(token, reconnect)
             .await
-            .map_err(|error| refuse(&error))?;
-        let membership = state.membership.ok_or_else(|| refuse(&RolesError::NoMember))?;
+            .map_err(|error| to_status(&error))?;
+        let membership = state.membership.ok_or_else(|| to_status(&RolesError::NoMember))?;
         Ok(v1::JoinClusterResponse {
             cluster_id: membership.cluster.to_string(),
             node_id: membership.node.to_string(),
@@ -102,7 +106,7 @@ impl Bootstrap for BootstrapService {
         let request = request.into_inner();
         let availability = availability(request.availability());
         let addresses = self
-            .addresses(
+            .parse_addresses(
                 &request.listen_address,
                 &request.advertise_address,
                 &request.data_path_address,
@@ -120,14 +124,14 @@ impl Bootstrap for BootstrapService {
                 &request.default_addr_pool_v6,
             )?,
         };
-        let made = self.roles.init(spec).await.map_err(|error| refuse(&error))?;
+        let created = self.roles.init(spec).await.map_err(|error| to_status(&error))?;
         self.roles.wait_until_listed().await;
         Ok(Response::new(v1::InitResponse {
-            cluster_id: made.cluster.to_string(),
-            node_id: made.node.to_string(),
-            worker_join_token: made.worker_token,
-            manager_join_token: made.manager_token,
-            pools: Some(made.pools.into()),
+            cluster_id: created.cluster.to_string(),
+            node_id: created.node.to_string(),
+            worker_join_token: created.worker_token,
+            manager_join_token: created.manager_token,
+            pools: Some(created.pools.into()),
         }))
     }
 
@@ -137,13 +141,13 @@ impl Bootstrap for BootstrapService {
     ) -> Result<Response<v1::JoinClusterResponse>, Status> {
         let request = request.into_inner();
         let addresses = self
-            .addresses(
+            .parse_addresses(
                 &request.listen_address,
                 &request.advertise_address,
                 &request.data_path_address,
             )
             .await?;
-        if request.reconnect && self.roles.is_member().map_err(|error| refuse(&error))? {
+        if request.reconnect && self.roles.is_member().map_err(|error| to_status(&error))? {
             return self.reconnect(request, addresses).await.map(Response::new);
         }
         if request.token.is_empty() {
@@ -151,7 +155,7 @@ impl Bootstrap for BootstrapService {
                 ErrorCode::Invalid,
                 "this node is in no cluster, so it needs a join token",
             );
-            let hint = "`shoal cluster join-token worker` on a manager prints the whole command";
+            let hint = "run `shoal cluster join-token worker` on a manager to print the full command";
             return Err(status(details.with_field("token").with_hint(hint)));
         }
         let spec = JoinSpec {
@@ -165,7 +169,7 @@ impl Bootstrap for BootstrapService {
             advertise: addresses.advertise,
             data_path: addresses.data_path,
         };
-        let joined = self.roles.join(spec).await.map_err(|error| refuse(&error))?;
+        let joined = self.roles.join(spec).await.map_err(|error| to_status(&error))?;
         Ok(Response::new(v1::JoinClusterResponse {
             cluster_id: joined.cluster.to_string(),
             node_id: joined.node.to_string(),
@@ -176,12 +180,12 @@ impl Bootstrap for BootstrapService {
 
     async fn leave(&self, request: Request<v1::LeaveRequest>) -> Result<Response<v1::LeaveResponse>, Status> {
         let left = self.roles.leave(request.into_inner().force).await;
-        left.map_err(|error| refuse(&error))?;
+        left.map_err(|error| to_status(&error))?;
         Ok(Response::new(v1::LeaveResponse {}))
     }
 
     async fn recover(&self, _: Request<v1::RecoverRequest>) -> Result<Response<v1::RecoverResponse>, Status> {
-        let recovered = self.roles.recover().await.map_err(|error| refuse(&error))?;
+        let recovered = self.roles.recover().await.map_err(|error| to_status(&error))?;
         Ok(Response::new(v1::RecoverResponse {
             cluster_id: recovered.cluster.to_string(),
             epoch: recovered.epoch,
@@ -201,10 +205,10 @@ impl Bootstrap for BootstrapService {
                 status(Details::of(ErrorCode::Invalid, error.to_string()).with_hint(hint))
             })?;
         let roles = Arc::clone(&self.roles);
-        // A client that hangs up must not leave the roles half started.
+        // Run in a separate task, so that a client disconnect cannot leave the roles half started.
         match tokio::spawn(async move { roles.unlock(key).await }).await {
-            Ok(unlocked) => unlocked.map_err(|error| refuse(&error))?,
-            Err(ended) => return Err(Status::internal(ended.to_string())),
+            Ok(unlocked) => unlocked.map_err(|error| to_status(&error))?,
+            Err(error) => return Err(Status::internal(error.to_string())),
         }
         Ok(Response::new(v1::UnlockResponse {}))
     }
@@ -221,8 +225,8 @@ impl Bootstrap for BootstrapService {
 
     async fn status(&self, _: Request<v1::StatusRequest>) -> Result<Response<v1::StatusResponse>, Status> {
         let state = self.roles.status().await;
-        let of_containers = state.of_containers.iter();
-        let of_containers = of_containers.map(|problem| match problem.remedy.as_str() {
+        let container_problems = state.container_problems.iter();
+        let container_problems = container_problems.map(|problem| match problem.remedy.as_str() {
             "" => problem.what.clone(),
             remedy => format!("{}; {remedy}", problem.what),
         });
@@ -233,7 +237,7 @@ impl Bootstrap for BootstrapService {
                 .listen
                 .map(|address| address.to_string())
                 .unwrap_or_default(),
-            problems: state.problems.into_iter().chain(of_containers).collect(),
+            problems: state.problems.into_iter().chain(container_problems).collect(),
             ready: state.ready,
             manager_serves: state.manager_serves,
             locked: state.locked,
@@ -249,15 +253,15 @@ impl Bootstrap for BootstrapService {
     }
 }
 
-fn availability(asked: v1::Availability) -> Availability {
-    match asked {
+fn availability(requested: v1::Availability) -> Availability {
+    match requested {
         v1::Availability::Unspecified | v1::Availability::Active => Availability::Active,
         v1::Availability::Pause => Availability::Pause,
         v1::Availability::Drain => Availability::Drain,
     }
 }
 
-/// The settings of a new cluster, checked before anything is made.
+/// Builds and validates the spec of a new cluster, before anything is created.
 fn cluster_spec(request: &v1::InitRequest) -> Result<ClusterSpec, Status> {
     let default = ClusterSpec::default();
     let name = if request.name.is_empty() {
@@ -293,8 +297,9 @@ fn cluster_spec(request: &v1::InitRequest) -> Result<ClusterSpec, Status> {
     }
 }
 
-/// A dotless name that this machine cannot look up is taken for a mistyped interface: nobody could reach the node by it.
-async fn refuse_unknown_name(interfaces: &Interfaces, advertise: &str) -> Result<(), AddressError> {
+/// Rejects a dotless name that does not resolve. It is probably a mistyped interface name, and other nodes
+/// could not reach this one by it.
+async fn reject_unknown_name(interfaces: &Interfaces, advertise: &str) -> Result<(), AddressError> {
     let host = host_of(advertise);
     if host.contains(['.', ':']) || lookup_host((host, 0)).await.is_ok() {
         return Ok(());
@@ -306,38 +311,38 @@ fn invalid(field: &str, reason: &impl ToString) -> Status {
     status(Details::of(ErrorCode::Invalid, reason.to_string()).with_field(field))
 }
 
-fn refuse(error: &RolesError) -> Status {
+fn to_status(error: &RolesError) -> Status {
     if let RolesError::Join(JoinError::Refused(status)) | RolesError::Refused(status) = error {
-        // The manager's own words, with its hint.
+        // Pass on the manager's message and hint.
         return convert::status(details_of(status));
     }
     let (code, hint) = match error {
         RolesError::Member { .. } => (
             ErrorCode::Conflict,
-            "`shoal cluster leave` ends its membership; then it can join or make another",
+            "run `shoal cluster leave` before joining or creating another cluster",
         ),
-        RolesError::Found(
+        RolesError::Bootstrap(
             FoundError::Pools(_)
             | FoundError::NoExternalRoot
             | FoundError::Identity(shoal_api::identity::IdentityError::UnfitRoot { .. }),
         ) => (ErrorCode::Invalid, ""),
-        RolesError::Found(FoundError::ExternalCa(_)) => (
+        RolesError::Bootstrap(FoundError::ExternalCa(_)) => (
             ErrorCode::Unavailable,
             "nothing has changed; repair the CA or correct --external-ca, and try again",
         ),
         RolesError::Join(error) => (ErrorCode::Unavailable, error.hint()),
         RolesError::Listen { .. } => (
             ErrorCode::Unavailable,
-            "end what listens there, or name another address with --listen-addr",
+            "stop the process that uses this address, or choose another with --listen-addr",
         ),
-        RolesError::Kept(_) => (
+        RolesError::LeaveRejected(_) => (
             ErrorCode::InUse,
-            "make another node a manager first (`shoal node promote`); --force leaves all the same, and a cluster \
-             without managers is lost",
+            "promote another node first (`shoal node promote`), or use --force; a cluster without \
+             managers is lost",
         ),
         RolesError::NoMember => (
             ErrorCode::Conflict,
-            "`shoal cluster init` makes one, `shoal cluster join` joins one",
+            "run `shoal cluster init` to create a cluster, or `shoal cluster join` to join one",
         ),
         RolesError::NotLocked => (ErrorCode::Conflict, ""),
         RolesError::Disk(IdentityError::Locked) => (ErrorCode::Unavailable, HINT_UNLOCK),
@@ -347,21 +352,21 @@ fn refuse(error: &RolesError) -> Status {
         ),
         RolesError::LeavingLocked => (
             ErrorCode::Unavailable,
-            "run `shoal cluster unlock` first; with --force this node leaves without telling the cluster",
+            "run `shoal cluster unlock` first, or use --force to leave without notifying the cluster",
         ),
         RolesError::NoManager => (
             ErrorCode::Conflict,
-            "`shoal node ls` on a manager shows the managers",
+            "run `shoal node ls` on a manager to list the managers",
         ),
         RolesError::NoLeader => (
             ErrorCode::Unavailable,
-            "with --force this node leaves all the same, and the others have one manager less",
+            "use --force to leave anyway; the cluster then has one manager fewer",
         ),
-        RolesError::Slow { .. } => (
+        RolesError::NotReady { .. } => (
             ErrorCode::Unavailable,
-            "it goes on trying; `shoal cluster info` says how it stands",
+            "the node keeps retrying; run `shoal cluster info` to see its status",
         ),
         _ => (ErrorCode::Unavailable, ""),
     };
-    status(Details::of(code, crate::chain(error)).with_hint(hint))
+    status(Details::of(code, crate::error_chain(error)).with_hint(hint))
 }

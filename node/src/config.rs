@@ -1,9 +1,11 @@
-//! The settings of a node: flags over environment over file over defaults, checked before any socket is bound.
+//! Node configuration. Flags override environment variables, which override the settings file and the
+//! defaults.
 //!
-//! A fault names where it was said and what was expected. Nothing here changes the machine.
+//! Everything is validated before any socket is bound, and loading has no side effects. Errors name the
+//! setting and the expected value.
 
 use crate::args::{ImageArgs, NodeArgs};
-use crate::programs::{NamedPrograms, ProgramError, Programs};
+use crate::programs::{ProgramError, ProgramOverrides, Programs};
 use serde::Deserialize;
 use shoal_agent_runtime::CDI_DIRS;
 use shoal_agent_runtime::image::{CERTS_DIRS, Proxies, RegistrySettingError, RegistrySettings};
@@ -21,72 +23,70 @@ use std::str::FromStr;
 use std::time::Duration;
 
 const DEFAULT_FILE: &str = "/etc/shoal/shoald.toml";
-/// A settings file is a few lines; more is a mistake.
+/// Maximum size of the settings file in bytes. A real one has only a few lines.
 const FILE_LIMIT: u64 = 1024 * 1024;
-/// The port of a cluster's managers, as Swarm's.
+/// Default port of managers, the same as Swarm's.
 pub const PORT: u16 = 2377;
-/// Longest path of a unix socket that Linux takes, its final zero not counted.
-const SOCKET_PATH_LIMIT: usize = 107;
+/// Maximum length of a Unix socket path on Linux, excluding the trailing NUL.
+const MAX_SOCKET_PATH: usize = 107;
 
-/// Where Docker's clients are answered.
+/// The endpoints on which the Docker API is served.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DockerApi {
-    /// On the socket for those who may do anything.
-    pub is_on: bool,
-    /// On a socket of their own for those who only read.
-    pub is_read: bool,
-    /// For other machines, if anywhere.
+    /// Whether to serve the full-access socket.
+    pub is_enabled: bool,
+    /// Whether to serve the read-only socket.
+    pub is_read_only_enabled: bool,
+    /// TCP address for remote clients.
     pub listen: Option<SocketAddr>,
-    /// The certificates for these.
+    /// Directory with the TLS certificates for `listen`.
     pub certs_dir: PathBuf,
 }
 
 impl DockerApi {
-    fn of(args: &NodeArgs, file: &SettingsFile) -> Self {
+    fn from_settings(args: &NodeArgs, file: &SettingsFile) -> Self {
         let certs_dir = args.docker_certs_dir.as_ref().or(file.docker_certs_dir.as_ref());
         Self {
-            is_on: args.docker_api.or(file.docker_api).unwrap_or(true),
-            is_read: args.docker_read_api.or(file.docker_read_api).unwrap_or(false),
+            is_enabled: args.docker_api.or(file.docker_api).unwrap_or(true),
+            is_read_only_enabled: args.docker_read_api.or(file.docker_read_api).unwrap_or(false),
             listen: args.docker_listen.or(file.docker_listen),
             certs_dir: certs_dir.map_or_else(|| PathBuf::from("/etc/shoal/docker"), Clone::clone),
         }
     }
 }
 
-/// Validated settings.
+/// Validated node configuration.
 #[derive(Clone, Debug)]
 pub struct NodeConfig {
     pub dev: bool,
     pub state_dir: PathBuf,
     pub run_dir: PathBuf,
     pub listen: SocketAddr,
-    /// `host[:port]`, where given.
+    /// Advertised `host[:port]`, if configured.
     pub advertise: Option<String>,
-    /// Where metrics are served, if anywhere.
+    /// Address of the metrics endpoint, if enabled.
     pub metrics_address: Option<SocketAddr>,
-    /// How registries are reached.
     pub registries: RegistrySettings,
     pub log_level: String,
     pub log_json: bool,
     pub favordynmods: bool,
     pub programs: Programs,
-    /// Where Docker's clients are answered.
     pub docker_api: DockerApi,
     /// The node's engine labels.
     pub labels: Labels,
-    /// What this node has for services to reserve, beside cpus and memory.
+    /// Resources other than CPU and memory that services can reserve on this node.
     pub generic_resources: GenericResources,
-    /// Where CDI files are; a later directory wins.
+    /// Directories with CDI specs. Later ones take precedence.
     pub cdi_spec_dirs: Vec<PathBuf>,
-    /// Ports of this host that containers may reach.
+    /// Host ports that containers may connect to.
     pub open_host_ports: BTreeSet<(Protocol, u16)>,
-    /// For a cluster that is made here by a request without pools of its own.
+    /// Default address pools, used when a request to create a cluster specifies none.
     pub pools: PoolsAsked,
-    /// When images that nothing uses are removed.
+    /// Thresholds for image garbage collection.
     pub images: ImageLimits,
 }
 
-/// A setting was refused.
+/// An invalid or unreadable setting.
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
     #[error("reading settings from {path}")]
@@ -95,9 +95,9 @@ pub enum ConfigError {
         #[source]
         source: std::io::Error,
     },
-    #[error("{path} is larger than {FILE_LIMIT} bytes, which no settings file is")]
+    #[error("{path} exceeds the limit of {FILE_LIMIT} bytes for a settings file")]
     TooLarge { path: PathBuf },
-    #[error("{path} cannot be understood")]
+    #[error("cannot parse {path}")]
     Parse {
         path: PathBuf,
         #[source]
@@ -113,7 +113,7 @@ pub enum ConfigError {
     Program(#[from] ProgramError),
 }
 
-/// The settings file: every key optional, unknown ones refused.
+/// The settings file. Every key is optional, and unknown keys are rejected.
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "kebab-case")]
 struct SettingsFile {
@@ -142,7 +142,7 @@ struct SettingsFile {
     docker_certs_dir: Option<PathBuf>,
     #[serde(default)]
     labels: Vec<String>,
-    /// Docker's name is read too.
+    /// Docker's name for the key is accepted as an alias.
     #[serde(default, alias = "node-generic-resources")]
     generic_resources: Vec<String>,
     #[serde(default)]
@@ -159,45 +159,45 @@ struct SettingsFile {
 }
 
 impl NodeConfig {
-    /// Reads the file, lays flags and environment over it, and checks the whole.
+    /// Reads the settings file, overrides it with flags and environment variables, and validates the result.
     ///
     /// # Errors
-    /// The first setting that cannot be, with where it was said.
+    /// Returns the first invalid setting.
     pub fn load(args: NodeArgs) -> Result<Self, ConfigError> {
-        let file = settings(&args, Path::new(DEFAULT_FILE))?;
-        let own = std::env::current_exe().map_err(|source| ConfigError::Read {
+        let file = load_settings(&args, Path::new(DEFAULT_FILE))?;
+        let exe = std::env::current_exe().map_err(|source| ConfigError::Read {
             path: PathBuf::from("/proc/self/exe"),
             source,
         })?;
-        Self::build(args, file, &own)
+        Self::build(args, file, &exe)
     }
 
-    fn build(args: NodeArgs, file: SettingsFile, own: &Path) -> Result<Self, ConfigError> {
+    fn build(args: NodeArgs, file: SettingsFile, exe: &Path) -> Result<Self, ConfigError> {
         let dev = args.dev.or(file.dev).unwrap_or(false);
-        let docker_api = DockerApi::of(&args, &file);
+        let docker_api = DockerApi::from_settings(&args, &file);
         let images = image_limits(args.images, &file)?;
         let suffix = if dev { "shoal-dev" } else { "shoal" };
         let default_listen = if dev {
-            // A cluster of one needs no known port, and a free one disturbs nobody.
+            // A single-node cluster needs no well-known port, and an ephemeral one cannot conflict.
             SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0)
         } else {
             SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), PORT)
         };
-        let registries = registries(
-            &given_or(args.registries.insecure, file.insecure_registries),
-            &given_or(args.registries.mirrors, file.registry_mirrors),
-            given_or(args.registries.certs_dirs, file.registry_certs_dirs),
+        let registries = registry_settings(
+            &flags_or_file(args.registries.insecure, file.insecure_registries),
+            &flags_or_file(args.registries.mirrors, file.registry_mirrors),
+            flags_or_file(args.registries.certs_dirs, file.registry_certs_dirs),
         )?;
-        let mut cdi_spec_dirs = given_or(args.cdi_spec_dirs, file.cdi_spec_dirs);
+        let mut cdi_spec_dirs = flags_or_file(args.cdi_spec_dirs, file.cdi_spec_dirs);
         if cdi_spec_dirs.is_empty() {
             cdi_spec_dirs = CDI_DIRS.iter().map(PathBuf::from).collect();
         }
-        let default_addr_pools = given_or(args.default_addr_pools, file.default_addr_pools);
+        let default_addr_pools = flags_or_file(args.default_addr_pools, file.default_addr_pools);
         let mask_length = args
             .default_addr_pool_mask_length
             .or(file.default_addr_pool_mask_length);
         let v6 = args.default_addr_pool_ipv6.or(file.default_addr_pool_ipv6);
-        let named = NamedPrograms {
+        let named = ProgramOverrides {
             shim: args.shim.or(file.shim),
             spawn: args.spawn.or(file.spawn),
             net: args.net.or(file.net),
@@ -230,77 +230,88 @@ impl NodeConfig {
                 .unwrap_or_else(|| "info".to_owned()),
             log_json: args.log_json.or(file.log_json).unwrap_or(false),
             favordynmods: args.favordynmods.or(file.favordynmods).unwrap_or(false),
-            programs: Programs::find(named, own)?,
+            programs: Programs::find(named, exe)?,
             docker_api,
-            labels: labels(&given_or(args.labels, file.labels))?,
-            generic_resources: generic(&given_or(args.generic_resources, file.generic_resources))?,
+            labels: parse_labels(&flags_or_file(args.labels, file.labels))?,
+            generic_resources: parse_generic_resources(&flags_or_file(
+                args.generic_resources,
+                file.generic_resources,
+            ))?,
             cdi_spec_dirs,
-            open_host_ports: given_or(args.open_host_ports, file.open_host_ports)
+            open_host_ports: flags_or_file(args.open_host_ports, file.open_host_ports)
                 .iter()
-                .map(|text| host_port(text))
+                .map(|text| parse_host_port(text))
                 .collect::<Result<_, _>>()?,
-            pools: pools(&default_addr_pools, mask_length, v6.as_deref())?,
+            pools: parse_pools(&default_addr_pools, mask_length, v6.as_deref())?,
             images,
         };
-        config.check()?;
+        config.validate()?;
         Ok(config)
     }
 
-    fn check(&self) -> Result<(), ConfigError> {
+    fn validate(&self) -> Result<(), ConfigError> {
         for (field, path) in [("state-dir", &self.state_dir), ("run-dir", &self.run_dir)] {
             if !path.is_absolute() || path.parent().is_none() {
-                return Err(value(field, "an absolute path other than /", path.display()));
+                return Err(invalid_value(
+                    field,
+                    "an absolute path other than /",
+                    path.display(),
+                ));
             }
         }
-        if self.docker_socket_path().as_os_str().len() > SOCKET_PATH_LIMIT {
-            let expected = "a path so short that the socket in it has at most 107 characters";
-            return Err(value("run-dir", expected, self.run_dir.display()));
+        if self.docker_socket_path().as_os_str().len() > MAX_SOCKET_PATH {
+            let expected = "a path short enough that socket paths in it have at most 107 characters";
+            return Err(invalid_value("run-dir", expected, self.run_dir.display()));
         }
         if self.dev && !self.listen.ip().is_loopback() {
-            return Err(value(
+            return Err(invalid_value(
                 "listen",
-                "a loopback address, as --dev asks for",
+                "a loopback address, as required by --dev",
                 self.listen,
             ));
         }
         if let Err(_unreadable) = self.log_level.parse::<tracing_subscriber::EnvFilter>() {
             let expected = "error, warn, info, debug, trace, or directives such as shoal_worker=debug";
-            return Err(value("log-level", expected, &self.log_level));
+            return Err(invalid_value("log-level", expected, &self.log_level));
         }
         Ok(())
     }
 
-    /// `<state>/<name>`.
+    /// Returns the path `<state>/<name>`.
     pub fn state(&self, name: &str) -> PathBuf {
         self.state_dir.join(name)
     }
 
-    /// Holds the daemon's pid while it runs.
+    /// Returns the path of the daemon's PID file.
     pub fn pid_path(&self) -> PathBuf {
         self.run_dir.join("shoald.pid")
     }
 
-    /// The local socket.
+    /// Returns the path of the local API socket.
     pub fn socket_path(&self) -> PathBuf {
         self.run_dir.join("shoal.sock")
     }
 
-    /// The one for Docker's clients.
+    /// Returns the path of the Docker API socket.
     pub fn docker_socket_path(&self) -> PathBuf {
         self.run_dir.join("docker.sock")
     }
 
-    /// The one for those who read.
-    pub fn docker_reading_path(&self) -> PathBuf {
+    /// Returns the path of the read-only Docker API socket.
+    pub fn docker_read_socket_path(&self) -> PathBuf {
         self.run_dir.join("docker-read.sock")
     }
 }
 
-fn pools(v4: &[String], v4_subnet_length: Option<u8>, v6: Option<&str>) -> Result<PoolsAsked, ConfigError> {
+fn parse_pools(
+    v4: &[String],
+    v4_subnet_length: Option<u8>,
+    v6: Option<&str>,
+) -> Result<PoolsAsked, ConfigError> {
     let v4 = v4.iter();
-    let v4 = v4.map(|text| range(text, "default-addr-pools", "a range such as 10.128.0.0/12"));
+    let v4 = v4.map(|text| parse_range(text, "default-addr-pools", "a range such as 10.128.0.0/12"));
     let expected = "a /48 such as fd5a:1b2c:3d4e::/48";
-    let v6 = v6.map(|text| range(text, "default-addr-pool-ipv6", expected));
+    let v6 = v6.map(|text| parse_range(text, "default-addr-pool-ipv6", expected));
     Ok(PoolsAsked {
         v4: v4.collect::<Result<_, _>>()?,
         v4_subnet_length,
@@ -308,7 +319,7 @@ fn pools(v4: &[String], v4_subnet_length: Option<u8>, v6: Option<&str>) -> Resul
     })
 }
 
-fn registries(
+fn registry_settings(
     insecure: &[String],
     mirrors: &[String],
     mut certs_dirs: Vec<PathBuf>,
@@ -317,43 +328,45 @@ fn registries(
         certs_dirs = CERTS_DIRS.iter().map(PathBuf::from).collect();
     }
     Ok(RegistrySettings {
-        insecure: all_of(insecure, "insecure-registries")?,
-        mirrors: all_of(mirrors, "registry-mirrors")?,
+        insecure: parse_all(insecure, "insecure-registries")?,
+        mirrors: parse_all(mirrors, "registry-mirrors")?,
         certs_dirs,
         proxies: Proxies::from_variables(|name| std::env::var(name).ok()),
     })
 }
 
-fn all_of<T: FromStr<Err = RegistrySettingError>>(
+fn parse_all<T: FromStr<Err = RegistrySettingError>>(
     texts: &[String],
     field: &'static str,
 ) -> Result<Vec<T>, ConfigError> {
     let parse = |text: &String| {
         text.parse()
-            .map_err(|error: T::Err| value(field, error.expected, text))
+            .map_err(|error: T::Err| invalid_value(field, error.expected, text))
     };
     texts.iter().map(parse).collect()
 }
 
-/// The values of a flag that may be repeated; without any, those of the settings file.
-fn given_or<T>(flags: Vec<T>, file: Vec<T>) -> Vec<T> {
+/// Returns the values of a repeatable flag, or those of the settings file if the flag was not given.
+fn flags_or_file<T>(flags: Vec<T>, file: Vec<T>) -> Vec<T> {
     if flags.is_empty() { file } else { flags }
 }
 
-/// Refuses at the start what the managers would refuse in each session.
-fn labels(texts: &[String]) -> Result<Labels, ConfigError> {
+/// Parses engine labels. Labels that the managers would reject in every session are rejected here, at
+/// startup.
+fn parse_labels(texts: &[String]) -> Result<Labels, ConfigError> {
     let mut labels = Labels::new();
     for text in texts {
         let parts = text.split_once('=');
-        let (key, given) = parts.ok_or_else(|| value("labels", "KEY=VALUE, such as disk=ssd", text))?;
+        let (key, given) =
+            parts.ok_or_else(|| invalid_value("labels", "KEY=VALUE, such as disk=ssd", text))?;
         if labels
             .insert(key.to_owned(), given.to_owned())
             .is_some_and(|other| other != given)
         {
-            return Err(value("labels", "one value for a key", text));
+            return Err(invalid_value("labels", "one value for a key", text));
         }
         if !validate::engine_labels(&labels).is_empty() {
-            return Err(value(
+            return Err(invalid_value(
                 "labels",
                 "keys of one line, and at most 64 KiB in all",
                 format!("{text:.64}"),
@@ -363,14 +376,19 @@ fn labels(texts: &[String]) -> Result<Labels, ConfigError> {
     Ok(labels)
 }
 
-/// `gpu=UUID` for each one, or `ssd=3` for a number of them, as Docker's `node-generic-resources` has them.
-fn generic(texts: &[String]) -> Result<GenericResources, ConfigError> {
+/// Parses generic resources in the format of Docker's `node-generic-resources`: `gpu=UUID` for a named one,
+/// `ssd=3` for a count.
+fn parse_generic_resources(texts: &[String]) -> Result<GenericResources, ConfigError> {
     let field = "generic-resources";
     let mut all = GenericResources::new();
     for text in texts {
         let parts = text.split_once('=');
         let Some((kind, given)) = parts.filter(|(kind, name)| is_kind(kind) && is_generic_name(name)) else {
-            return Err(value(field, "KIND=COUNT or KIND=NAME, such as gpu=2", text));
+            return Err(invalid_value(
+                field,
+                "KIND=COUNT or KIND=NAME, such as gpu=2",
+                text,
+            ));
         };
         let count = given.parse().ok();
         match (all.get_mut(kind), count) {
@@ -383,12 +401,12 @@ fn generic(texts: &[String]) -> Result<GenericResources, ConfigError> {
             }
             (Some(_), _) => {
                 let expected = "one number for a kind, or up to 1024 different names";
-                return Err(value(field, expected, text));
+                return Err(invalid_value(field, expected, text));
             }
         }
     }
     if all.len() > MAX_GENERIC_KINDS {
-        return Err(value(field, "at most 64 kinds", all.len()));
+        return Err(invalid_value(field, "at most 64 kinds", all.len()));
     }
     Ok(all)
 }
@@ -397,14 +415,18 @@ fn image_limits(args: ImageArgs, file: &SettingsFile) -> Result<ImageLimits, Con
     let default = ImageLimits::default();
     let high = args.high.or(file.image_gc_high_threshold).unwrap_or(default.high);
     let low = args.low.or(file.image_gc_low_threshold);
-    // One that was not named follows the other.
+    // The default low threshold must not exceed the configured high one.
     let low = low.unwrap_or_else(|| default.low.min(high));
     if high > 100 {
-        return Err(value("image-gc-high-threshold", "per cent, up to 100", high));
+        return Err(invalid_value(
+            "image-gc-high-threshold",
+            "a percentage up to 100",
+            high,
+        ));
     }
     if low > high {
         let expected = "no more than image-gc-high-threshold";
-        return Err(value("image-gc-low-threshold", expected, low));
+        return Err(invalid_value("image-gc-low-threshold", expected, low));
     }
     let min_age = args.min_age.or(file.image_gc_min_age);
     Ok(ImageLimits {
@@ -414,8 +436,8 @@ fn image_limits(args: ImageArgs, file: &SettingsFile) -> Result<ImageLimits, Con
     })
 }
 
-/// `8080`, `8080/tcp` or `53/udp`.
-fn host_port(text: &str) -> Result<(Protocol, u16), ConfigError> {
+/// Parses `8080`, `8080/tcp` or `53/udp`.
+fn parse_host_port(text: &str) -> Result<(Protocol, u16), ConfigError> {
     let (port, protocol) = text.split_once('/').unwrap_or((text, "tcp"));
     let protocol = match protocol {
         "tcp" => Some(Protocol::Tcp),
@@ -424,16 +446,21 @@ fn host_port(text: &str) -> Result<(Protocol, u16), ConfigError> {
     };
     let port = port.parse().ok().filter(|port| *port != 0);
     protocol.zip(port).ok_or_else(|| {
-        let expected = "a port from 1 to 65535, with /tcp or /udp behind it where it matters";
-        value("open-host-ports", expected, text)
+        let expected = "a port from 1 to 65535, optionally followed by /tcp or /udp";
+        invalid_value("open-host-ports", expected, text)
     })
 }
 
-fn range<T: FromStr>(text: &str, field: &'static str, expected: &'static str) -> Result<T, ConfigError> {
-    text.parse().map_err(|_unreadable| value(field, expected, text))
+fn parse_range<T: FromStr>(
+    text: &str,
+    field: &'static str,
+    expected: &'static str,
+) -> Result<T, ConfigError> {
+    text.parse()
+        .map_err(|_unreadable| invalid_value(field, expected, text))
 }
 
-fn value(field: &'static str, expected: &'static str, found: impl ToString) -> ConfigError {
+fn invalid_value(field: &'static str, expected: &'static str, found: impl ToString) -> ConfigError {
     ConfigError::Value {
         field,
         expected,
@@ -441,8 +468,9 @@ fn value(field: &'static str, expected: &'static str, found: impl ToString) -> C
     }
 }
 
-/// The file that was named; else the default one, which is the installed node's: one of `--dev` is another.
-fn settings(args: &NodeArgs, default: &Path) -> Result<SettingsFile, ConfigError> {
+/// Reads the file given by `--config`, or else the default file. `--dev` ignores the default file, which
+/// belongs to the installed node.
+fn load_settings(args: &NodeArgs, default: &Path) -> Result<SettingsFile, ConfigError> {
     match &args.config {
         Some(named) => read_file(named, false),
         None if args.dev == Some(true) => Ok(SettingsFile::default()),
@@ -450,15 +478,15 @@ fn settings(args: &NodeArgs, default: &Path) -> Result<SettingsFile, ConfigError
     }
 }
 
-fn read_file(path: &Path, may_miss: bool) -> Result<SettingsFile, ConfigError> {
+fn read_file(path: &Path, is_optional: bool) -> Result<SettingsFile, ConfigError> {
     let fail = |source| ConfigError::Read {
         path: path.to_owned(),
         source,
     };
     let file = match std::fs::File::open(path) {
         Ok(file) => file,
-        // The default file may be missing, one that was asked for may not.
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound && may_miss => {
+        // The default file is optional; a file given by `--config` is not.
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound && is_optional => {
             return Ok(SettingsFile::default());
         }
         Err(error) => return Err(fail(error)),
@@ -481,7 +509,7 @@ fn read_file(path: &Path, may_miss: bool) -> Result<SettingsFile, ConfigError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::args::Ambient;
+    use crate::args::FromEnv;
     use clap::Parser;
 
     fn programs() -> tempfile::TempDir {
@@ -499,7 +527,7 @@ mod tests {
     }
 
     #[test]
-    fn flags_win_over_the_file_over_defaults() {
+    fn flags_override_file_and_defaults() {
         let config = build(&[], "").unwrap();
         assert_eq!(config.listen.to_string(), "0.0.0.0:2377");
         assert_eq!(config.socket_path(), Path::new("/run/shoal/shoal.sock"));
@@ -565,20 +593,20 @@ mod tests {
     }
 
     #[test]
-    fn an_installed_nodes_settings_are_not_those_of_dev() {
+    fn dev_ignores_installed_settings() {
         let dir = tempfile::tempdir().unwrap();
         let installed = dir.path().join("shoald.toml");
         std::fs::write(&installed, "listen = '0.0.0.0:2377'\nadvertise = '10.0.0.7'").unwrap();
         let args = |flags: &[&str]| NodeArgs::try_parse_from([&["shoald"], flags].concat()).unwrap();
-        let listen = |args: &NodeArgs| settings(args, &installed).unwrap().listen;
+        let listen = |args: &NodeArgs| load_settings(args, &installed).unwrap().listen;
         assert!(listen(&args(&[])).is_some() && listen(&args(&["--dev=false"])).is_some());
         assert_eq!(listen(&args(&["--dev"])), None);
         let named = args(&["--dev", "--config", installed.to_str().unwrap()]);
-        assert!(listen(&named).is_some(), "asked for, it is read");
+        assert!(listen(&named).is_some(), "an explicit --config is read");
 
         let programs = programs();
         let from_environment = |flags: &[&str]| {
-            let ambient = Ambient {
+            let ambient = FromEnv {
                 listen: true,
                 advertise: true,
             };
@@ -586,13 +614,13 @@ mod tests {
                 ambient,
                 ..args(flags)
             };
-            let own = programs.path().join("shoald");
-            NodeConfig::build(args, SettingsFile::default(), &own).unwrap()
+            let exe = programs.path().join("shoald");
+            NodeConfig::build(args, SettingsFile::default(), &exe).unwrap()
         };
-        let said = ["--listen", "0.0.0.0:2377", "--advertise", "10.0.0.7"];
-        let config = from_environment(&said);
+        let address_flags = ["--listen", "0.0.0.0:2377", "--advertise", "10.0.0.7"];
+        let config = from_environment(&address_flags);
         assert_eq!((config.listen.port(), config.advertise.is_some()), (PORT, true));
-        let config = from_environment(&[&["--dev"], &said[..]].concat());
+        let config = from_environment(&[&["--dev"], &address_flags[..]].concat());
         assert_eq!(
             (config.listen.to_string().as_str(), config.advertise),
             ("127.0.0.1:0", None)
@@ -600,7 +628,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_setting_is_named_with_what_was_expected() {
+    fn invalid_setting_reports_expected_value() {
         let long = format!("/{}", "x".repeat(120));
         for (flags, expect) in [
             (
@@ -609,7 +637,7 @@ mod tests {
             ),
             (
                 vec!["--run-dir", long.as_str()],
-                "run-dir: expected a path so short",
+                "run-dir: expected a path short enough",
             ),
             (
                 vec!["--dev", "--listen", "0.0.0.0:1"],
@@ -661,7 +689,7 @@ mod tests {
         }
         assert!(
             toml::from_str::<SettingsFile>("stat-dir = 'x'").is_err(),
-            "unknown keys are refused"
+            "unknown keys are rejected"
         );
         let missing = read_file(Path::new("/nonexistent/shoald.toml"), false)
             .unwrap_err()
@@ -670,7 +698,7 @@ mod tests {
     }
 
     #[test]
-    fn the_file_is_read_as_windows_saves_it() {
+    fn reads_windows_encodings() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("shoald.toml");
         let utf16 = "\u{feff}log-level = 'debug'\r\n"

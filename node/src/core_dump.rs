@@ -1,13 +1,13 @@
-//! No core dump of the daemon: it would put the secrets of users and the cluster's keys on a disk.
+//! Disables core dumps of the daemon, which would write user secrets and cluster keys to disk.
 //!
-//! Called once at the start. Programs that the daemon starts decide for themselves.
+//! Called once at startup. It does not affect programs that the daemon executes.
 
 use rustix::process::{DumpableBehavior, set_dumpable_behavior};
 
-/// Where the kernel refuses, the daemon works all the same.
-pub fn forbid() {
+/// Marks the process as not dumpable. A failure is only logged.
+pub fn disable() {
     if let Err(error) = set_dumpable_behavior(DumpableBehavior::NotDumpable) {
-        tracing::warn!(%error, "a crash of the daemon may write its memory, with all secrets, to a disk");
+        tracing::warn!(%error, "cannot disable core dumps; a crash may write secrets to disk");
     }
 }
 
@@ -16,8 +16,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_kernel_is_told() {
-        forbid();
+    fn marks_process_not_dumpable() {
+        disable();
         let found = rustix::process::dumpable_behavior().unwrap();
         assert_eq!(found, DumpableBehavior::NotDumpable);
     }

@@ -1,7 +1,7 @@
-//! Joins the crash points of a test build: the runtime's, the worker's and the manager's, on one trigger file.
+//! Connects the crash points of the runtime, the worker and the manager to one trigger file.
 //!
-//! They strike only with the feature `crash-points`. A test asks for the table, names one point in the trigger file
-//! below the run directory, and watches what the next daemon makes of the remains.
+//! They fire only with the `crash-points` feature. A test lists the points, writes one name to the trigger
+//! file in the run directory, and checks how the next daemon recovers.
 
 use shoal_agent_runtime::crash;
 use std::io::{self, Write};
@@ -10,27 +10,27 @@ use std::sync::OnceLock;
 
 static RUN_DIR: OnceLock<PathBuf> = OnceLock::new();
 
-/// Lets the points of all parts of this daemon look into this run directory.
+/// Makes all crash points of this daemon read the trigger file in `run_dir`.
 pub fn install(run_dir: &Path) {
     if !crash::ENABLED {
         return;
     }
     RUN_DIR.get_or_init(|| run_dir.to_owned());
-    shoal_manager::crash::install(strike);
-    shoal_worker::crash::install(strike);
+    shoal_manager::crash::install(trigger);
+    shoal_worker::crash::install(trigger);
 }
 
-fn strike(point: &str) {
+fn trigger(point: &str) {
     if let Some(run_dir) = RUN_DIR.get() {
         crash::trigger(run_dir, point);
     }
 }
 
-/// Prints every point, one a line.
+/// Prints all crash points, one per line.
 pub fn print() -> io::Result<()> {
     if !crash::ENABLED {
         return Err(io::Error::other(
-            "this build has no crash points: only the programs for tests have them (`cargo xtask build --dev`)",
+            "this build has no crash points: they exist only in test builds (`cargo xtask build --dev`)",
         ));
     }
     let mut out = io::stdout().lock();

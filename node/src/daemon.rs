@@ -1,15 +1,15 @@
-//! The daemon from start to stop: place, runtime, socket, roles, and an orderly end.
+//! The daemon's lifecycle: directories, runtime, socket, roles and graceful shutdown.
 //!
-//! The socket serves before there is a cluster, so that `cluster init` can be asked for. Stopping ends the
-//! roles and leaves shims and containers alone; the next daemon takes them up.
+//! The socket is served even without a cluster, so that `cluster init` can be requested. Shutdown stops the
+//! roles but leaves shims and containers running for the next daemon to adopt.
 
 use crate::bootstrap::BootstrapService;
 use crate::config::NodeConfig;
+use crate::dirs::{NodeDirs, NodeDirsError};
 use crate::docker_api::{self, Listen};
 use crate::files::{FileError, write_file};
 use crate::metrics;
 use crate::notify;
-use crate::place::{Place, PlaceError};
 use crate::roles::{Roles, RolesError};
 use crate::socket::{self, SocketError};
 use shoal_agent_runtime::OpenError;
@@ -22,14 +22,14 @@ use tokio::net::TcpListener;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 
-/// Open calls have so long to end once the daemon stops; a followed log or watch never ends by itself.
-const DRAIN: Duration = Duration::from_secs(3);
+/// How long open calls may take to finish at shutdown. Followed logs and watches never finish on their own.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The daemon could not be started, or had to end.
+/// A failure to start the daemon, or a fatal error while it runs.
 #[derive(Debug, thiserror::Error)]
 pub enum DaemonError {
     #[error(transparent)]
-    Place(#[from] PlaceError),
+    Dirs(#[from] NodeDirsError),
     #[error(transparent)]
     Runtime(#[from] OpenError),
     #[error(transparent)]
@@ -40,7 +40,7 @@ pub enum DaemonError {
     File(#[from] FileError),
     #[error("listening for signals")]
     Signal(#[source] std::io::Error),
-    #[error("listening for readers of metrics on {address}")]
+    #[error("listening for metrics requests on {address}")]
     Metrics {
         address: SocketAddr,
         #[source]
@@ -54,24 +54,24 @@ pub enum DaemonError {
     },
 }
 
-/// Runs until SIGTERM, SIGINT or a fault that no retry mends.
+/// Runs the daemon until SIGTERM, SIGINT or an unrecoverable error.
 pub async fn run(config: NodeConfig) -> Result<(), DaemonError> {
     let mut signals = Signals::new().map_err(DaemonError::Signal)?;
-    let place = Place::take(&config)?;
+    let instance = NodeDirs::acquire(&config)?;
     let metrics = listen_for_metrics(config.metrics_address).await?;
     crate::crash::install(&config.run_dir);
-    let runtime = place.open_runtime(&config).await?;
-    let net = place.net(&config);
+    let runtime = instance.open_runtime(&config).await?;
+    let net = instance.net_config(&config);
     let config = Arc::new(config);
     let roles = Arc::new(Roles::new(Arc::clone(&config), runtime, net));
-    // Before a task that mounts one is started, and before anybody is answered.
-    let for_docker = listen_for_docker_clients(&config, &place);
-    roles.take_up().await?;
+    // Bind these before starting any task that mounts one, and before serving any request.
+    let docker_listeners = bind_docker_sockets(&config, &instance);
+    roles.start_from_disk().await?;
     let listener = socket::bind(&config.socket_path())?;
     write_file(&config.pid_path(), format!("{}\n", std::process::id()).as_bytes())?;
     let stop = CancellationToken::new();
-    for (place, listener) in for_docker {
-        tokio::spawn(docker_api::keep(place, listener, stop.clone()));
+    for (instance, listener) in docker_listeners {
+        tokio::spawn(docker_api::supervise(instance, listener, stop.clone()));
     }
     let serving = roles.serve_socket(listener, BootstrapService::new(Arc::clone(&roles)), stop.clone());
     let mut serving = tokio::spawn(serving);
@@ -80,21 +80,21 @@ pub async fn run(config: NodeConfig) -> Result<(), DaemonError> {
     }
     tracing::info!(socket = %config.socket_path().display(), "serving");
     notify::ready();
-    let ended = tokio::select! {
-        ended = &mut serving => Some(ended),
+    let result = tokio::select! {
+        result = &mut serving => Some(result),
         name = signals.next() => {
-            tracing::info!(signal = name, "stopping; containers go on");
+            tracing::info!(signal = name, "shutting down; containers keep running");
             None
         }
     };
     stop.cancel();
     roles.stop().await;
-    let ended = match ended {
-        Some(ended) => Some(ended),
-        None => tokio::time::timeout(DRAIN, serving).await.ok(),
+    let result = match result {
+        Some(result) => Some(result),
+        None => tokio::time::timeout(DRAIN_TIMEOUT, serving).await.ok(),
     };
     remove_run_files(&config);
-    match ended {
+    match result {
         Some(Ok(Err(source))) => Err(DaemonError::Serve {
             path: config.socket_path(),
             source,
@@ -103,51 +103,55 @@ pub async fn run(config: NodeConfig) -> Result<(), DaemonError> {
     }
 }
 
-/// Makes the sockets that are wanted. The process that serves one outlives the daemon, so one of an earlier start is ended
-/// when it is not wanted any more.
-fn listen_for_docker_clients(
+/// Binds the enabled Docker API sockets. `shoal-docker` outlives the daemon, so a process from an earlier run
+/// is killed if its socket is now disabled.
+fn bind_docker_sockets(
     config: &NodeConfig,
-    place: &Place,
-) -> Vec<(docker_api::Place, Option<OwnedFd>)> {
-    let tag = place.tag.to_string();
-    let [socket, reading] = [config.docker_socket_path(), config.docker_reading_path()];
+    instance: &NodeDirs,
+) -> Vec<(docker_api::DockerApiProcess, Option<OwnedFd>)> {
+    let tag = instance.tag.to_string();
+    let [socket, read_only] = [config.docker_socket_path(), config.docker_read_socket_path()];
     let mut served = Vec::new();
-    for (path, is_wanted, listen) in [
-        (&socket, config.docker_api.is_on, Listen::Socket(socket.clone())),
+    for (path, is_enabled, listen) in [
         (
-            &reading,
-            config.docker_api.is_read,
-            Listen::Reading(reading.clone()),
+            &socket,
+            config.docker_api.is_enabled,
+            Listen::Socket(socket.clone()),
+        ),
+        (
+            &read_only,
+            config.docker_api.is_read_only_enabled,
+            Listen::ReadOnly(read_only.clone()),
         ),
     ] {
-        match is_wanted {
+        match is_enabled {
             true => served.push(listen),
-            // Most of the time there is none.
+            // The socket usually does not exist.
             false => drop(std::fs::remove_file(path)),
         }
     }
     let remote = config.docker_api.listen;
     let certificates = &config.docker_api.certs_dir;
     served.extend(remote.map(|address| Listen::Tcp(address, certificates.clone())));
-    if let Err(error) = docker_api::end_others(&tag, &served) {
-        tracing::error!(%error, "a shoal-docker of an earlier start could not be ended");
+    if let Err(error) = docker_api::kill_unused(&tag, &served) {
+        tracing::error!(%error, "cannot stop a shoal-docker from an earlier run");
     }
     let Some(program) = config.programs.docker.clone().filter(|_| !served.is_empty()) else {
         if !served.is_empty() {
-            tracing::warn!("shoal-docker is not installed: Docker's clients are not answered");
+            tracing::warn!("shoal-docker is not installed: the Docker API is unavailable");
         }
         return Vec::new();
     };
     let listening = |listen| {
-        let place = docker_api::Place {
+        let instance = docker_api::DockerApiProcess {
             tag: tag.clone(),
             program: program.clone(),
             listen,
-            daemon: config.socket_path(),
+            daemon_socket: config.socket_path(),
             log: config.run_dir.join("docker.log"),
         };
-        let listener = docker_api::listen(&place);
-        (place, listener)
+        let listener = docker_api::listen(&instance);
+        (instance, listener)
     };
     served.into_iter().map(listening).collect()
 }
@@ -170,7 +174,7 @@ async fn listen_for_metrics(address: Option<SocketAddr>) -> Result<Option<TcpLis
 fn remove_run_files(config: &NodeConfig) {
     for path in [config.socket_path(), config.pid_path()] {
         if let Err(error) = std::fs::remove_file(&path) {
-            tracing::debug!(path = %path.display(), %error, "a run-time file was gone already");
+            tracing::debug!(path = %path.display(), %error, "cannot remove a runtime file");
         }
     }
 }

@@ -1,8 +1,9 @@
-//! `shoal-docker`, which answers Docker's clients: started, found again, and replaced by another build of it.
+//! Supervises `shoal-docker`, the Docker API server: starts it, adopts a running one, and replaces an
+//! outdated build.
 //!
-//! Its listening socket outlives each process that has it: the daemon holds it beside `shoal-docker`, and either gives it to
-//! the other's successor. So a container that has the socket mounted keeps it. What is asked and answered there is no business
-//! of the daemon's.
+//! Both the daemon and `shoal-docker` hold the listening socket, so it survives a restart of either. A
+//! container that has the socket mounted therefore keeps working. The daemon never handles the requests on
+//! it.
 
 use crate::socket::{self, SocketError};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
@@ -21,68 +22,68 @@ use std::process::Stdio;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
-/// What it is called in lists of processes.
-const NAME: &[u8] = b"shoal-docker";
-/// After it ended by itself, or could not be started.
-const RETRY: Duration = Duration::from_secs(1);
-/// How long the kernel may take to end one that is killed.
-const PATIENCE: Timespec = Timespec {
+/// The process name, as in `/proc/PID/comm`.
+const PROCESS_NAME: &[u8] = b"shoal-docker";
+/// Delay before a restart, after the process exited or failed to start.
+const RESTART_DELAY: Duration = Duration::from_secs(1);
+/// How long to wait for a killed process to exit.
+const KILL_TIMEOUT: Timespec = Timespec {
     tv_sec: 1,
     tv_nsec: 0,
 };
-/// What is older than that much text is not kept.
-const LOG_MOST: u64 = 1 << 20;
+/// A log larger than this many bytes is truncated when the process starts.
+const MAX_LOG_SIZE: u64 = 1 << 20;
 
-/// Where its files are.
+/// Configuration of one `shoal-docker` process.
 #[derive(Clone, Debug)]
-pub(crate) struct Place {
-    /// Of this node: tells its process from those of others.
+pub(crate) struct DockerApiProcess {
+    /// The node's tag, which distinguishes its processes from those of other nodes.
     pub(crate) tag: String,
     pub(crate) program: PathBuf,
-    /// Where Docker's clients come.
+    /// The socket to serve.
     pub(crate) listen: Listen,
-    /// The daemon's own.
-    pub(crate) daemon: PathBuf,
+    /// Path of the daemon's local socket.
+    pub(crate) daemon_socket: PathBuf,
     pub(crate) log: PathBuf,
 }
 
-/// One process serves each socket that there is.
+/// A Docker API socket. Each one is served by its own process.
 #[derive(Clone, Debug)]
 pub(crate) enum Listen {
-    /// For those who may do anything.
+    /// Unix socket with full access.
     Socket(PathBuf),
-    /// For those who read.
-    Reading(PathBuf),
-    /// For other machines, with the folder of its certificates.
+    /// Read-only Unix socket.
+    ReadOnly(PathBuf),
+    /// TCP address for remote clients, and the directory with its certificates.
     Tcp(SocketAddr, PathBuf),
 }
 
-/// What follows the node's tag in that of a process which serves such a socket.
-const MARKS: [&str; 3] = ["", "-read", "-tcp"];
+/// Suffix appended to the node's tag for each kind of socket.
+const TAG_SUFFIXES: [&str; 3] = ["", "-read", "-tcp"];
 
 impl Listen {
-    fn mark(&self) -> &'static str {
+    fn tag_suffix(&self) -> &'static str {
         match self {
-            Self::Socket(_) => MARKS[0],
-            Self::Reading(_) => MARKS[1],
-            Self::Tcp(..) => MARKS[2],
+            Self::Socket(_) => TAG_SUFFIXES[0],
+            Self::ReadOnly(_) => TAG_SUFFIXES[1],
+            Self::Tcp(..) => TAG_SUFFIXES[2],
         }
     }
 
-    /// The arguments that tell the program.
-    fn words(&self) -> Vec<OsString> {
+    /// Returns the `shoal-docker` arguments for this kind of socket.
+    fn args(&self) -> Vec<OsString> {
         match self {
             Self::Socket(_) => Vec::new(),
-            Self::Reading(_) => vec!["read".into()],
+            Self::ReadOnly(_) => vec!["read".into()],
             Self::Tcp(_, certificates) => vec!["tls".into(), certificates.into()],
         }
     }
 
     fn bind(&self) -> Result<OwnedFd, StartError> {
         match self {
-            Self::Socket(path) | Self::Reading(path) => {
+            Self::Socket(path) | Self::ReadOnly(path) => {
                 let bound = socket::bind(path)?.into_std();
-                Ok(bound.map_err(StartError::Look)?.into())
+                Ok(bound.map_err(StartError::Find)?.into())
             }
             Self::Tcp(address, _) => {
                 let bound = TcpListener::bind(address);
@@ -95,10 +96,10 @@ impl Listen {
         }
     }
 
-    /// Is a socket that some process listens on the one that clients come to?
-    fn leads_to(&self, listener: &OwnedFd) -> bool {
+    /// Returns whether an existing listener is still reachable at this socket's path or address.
+    fn reaches(&self, listener: &OwnedFd) -> bool {
         match self {
-            Self::Socket(path) | Self::Reading(path) => {
+            Self::Socket(path) | Self::ReadOnly(path) => {
                 fs::metadata(path).is_ok_and(|found| found.file_type().is_socket())
             }
             Self::Tcp(address, _) => {
@@ -125,61 +126,66 @@ enum StartError {
         #[source]
         source: io::Error,
     },
-    #[error("looking for a process that serves already")]
-    Look(#[source] io::Error),
+    #[error("looking for a running shoal-docker")]
+    Find(#[source] io::Error),
 }
 
-/// The socket that a process listens on already, or a new one, at which clients wait until `keep` has started one. Where that
-/// fails, `keep` tries again and says why.
-pub(crate) fn listen(place: &Place) -> Option<OwnedFd> {
-    let processes = processes(&[place.own_tag()]).ok()?;
-    let mut listeners = processes.iter().filter_map(|(_, process)| listener_of(process));
-    let found = listeners.find(|listener| place.listen.leads_to(listener));
-    found.or_else(|| place.listen.bind().ok())
+/// Returns the listener of a running process, or binds a new one on which clients queue until `supervise`
+/// starts a process. Returns `None` on failure; `supervise` then retries and logs the error.
+pub(crate) fn listen(config: &DockerApiProcess) -> Option<OwnedFd> {
+    let processes = find_processes(&[config.process_tag()]).ok()?;
+    let mut listeners = processes.iter().filter_map(|(_, process)| dup_listener(process));
+    let found = listeners.find(|listener| config.listen.reaches(listener));
+    found.or_else(|| config.listen.bind().ok())
 }
 
-/// Keeps it running until told to stop. It goes on without the daemon then.
-pub(crate) async fn keep(place: Place, mut listener: Option<OwnedFd>, stop: CancellationToken) {
+/// Keeps `shoal-docker` running until `stop` is cancelled. The process is left running afterwards.
+pub(crate) async fn supervise(
+    config: DockerApiProcess,
+    mut listener: Option<OwnedFd>,
+    stop: CancellationToken,
+) {
     loop {
-        match serving(&place, &mut listener) {
+        match ensure_running(&config, &mut listener) {
             Ok(process) => {
                 tokio::select! {
                     () = stop.cancelled() => return,
-                    () = ended(process) => tracing::warn!("shoal-docker is gone; starting it again"),
+                    () = wait_for_exit(process) => tracing::warn!("shoal-docker exited; restarting it"),
                 }
             }
             Err(error) => {
-                let reason = crate::chain(&error);
-                tracing::error!(reason, "Docker's clients are not answered; trying again");
+                let reason = crate::error_chain(&error);
+                tracing::error!(reason, "cannot serve the Docker API; retrying");
             }
         }
         tokio::select! {
             () = stop.cancelled() => return,
-            () = tokio::time::sleep(RETRY) => {}
+            () = tokio::time::sleep(RESTART_DELAY) => {}
         }
     }
 }
 
-/// Returns once the process has ended.
-async fn ended(process: OwnedFd) {
+/// Waits until the process exits.
+async fn wait_for_exit(process: OwnedFd) {
     let waiting = tokio::task::spawn_blocking(move || {
         let mut descriptors = [PollFd::from_borrowed_fd(process.as_fd(), PollFlags::IN)];
-        // A signal may interrupt it.
+        // Retry if a signal interrupts the poll.
         while matches!(poll(&mut descriptors, None), Ok(0) | Err(rustix::io::Errno::INTR)) {}
     });
-    // Nothing in there panics.
+    // The task cannot panic.
     drop(waiting.await);
 }
 
-/// The process that serves: the one that is there if it is of this build, or a new one in its place.
-fn serving(place: &Place, listener: &mut Option<OwnedFd>) -> Result<OwnedFd, StartError> {
-    // Whoever listens elsewhere is reached by nobody any more.
-    let leads_to = |listener: &OwnedFd| place.listen.leads_to(listener);
-    *listener = listener.take().filter(leads_to);
+/// Returns a pidfd of the serving process: the running one if it is up to date, or else a newly started
+/// replacement.
+fn ensure_running(config: &DockerApiProcess, listener: &mut Option<OwnedFd>) -> Result<OwnedFd, StartError> {
+    // Discard a listener that clients can no longer reach.
+    let is_reachable = |listener: &OwnedFd| config.listen.reaches(listener);
+    *listener = listener.take().filter(is_reachable);
     let mut others = Vec::new();
-    for (pid, process) in processes(&[place.own_tag()]).map_err(StartError::Look)? {
-        let found = listener_of(&process).filter(leads_to);
-        if found.is_some() && runs(pid, place) {
+    for (pid, process) in find_processes(&[config.process_tag()]).map_err(StartError::Find)? {
+        let found = dup_listener(&process).filter(is_reachable);
+        if found.is_some() && is_up_to_date(pid, config) {
             *listener = found;
             return Ok(process);
         }
@@ -188,38 +194,39 @@ fn serving(place: &Place, listener: &mut Option<OwnedFd>) -> Result<OwnedFd, Sta
     }
     let ready = match listener.take() {
         Some(ready) => ready,
-        None => place.listen.bind()?,
+        None => config.listen.bind()?,
     };
-    let started = start(place, &ready).map_err(|source| StartError::Start {
-        program: place.program.clone(),
+    let started = start(config, &ready).map_err(|source| StartError::Start {
+        program: config.program.clone(),
         source,
     });
     *listener = Some(ready);
     let process = started?;
     for other in others {
-        // It serves the connections that it has to their end.
+        // On SIGTERM the process finishes serving its open connections.
         let _may_have_ended = pidfd_send_signal(&other, Signal::TERM);
     }
     Ok(process)
 }
 
-/// The listening socket of a process, which has it as its standard input for as long as it takes connections.
-fn listener_of(process: &OwnedFd) -> Option<OwnedFd> {
+/// Returns a duplicate of the process's listening socket, which is its stdin for as long as it accepts
+/// connections.
+fn dup_listener(process: &OwnedFd) -> Option<OwnedFd> {
     let input = pidfd_getfd(process, 0, PidfdGetfdFlags::empty()).ok()?;
     socket_acceptconn(&input).unwrap_or(false).then_some(input)
 }
 
-fn start(place: &Place, listener: &OwnedFd) -> io::Result<OwnedFd> {
+fn start(config: &DockerApiProcess, listener: &OwnedFd) -> io::Result<OwnedFd> {
     let log = OpenOptions::new()
         .create(true)
         .append(true)
         .mode(0o600)
-        .open(&place.log)?;
-    if log.metadata()?.len() > LOG_MOST {
+        .open(&config.log)?;
+    if log.metadata()?.len() > MAX_LOG_SIZE {
         log.set_len(0)?;
     }
-    let mut command = tokio::process::Command::new(&place.program);
-    command.args(place.arguments());
+    let mut command = tokio::process::Command::new(&config.program);
+    command.args(config.arguments());
     command.env_clear().current_dir("/");
     command
         .stdin(Stdio::from(listener.try_clone()?))
@@ -228,51 +235,53 @@ fn start(place: &Place, listener: &OwnedFd) -> io::Result<OwnedFd> {
     let child = command.spawn()?;
     let pid = child.id().and_then(|pid| i32::try_from(pid).ok());
     let pid = pid.and_then(Pid::from_raw);
-    let pid = pid.ok_or_else(|| io::Error::other("it ended at once"))?;
+    let pid = pid.ok_or_else(|| io::Error::other("the process exited immediately"))?;
     Ok(pidfd_open(pid, PidfdFlags::empty())?)
 }
 
-impl Place {
-    fn own_tag(&self) -> String {
-        format!("{}{}", self.tag, self.listen.mark())
+impl DockerApiProcess {
+    fn process_tag(&self) -> String {
+        format!("{}{}", self.tag, self.listen.tag_suffix())
     }
 
     fn arguments(&self) -> Vec<OsString> {
-        let mut arguments = vec![self.own_tag().into(), self.daemon.clone().into()];
-        arguments.extend(self.listen.words());
+        let mut arguments = vec![self.process_tag().into(), self.daemon_socket.clone().into()];
+        arguments.extend(self.listen.args());
         arguments
     }
 }
 
-/// Ends those of this node that serve none of these sockets.
-pub(crate) fn end_others(tag: &str, served: &[Listen]) -> io::Result<()> {
-    let is_served = |mark: &&str| served.iter().any(|listen| listen.mark() == *mark);
-    let unwanted = MARKS.into_iter().filter(|mark| !is_served(mark));
-    let tags: Vec<String> = unwanted.map(|mark| format!("{tag}{mark}")).collect();
-    for (_, process) in processes(&tags)? {
+/// Kills this node's `shoal-docker` processes that serve none of the sockets in `served`.
+pub(crate) fn kill_unused(tag: &str, served: &[Listen]) -> io::Result<()> {
+    let is_served = |suffix: &&str| served.iter().any(|listen| listen.tag_suffix() == *suffix);
+    let unwanted = TAG_SUFFIXES.into_iter().filter(|suffix| !is_served(suffix));
+    let tags: Vec<String> = unwanted.map(|suffix| format!("{tag}{suffix}")).collect();
+    for (_, process) in find_processes(&tags)? {
         let _may_have_ended = pidfd_send_signal(&process, Signal::KILL);
         let mut descriptors = [PollFd::from_borrowed_fd(process.as_fd(), PollFlags::IN)];
-        poll(&mut descriptors, Some(&PATIENCE))?;
+        poll(&mut descriptors, Some(&KILL_TIMEOUT))?;
     }
     Ok(())
 }
 
-/// Those that were started with one of these tags. Each is held by a descriptor, so that its number cannot come to mean
-/// another's.
-fn processes(tags: &[String]) -> io::Result<Vec<(Pid, OwnedFd)>> {
-    let numbers = fs::read_dir("/proc")?
+/// Returns the `shoal-docker` processes that have one of these tags. Each comes with a pidfd, which guards
+/// against PID reuse.
+fn find_processes(tags: &[String]) -> io::Result<Vec<(Pid, OwnedFd)>> {
+    let pids = fs::read_dir("/proc")?
         .flatten()
         .filter_map(|process| process.file_name().to_str()?.parse().ok())
         .filter_map(Pid::from_raw);
-    let held = |pid: Pid| {
+    let open = |pid: Pid| {
         let is_ours = || {
-            let folder = PathBuf::from(format!("/proc/{}", pid.as_raw_nonzero()));
-            let name = fs::read(folder.join("comm")).unwrap_or_default();
-            if name.trim_ascii_end() != NAME || !is_host_root(pid.as_raw_nonzero().get().unsigned_abs()) {
+            let dir = PathBuf::from(format!("/proc/{}", pid.as_raw_nonzero()));
+            let name = fs::read(dir.join("comm")).unwrap_or_default();
+            if name.trim_ascii_end() != PROCESS_NAME
+                || !is_host_root(pid.as_raw_nonzero().get().unsigned_abs())
+            {
                 return false;
             }
-            // One that has ended has no command line.
-            let command = fs::read(folder.join("cmdline")).unwrap_or_default();
+            // A process that has exited has an empty command line.
+            let command = fs::read(dir.join("cmdline")).unwrap_or_default();
             let found = command.split(|byte| *byte == 0).nth(1);
             tags.iter().any(|tag| found == Some(tag.as_bytes()))
         };
@@ -282,21 +291,21 @@ fn processes(tags: &[String]) -> io::Result<Vec<(Pid, OwnedFd)>> {
         let process = pidfd_open(pid, PidfdFlags::empty()).ok()?;
         is_ours().then_some((pid, process))
     };
-    Ok(numbers.filter_map(held).collect())
+    Ok(pids.filter_map(open).collect())
 }
 
-/// Whether a process runs this very file, as it would be started now: one that was replaced by another build since is not the
-/// same.
-fn runs(pid: Pid, place: &Place) -> bool {
-    let of = |path: &Path| fs::metadata(path).ok().map(|file| (file.dev(), file.ino()));
-    let folder = PathBuf::from(format!("/proc/{}", pid.as_raw_nonzero()));
-    let running = of(&folder.join("exe"));
-    let command = fs::read(folder.join("cmdline")).unwrap_or_default();
+/// Returns whether the process runs the current executable file with the current arguments. False if the file
+/// has been replaced since.
+fn is_up_to_date(pid: Pid, config: &DockerApiProcess) -> bool {
+    let file_id = |path: &Path| fs::metadata(path).ok().map(|file| (file.dev(), file.ino()));
+    let dir = PathBuf::from(format!("/proc/{}", pid.as_raw_nonzero()));
+    let running = file_id(&dir.join("exe"));
+    let command = fs::read(dir.join("cmdline")).unwrap_or_default();
     let words = command
         .strip_suffix(b"\0")
         .unwrap_or(&command)
         .split(|byte| *byte == 0);
-    let arguments = place.arguments();
+    let arguments = config.arguments();
     let has_arguments = words.skip(1).eq(arguments.iter().map(|word| word.as_bytes()));
-    running.is_some() && running == of(&place.program) && has_arguments
+    running.is_some() && running == file_id(&config.program) && has_arguments
 }

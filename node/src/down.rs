@@ -1,10 +1,10 @@
-//! `shoald down`: ends what a stopped daemon left running, and with `--purge` what it kept.
+//! `shoald down`: stops what a stopped daemon left running and, with `--purge`, deletes its state.
 //!
-//! Run when no daemon holds the state directory: after `dev down` stopped it, or after it crashed.
+//! It runs only while no daemon holds the state directory: after `dev down`, or after a crash.
 
 use crate::config::NodeConfig;
+use crate::dirs::{NodeDirs, NodeDirsError};
 use crate::docker_api;
-use crate::place::{Place, PlaceError};
 use futures::{StreamExt, stream};
 use shoal_agent_runtime::{ContainerState, ContainerStatus, OpenError, RemoveError, Runtime, Signal};
 use shoal_worker::docker_socket::DockerSocket;
@@ -13,29 +13,29 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// How long a container has to end by its stop signal where its service says nothing: Docker's default grace.
-const GRACE: Duration = Duration::from_secs(10);
-/// Containers ended at the same time.
-const TOGETHER: usize = 16;
+/// Stop grace period if the service specifies none. The same as Docker's default.
+const DEFAULT_GRACE: Duration = Duration::from_secs(10);
+/// Number of containers that are stopped concurrently.
+const STOP_CONCURRENCY: usize = 16;
 
-/// Something is left.
+/// A failure that left part of the node in place.
 #[derive(Debug, thiserror::Error)]
 pub enum DownError {
     #[error(transparent)]
-    Place(#[from] PlaceError),
+    Dirs(#[from] NodeDirsError),
     #[error("opening the runtime")]
     Open(#[from] OpenError),
     #[error("listing containers")]
     List(#[from] shoal_agent_runtime::ListError),
-    #[error("{count} containers stay, the first because")]
+    #[error("cannot remove {count} containers; first error")]
     Remove {
         count: usize,
         #[source]
         first: RemoveError,
     },
-    #[error("taking the network of this node's containers down")]
+    #[error("removing this node's container network")]
     Network(#[from] shoal_overlay_net::OpenError),
-    #[error("ending shoal-docker")]
+    #[error("stopping shoal-docker")]
     Docker(#[source] std::io::Error),
     #[error("removing the volumes")]
     Volumes(#[from] shoal_agent_runtime::volumes::VolumeError),
@@ -47,24 +47,25 @@ pub enum DownError {
     },
 }
 
-/// Takes everything down.
+/// Removes the node's containers, network and run directory, and with `purge` also its volumes and state.
 pub async fn down(config: &NodeConfig, purge: bool) -> Result<(), DownError> {
     if !config.state_dir.exists() && !config.run_dir.exists() {
         return Ok(());
     }
-    let place = Place::take(config)?;
-    let runtime = place.open_runtime(config).await?;
-    end_containers(&runtime).await?;
+    let dirs = NodeDirs::acquire(config)?;
+    let runtime = dirs.open_runtime(config).await?;
+    remove_containers(&runtime).await?;
     if purge {
-        // What a volume has mounted is not this node's to remove: it is unmounted first, or stops us.
+        // Data mounted into a volume does not belong to this node. Removing the volume unmounts it first, or
+        // fails.
         for volume in runtime.volumes().list().await? {
             runtime.volumes().remove(&volume.name, &[]).await?;
         }
     }
     drop(runtime);
-    // After the containers: their links go with them.
-    shoal_overlay_net::purge(place.net(config)).await?;
-    docker_api::end_others(place.tag.as_str(), &[]).map_err(DownError::Docker)?;
+    // Purge the network after the containers, because their links are removed with them.
+    shoal_overlay_net::purge(dirs.net_config(config)).await?;
+    docker_api::kill_unused(dirs.tag.as_str(), &[]).map_err(DownError::Docker)?;
     let socket = DockerSocket::new(&config.run_dir);
     socket.remove_placeholder().map_err(DownError::Docker)?;
     remove_dir(&config.run_dir)?;
@@ -74,12 +75,13 @@ pub async fn down(config: &NodeConfig, purge: bool) -> Result<(), DownError> {
     Ok(())
 }
 
-/// Ends every container of this node, each as its service says, and dependents before their dependencies.
-pub(crate) async fn end_containers(runtime: &Runtime) -> Result<(), DownError> {
+/// Stops and removes every container of this node, using its stop signal and grace period. Dependents are
+/// stopped before their dependencies.
+pub(crate) async fn remove_containers(runtime: &Runtime) -> Result<(), DownError> {
     let mut failures = Vec::new();
     for group in stop_order::groups(runtime.list().await?) {
-        let ended = stream::iter(group).map(|status| end(runtime, status));
-        let results: Vec<_> = ended.buffer_unordered(TOGETHER).collect().await;
+        let removals = stream::iter(group).map(|status| stop_and_remove(runtime, status));
+        let results: Vec<_> = removals.buffer_unordered(STOP_CONCURRENCY).collect().await;
         failures.extend(results.into_iter().filter_map(Result::err));
     }
     if !failures.is_empty() {
@@ -90,24 +92,24 @@ pub(crate) async fn end_containers(runtime: &Runtime) -> Result<(), DownError> {
     Ok(())
 }
 
-async fn end(runtime: &Runtime, status: ContainerStatus) -> Result<(), RemoveError> {
-    let (signal, grace) = way_to_stop(&status);
+async fn stop_and_remove(runtime: &Runtime, status: ContainerStatus) -> Result<(), RemoveError> {
+    let (signal, grace) = stop_settings(&status);
     if status.state == ContainerState::Running && runtime.kill(&status.id, signal).await.is_ok() {
-        // Whether it ended by itself or not: removing kills what is left.
+        // The result does not matter: `remove` kills a container that is still running.
         drop(tokio::time::timeout(grace, runtime.wait(&status.id)).await);
     }
     runtime.remove(&status.id).await
 }
 
-/// As the worker would, had it been asked.
-fn way_to_stop(status: &ContainerStatus) -> (Signal, Duration) {
+/// Returns the stop signal and grace period that the worker would use.
+fn stop_settings(status: &ContainerStatus) -> (Signal, Duration) {
     (
         status.stop_signal.unwrap_or(Signal::TERM),
-        status.stop_grace.unwrap_or(GRACE),
+        status.stop_grace.unwrap_or(DEFAULT_GRACE),
     )
 }
 
-/// A directory that is a mount point cannot be removed, and stays, empty.
+/// Removes a directory tree. Mount points cannot be removed, so they are only emptied.
 fn remove_dir(path: &Path) -> Result<(), DownError> {
     let failed = |source| DownError::Path {
         path: path.to_owned(),
@@ -144,7 +146,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_container_is_stopped_as_its_service_and_its_image_say() {
+    fn uses_container_stop_settings() {
         let status = |stop_signal, stop_grace| ContainerStatus {
             is_paused: false,
             id: "ab".repeat(32).parse().unwrap(),
@@ -155,21 +157,21 @@ mod tests {
             pid: None,
             started_at: None,
         };
-        assert_eq!(way_to_stop(&status(None, None)), (Signal::TERM, GRACE));
+        assert_eq!(stop_settings(&status(None, None)), (Signal::TERM, DEFAULT_GRACE));
         let minute = Duration::from_secs(60);
-        let said = status(Some(Signal::KILL), Some(minute));
-        assert_eq!(way_to_stop(&said), (Signal::KILL, minute));
+        let configured = status(Some(Signal::KILL), Some(minute));
+        assert_eq!(stop_settings(&configured), (Signal::KILL, minute));
     }
 
     #[test]
-    fn a_mount_point_stays_and_is_empty() {
-        let folder = tempfile::tempdir().unwrap();
-        let state = folder.path().join("state");
-        let mount = |place: &Path| {
-            std::fs::create_dir(place).unwrap();
-            rustix::mount::mount("none", place, "tmpfs", rustix::mount::MountFlags::empty(), None).unwrap();
-            std::fs::create_dir_all(place.join("a/b")).unwrap();
-            std::fs::write(place.join("a/file"), "").unwrap();
+    fn mount_point_is_emptied_but_kept() {
+        let dir = tempfile::tempdir().unwrap();
+        let state = dir.path().join("state");
+        let mount = |path: &Path| {
+            std::fs::create_dir(path).unwrap();
+            rustix::mount::mount("none", path, "tmpfs", rustix::mount::MountFlags::empty(), None).unwrap();
+            std::fs::create_dir_all(path.join("a/b")).unwrap();
+            std::fs::write(path.join("a/file"), "").unwrap();
         };
         mount(&state);
         mount(&state.join("logs"));
@@ -181,8 +183,8 @@ mod tests {
             .map(|entry| entry.file_name())
             .collect();
         let logs = std::fs::read_dir(state.join("logs")).map(Iterator::count);
-        for place in [state.join("logs"), state.clone()] {
-            rustix::mount::unmount(&place, rustix::mount::UnmountFlags::DETACH).unwrap();
+        for path in [state.join("logs"), state.clone()] {
+            rustix::mount::unmount(&path, rustix::mount::UnmountFlags::DETACH).unwrap();
         }
         removed.unwrap();
         assert_eq!((left, logs.unwrap()), (vec!["logs".into()], 0));

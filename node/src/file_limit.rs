@@ -1,30 +1,31 @@
-//! Open files: the soft limit is raised to the hard one, as far as the daemon and its containers can use it.
+//! Raises the soft limit on open files towards the hard limit.
 //!
-//! A shell or a service manager gives 1,024, which is for programs that use `select`; a node holds a few for each
-//! container and each connection. Containers inherit what is set here, as Docker's do.
+//! Shells and service managers set 1,024 for the sake of programs that use `select`, but a node needs several
+//! descriptors per container and connection. Containers inherit the raised limit, as Docker's do.
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-/// What Docker's containers have; more slows down programs that close every descriptor they might have.
-const MOST: u64 = 1 << 20;
+/// The limit that Docker's containers have. A higher one slows down programs that close every possible
+/// descriptor.
+const MAX_OPEN_FILES: u64 = 1 << 20;
 
-/// Raises it. A refusal costs nothing but room.
+/// Raises the soft limit. A failure is only logged.
 pub fn raise() {
-    let now = getrlimit(Resource::Nofile);
-    let wanted = wanted(now);
-    if wanted != now
-        && let Err(error) = setrlimit(Resource::Nofile, wanted)
+    let limit = getrlimit(Resource::Nofile);
+    let raised = raised(limit);
+    if raised != limit
+        && let Err(error) = setrlimit(Resource::Nofile, raised)
     {
-        tracing::warn!(%error, limit = now.current, "the limit of open files was not raised");
+        tracing::warn!(%error, limit = limit.current, "cannot raise the limit on open files");
     }
 }
 
-/// `None` is no limit at all.
-fn wanted(now: Rlimit) -> Rlimit {
-    let most = now.maximum.unwrap_or(MOST).min(MOST);
+/// Returns the limits to set. In an `Rlimit`, `None` means unlimited.
+fn raised(limit: Rlimit) -> Rlimit {
+    let target = limit.maximum.unwrap_or(MAX_OPEN_FILES).min(MAX_OPEN_FILES);
     Rlimit {
-        current: now.current.map(|current| current.max(most)),
-        maximum: now.maximum,
+        current: limit.current.map(|current| current.max(target)),
+        maximum: limit.maximum,
     }
 }
 
@@ -37,11 +38,15 @@ mod tests {
         for (current, maximum, expect) in [
             (Some(1024), Some(524_288), Some(524_288)),
             (Some(1024), Some(4096), Some(4096)),
-            (Some(1024), None, Some(MOST)),
-            (Some(MOST * 2), Some(MOST * 4), Some(MOST * 2)),
+            (Some(1024), None, Some(MAX_OPEN_FILES)),
+            (
+                Some(MAX_OPEN_FILES * 2),
+                Some(MAX_OPEN_FILES * 4),
+                Some(MAX_OPEN_FILES * 2),
+            ),
             (None, None, None),
         ] {
-            let found = wanted(Rlimit { current, maximum });
+            let found = raised(Rlimit { current, maximum });
             assert_eq!((found.current, found.maximum), (expect, maximum));
         }
     }

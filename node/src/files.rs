@@ -1,28 +1,29 @@
-//! Directories and small files of a node, made so that a crash leaves the old or the new, never half.
+//! Crash-safe helpers for the node's directories and small files: a crash leaves the old or the new content,
+//! never a mix.
 //!
-//! Used for identity, lock and pid files; never for what the manager or the worker keeps.
+//! Used for identity, lock and PID files, not for manager or worker state.
 
 use std::fs::{DirBuilder, File, OpenOptions};
 use std::io::{Read, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
-/// Keys and certificates are a few kilobytes.
+/// Maximum number of bytes read from a file. Keys and certificates are a few kilobytes.
 const READ_LIMIT: u64 = 256 * 1024;
 
-/// A file or directory could not be used.
+/// A failed operation on a file or directory.
 #[derive(Debug, thiserror::Error)]
-#[error("{what} {path}")]
+#[error("{operation} {path}")]
 pub struct FileError {
-    pub what: &'static str,
+    pub operation: &'static str,
     pub path: PathBuf,
     #[source]
     pub source: std::io::Error,
 }
 
-fn fail<'a>(what: &'static str, path: &'a Path) -> impl FnOnce(std::io::Error) -> FileError + 'a {
+fn fail<'a>(operation: &'static str, path: &'a Path) -> impl FnOnce(std::io::Error) -> FileError + 'a {
     move |source| FileError {
-        what,
+        operation,
         path: path.to_owned(),
         source,
     }
@@ -36,13 +37,14 @@ pub fn make_dir(path: &Path, mode: u32) -> Result<(), FileError> {
     let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
     let parent = parent.unwrap_or(Path::new("."));
     make_dir(parent, 0o755)?;
-    let made = DirBuilder::new().recursive(true).mode(mode).create(path);
-    made.map_err(fail("making", path))?;
+    let created = DirBuilder::new().recursive(true).mode(mode).create(path);
+    created.map_err(fail("making", path))?;
     let synced = File::open(parent).and_then(|parent| parent.sync_all());
     synced.map_err(fail("syncing", parent))
 }
 
-/// Writes a file for root alone: staged, synced, renamed, and its directory synced.
+/// Atomically replaces a file, with mode 0600: writes and syncs a temporary file, renames it, and syncs the
+/// directory.
 pub fn write_file(path: &Path, bytes: &[u8]) -> Result<(), FileError> {
     let staged = path.with_extension("new");
     let mut file = OpenOptions::new()
@@ -54,13 +56,13 @@ pub fn write_file(path: &Path, bytes: &[u8]) -> Result<(), FileError> {
         .map_err(fail("making", &staged))?;
     file.write_all(bytes).map_err(fail("writing", &staged))?;
     file.sync_all().map_err(fail("syncing", &staged))?;
-    std::fs::rename(&staged, path).map_err(fail("putting in place", path))?;
+    std::fs::rename(&staged, path).map_err(fail("replacing", path))?;
     let dir = path.parent().unwrap_or(Path::new("/"));
     let opened = File::open(dir).map_err(fail("opening", dir))?;
     opened.sync_all().map_err(fail("syncing", dir))
 }
 
-/// Reads a small text file; `None` if there is none.
+/// Reads a small text file. Returns `None` if it does not exist.
 pub fn read_file(path: &Path) -> Result<Option<String>, FileError> {
     let file = match File::open(path) {
         Ok(file) => file,
@@ -80,7 +82,7 @@ mod tests {
     use std::os::unix::fs::PermissionsExt;
 
     #[test]
-    fn a_file_is_replaced_whole_and_private() {
+    fn replaces_file_atomically_with_private_mode() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("a/key.pem");
         make_dir(path.parent().unwrap(), 0o700).unwrap();
@@ -95,7 +97,7 @@ mod tests {
         assert_eq!(
             std::fs::read_dir(dir.path().join("a")).unwrap().count(),
             1,
-            "nothing staged is left"
+            "no temporary file is left"
         );
     }
 }

@@ -1,7 +1,8 @@
-//! Who this node is, on disk: `<state>/node/` with key, certificate, root certificate and `node.json`.
+//! The node's identity on disk: `<state>/node/` with the key, certificate, root certificate and `node.json`.
 //!
-//! `node.json` is written last: without it the node is no member, whatever else lies there. A renewed
-//! certificate is for the same key, so that one file is replaced. With autolock the key is sealed (`key_file`).
+//! `node.json` is written last; without it the node is not a member, whatever other files exist. Renewal
+//! keeps the key, so it replaces only the certificate file. With autolock the key is encrypted (see
+//! `key_file`).
 
 use crate::files::{FileError, read_file, write_file};
 use crate::key_file::{self, UnlockKey, UnsealError};
@@ -12,36 +13,37 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 
-/// When the directory was made that the identity was first written into.
-const HOME: &str = "home";
+/// File that records the creation time of the identity directory, to detect copies.
+const HOME_FILE: &str = "home";
 
-const KEY: &str = "key.pem";
+const KEY_FILE: &str = "key.pem";
 
-/// The layout of `node.json`; a later one is refused rather than misread.
+/// Format version of `node.json`. Later versions are rejected rather than misread.
 const VERSION: u32 = 1;
 
-/// What `node.json` says.
+/// The content of `node.json`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Membership {
     pub version: u32,
     pub cluster: ClusterId,
     pub node: NodeId,
     pub role: Role,
-    /// `host:port` of the managers beside this node.
+    /// `host:port` of the managers other than this node.
     pub managers: Vec<String>,
-    /// As `cluster init` said; otherwise the daemon's settings hold.
+    /// Listen address given to `cluster init`. If unset, the daemon's setting applies.
     #[serde(default)]
     pub listen: Option<SocketAddr>,
-    /// `host[:port]` by which others reach this node, where a user said it; otherwise its routes say it at each start.
+    /// Advertised `host[:port]`, if a user chose one. Otherwise it is derived from the routes at each start.
     #[serde(default)]
     pub advertise: Option<String>,
     /// The daemon's `advertise` setting at the last start, empty if it had none; absent in files of older versions.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub advertise_setting: Option<String>,
-    /// The address for containers' traffic between nodes, where a user chose another than the advertised one.
+    /// Address for container traffic between nodes, if a user chose one other than the advertised address.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub data_path: Option<IpAddr>,
-    /// The interface on which each of the addresses above was last seen. When it loses that address, its new one is used.
+    /// The interface on which each of the addresses above was last seen. If the interface loses that address,
+    /// its new one is used.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub interfaces: BTreeMap<IpAddr, String>,
     /// `host:port` of managers, given to `cluster join` on this member and not yet confirmed by the cluster.
@@ -49,36 +51,39 @@ pub struct Membership {
     pub suggested_managers: Vec<String>,
 }
 
-/// A member's whole identity.
+/// A member's membership and credentials.
 #[derive(Clone, Debug)]
 pub struct Identity {
     pub membership: Membership,
     pub credentials: Credentials,
-    /// What `key.pem` is sealed with, if it is.
+    /// The key that `key.pem` is sealed with, if any.
     pub unlock_key: Option<UnlockKey>,
 }
 
-/// The identity on disk could not be used.
+/// A failure to load or save the identity.
 #[derive(Debug, thiserror::Error)]
 pub enum IdentityError {
     #[error(transparent)]
     File(#[from] FileError),
-    #[error("{path} cannot be understood: it was damaged, or written by something else")]
+    #[error("cannot parse {path}: it is damaged or was not written by shoald")]
     Parse {
         path: PathBuf,
         #[source]
         source: serde_json::Error,
     },
     #[error(
-        "{path} has layout {found}; this version reads up to {VERSION}: it was written by a newer shoald"
+        "{path} has format version {found}, expected at most {VERSION}: it was written by a newer \
+         shoald"
     )]
     Newer { path: PathBuf, found: u32 },
     #[error(
-        "{path} is missing, although node.json beside it says that this node is a member: restore it, or remove the state directory and join anew"
+        "{path} is missing although node.json marks this node as a member: restore it, or remove the \
+         state directory and join again"
     )]
     Missing { path: PathBuf },
     #[error(
-        "key.pem, cert.pem and ca.pem in {dir} are damaged or do not belong together: restore them from a backup, or remove the state directory and join anew"
+        "key.pem, cert.pem and ca.pem in {dir} are damaged or do not match: restore them from a \
+         backup, or remove the state directory and join again"
     )]
     Damaged {
         dir: PathBuf,
@@ -86,21 +91,23 @@ pub enum IdentityError {
         source: shoal_api::identity::IdentityError,
     },
     #[error(
-        "{dir} was copied from elsewhere, and two nodes with one identity would run the same tasks: if the other one is gone for good, remove {home} and start again; else remove the state directory here and join anew"
+        "{dir} was copied from elsewhere, and two nodes with one identity would run the same tasks: if \
+         the original node is permanently gone, remove {home} and restart; otherwise remove the state \
+         directory here and join again"
     )]
     Copied { dir: PathBuf, home: PathBuf },
-    #[error("{}", crate::gate::LOCKED)]
+    #[error("{}", crate::router::LOCKED)]
     Locked,
     #[error("the unlock key is wrong: it is not the one that this manager was locked with")]
     WrongKey,
     #[error(
-        "{path} is damaged: restore it from a backup, or run `shoal cluster leave --force` and join anew"
+        "{path} is damaged: restore it from a backup, or run `shoal cluster leave --force` and join \
+         again"
     )]
     DamagedSeal { path: PathBuf },
 }
 
 impl Membership {
-    /// A new member.
     pub fn new(cluster: ClusterId, node: NodeId, role: Role) -> Self {
         Self {
             version: VERSION,
@@ -117,7 +124,7 @@ impl Membership {
         }
     }
 
-    /// Returns every address at which another manager may be, the most recent information first.
+    /// Returns all known addresses of other managers, the most recently learned first.
     pub(crate) fn manager_addresses(&self) -> Vec<String> {
         let others = self
             .managers
@@ -126,13 +133,14 @@ impl Membership {
         self.suggested_managers.iter().chain(others).cloned().collect()
     }
 
-    /// Whether the daemon's `advertise` setting replaces the stored address: the one that was chosen later counts.
+    /// Returns whether the daemon's `advertise` setting overrides the stored address. The more recent choice
+    /// wins.
     pub(crate) fn is_outdated_by(&self, setting: &str) -> bool {
         let last = self.advertise_setting.as_ref();
         last.map_or(self.advertise.is_none(), |last| last != setting)
     }
 
-    /// Reads `node.json`; `None` if the node is no member of a cluster yet.
+    /// Reads `node.json`. Returns `None` if the node is not a cluster member.
     pub fn load(dir: &Path) -> Result<Option<Self>, IdentityError> {
         let path = dir.join("node.json");
         let Some(text) = read_file(&path)? else {
@@ -156,32 +164,37 @@ impl Membership {
 }
 
 impl Identity {
-    /// Reads the identity; `None` if the node is no member of a cluster yet. A sealed key needs the unlock key.
+    /// Reads the identity. Returns `None` if the node is not a cluster member. A sealed key requires
+    /// `unlock_key`.
     pub fn load(dir: &Path, unlock_key: Option<UnlockKey>) -> Result<Option<Self>, IdentityError> {
         let Some(mut membership) = Membership::load(dir)? else {
             return Ok(None);
         };
-        refuse_copy(dir)?;
-        let stored = needed(dir, KEY)?;
+        reject_copy(dir)?;
+        let stored = read_required(dir, KEY_FILE)?;
         let (key_pem, unlock_key) = match (key_file::is_sealed(&stored), unlock_key) {
             (false, _) => (stored, None),
             (true, None) => return Err(IdentityError::Locked),
             (true, Some(key)) => match key_file::unseal(&stored, &membership.cluster, &key) {
                 Ok(key_pem) => (key_pem, Some(key)),
                 Err(UnsealError::WrongKey) => return Err(IdentityError::WrongKey),
-                Err(UnsealError::Damaged) => return Err(IdentityError::DamagedSeal { path: dir.join(KEY) }),
+                Err(UnsealError::Damaged) => {
+                    return Err(IdentityError::DamagedSeal {
+                        path: dir.join(KEY_FILE),
+                    });
+                }
             },
         };
         let credentials = Credentials {
             key_pem: key_pem.into(),
-            certificate_pem: needed(dir, "cert.pem")?,
-            root_pem: needed(dir, "ca.pem")?,
+            certificate_pem: read_required(dir, "cert.pem")?,
+            root_pem: read_required(dir, "ca.pem")?,
         };
         LiveCredentials::new(&credentials).map_err(|source| IdentityError::Damaged {
             dir: dir.to_owned(),
             source,
         })?;
-        // A renewed certificate is written by itself: what it says of the role is the newest.
+        // A renewed certificate is saved on its own, so its role may be newer than the one in `node.json`.
         if let Ok(Party::Node { role, .. }) = credentials.identity().map(|identity| identity.party) {
             membership.role = role;
         }
@@ -192,8 +205,8 @@ impl Identity {
         }))
     }
 
-    /// Takes a new certificate for the same key, and the role that it is for.
-    pub fn renewed(&mut self, credentials: Credentials, role: Role) {
+    /// Sets a renewed certificate for the same key, and the role that it was issued for.
+    pub fn set_renewed(&mut self, credentials: Credentials, role: Role) {
         self.credentials = credentials;
         self.membership.role = role;
     }
@@ -201,13 +214,13 @@ impl Identity {
     /// Writes the whole identity; the node is a member once this returns.
     pub fn save(&self, dir: &Path) -> Result<(), IdentityError> {
         self.save_credentials(dir)?;
-        if let Some(made) = made(dir) {
-            write_file(&dir.join(HOME), made.as_bytes())?;
+        if let Some(created) = creation_time(dir) {
+            write_file(&dir.join(HOME_FILE), created.as_bytes())?;
         }
         self.save_membership(dir)
     }
 
-    /// Writes what has changed of the membership.
+    /// Writes `node.json`.
     pub fn save_membership(&self, dir: &Path) -> Result<(), IdentityError> {
         let path = dir.join("node.json");
         let text = serde_json::to_vec_pretty(&self.membership).map_err(|source| IdentityError::Parse {
@@ -224,7 +237,7 @@ impl Identity {
         Ok(())
     }
 
-    /// Writes the key sealed with this unlock key, or in plain without one.
+    /// Rewrites the private key, sealed with `unlock_key`, or in plain text if that is `None`.
     pub fn seal_key(&mut self, dir: &Path, unlock_key: Option<UnlockKey>) -> Result<(), IdentityError> {
         self.save_key(dir, unlock_key.as_ref())?;
         self.unlock_key = unlock_key;
@@ -233,7 +246,12 @@ impl Identity {
 
     fn save_key(&self, dir: &Path, unlock_key: Option<&UnlockKey>) -> Result<(), FileError> {
         let cluster = &self.membership.cluster;
-        key_file::write(&dir.join(KEY), &self.credentials.key_pem, cluster, unlock_key)
+        key_file::write(
+            &dir.join(KEY_FILE),
+            &self.credentials.key_pem,
+            cluster,
+            unlock_key,
+        )
     }
 
     fn save_credentials(&self, dir: &Path) -> Result<(), IdentityError> {
@@ -243,25 +261,28 @@ impl Identity {
     }
 }
 
-/// A copy of a directory is made at another time than the one that the identity was written into.
-fn refuse_copy(dir: &Path) -> Result<(), IdentityError> {
-    let home = dir.join(HOME);
-    let (kept, made) = (read_file(&home)?, made(dir));
-    if kept.zip(made).is_none_or(|(kept, made)| kept == made) {
+/// Fails if the directory is a copy, that is, if its creation time differs from the recorded one.
+fn reject_copy(dir: &Path) -> Result<(), IdentityError> {
+    let home = dir.join(HOME_FILE);
+    let (recorded, created) = (read_file(&home)?, creation_time(dir));
+    if recorded
+        .zip(created)
+        .is_none_or(|(recorded, created)| recorded == created)
+    {
         return Ok(());
     }
     let dir = dir.to_owned();
     Err(IdentityError::Copied { dir, home })
 }
 
-/// When a directory was made, in nanoseconds since 1970, where its file system knows.
-fn made(dir: &Path) -> Option<String> {
-    let made = std::fs::metadata(dir).ok()?.created().ok()?;
-    let since = made.duration_since(std::time::UNIX_EPOCH).ok()?;
+/// Returns a directory's creation time in nanoseconds since the Unix epoch, if the file system records it.
+fn creation_time(dir: &Path) -> Option<String> {
+    let created = std::fs::metadata(dir).ok()?.created().ok()?;
+    let since = created.duration_since(std::time::UNIX_EPOCH).ok()?;
     Some(since.as_nanos().to_string())
 }
 
-fn needed(dir: &Path, name: &str) -> Result<String, IdentityError> {
+fn read_required(dir: &Path, name: &str) -> Result<String, IdentityError> {
     let path = dir.join(name);
     read_file(&path)?.ok_or(IdentityError::Missing { path })
 }
@@ -287,21 +308,21 @@ mod tests {
     }
 
     #[test]
-    fn an_identity_is_there_whole_or_not_at_all() {
+    fn identity_exists_only_when_complete() {
         let dir = tempfile::tempdir().unwrap();
         assert!(Identity::load(dir.path(), None).unwrap().is_none());
-        let made = identity();
-        made.save_credentials(dir.path()).unwrap();
+        let created = identity();
+        created.save_credentials(dir.path()).unwrap();
         assert!(
             Identity::load(dir.path(), None).unwrap().is_none(),
-            "node.json makes a member"
+            "not a member without node.json"
         );
-        made.save(dir.path()).unwrap();
+        created.save(dir.path()).unwrap();
         let loaded = Identity::load(dir.path(), None).unwrap().unwrap();
-        assert_eq!(loaded.membership, made.membership);
+        assert_eq!(loaded.membership, created.membership);
         assert_eq!(
             loaded.credentials.certificate_pem,
-            made.credentials.certificate_pem
+            created.credentials.certificate_pem
         );
         std::fs::remove_file(dir.path().join("key.pem")).unwrap();
         let error = Identity::load(dir.path(), None).unwrap_err().to_string();
@@ -312,41 +333,44 @@ mod tests {
     fn a_sealed_identity_opens_only_with_its_unlock_key() {
         let dir = tempfile::tempdir().unwrap();
         let dir = dir.path();
-        let (old, new) = (UnlockKey::of_cluster("old"), UnlockKey::of_cluster("new"));
+        let (old, new) = (UnlockKey::from_cluster("old"), UnlockKey::from_cluster("new"));
         let load = |key: &Option<UnlockKey>| Identity::load(dir, key.clone()).map(Option::unwrap);
-        let mut made = identity();
-        made.save(dir).unwrap();
-        made.seal_key(dir, old.clone()).unwrap();
+        let mut created = identity();
+        created.save(dir).unwrap();
+        created.seal_key(dir, old.clone()).unwrap();
         for entry in std::fs::read_dir(dir).unwrap() {
             let content = std::fs::read_to_string(entry.unwrap().path()).unwrap();
             assert!(!content.contains("PRIVATE KEY"), "{content}");
         }
         assert!(matches!(load(&None), Err(IdentityError::Locked)));
         assert!(matches!(load(&new), Err(IdentityError::WrongKey)));
-        // A rotation that ends before its rename leaves the old file.
+        // A rotation that fails before the rename keeps the old file.
         std::fs::create_dir(dir.join("key.new")).unwrap();
-        made.seal_key(dir, new.clone()).unwrap_err();
-        assert_eq!(made.unlock_key, old);
-        assert_eq!(load(&old).unwrap().credentials.key_pem, made.credentials.key_pem);
+        created.seal_key(dir, new.clone()).unwrap_err();
+        assert_eq!(created.unlock_key, old);
+        assert_eq!(
+            load(&old).unwrap().credentials.key_pem,
+            created.credentials.key_pem
+        );
         std::fs::remove_dir(dir.join("key.new")).unwrap();
-        made.seal_key(dir, new.clone()).unwrap();
+        created.seal_key(dir, new.clone()).unwrap();
         assert!(matches!(load(&old), Err(IdentityError::WrongKey)));
         assert_eq!(load(&new).unwrap().unlock_key, new);
-        std::fs::write(dir.join(KEY), "shoal locked key 1\nxyz").unwrap();
+        std::fs::write(dir.join(KEY_FILE), "shoal locked key 1\nxyz").unwrap();
         assert!(matches!(load(&new), Err(IdentityError::DamagedSeal { .. })));
-        made.seal_key(dir, None).unwrap();
+        created.seal_key(dir, None).unwrap();
         assert_eq!(load(&new).unwrap().unlock_key, None);
     }
 
     #[test]
-    fn a_copy_of_an_identity_is_no_node() {
+    fn rejects_copied_identity() {
         let dir = tempfile::tempdir().unwrap();
         identity().save(dir.path()).unwrap();
-        let at = made(dir.path()).expect("a file system that knows when a directory was made");
-        // The kernel's clock for files ticks every few milliseconds.
+        let at = creation_time(dir.path()).expect("the file system records creation times");
+        // File timestamps have a granularity of a few milliseconds.
         let copy = std::iter::repeat_with(|| tempfile::tempdir().unwrap());
         let copy = { copy }
-            .find(|copy| made(copy.path()).as_ref() != Some(&at))
+            .find(|copy| creation_time(copy.path()).as_ref() != Some(&at))
             .unwrap();
         for entry in std::fs::read_dir(dir.path()).unwrap() {
             let path = entry.unwrap().path();
@@ -354,14 +378,14 @@ mod tests {
         }
         let refused = Identity::load(copy.path(), None).unwrap_err();
         assert!(matches!(refused, IdentityError::Copied { .. }), "{refused}");
-        // Whoever restores a backup says so.
-        std::fs::remove_file(copy.path().join(HOME)).unwrap();
+        // Removing the file confirms that the copy is a restored backup.
+        std::fs::remove_file(copy.path().join(HOME_FILE)).unwrap();
         assert!(Identity::load(copy.path(), None).unwrap().is_some());
         assert!(Identity::load(dir.path(), None).unwrap().is_some());
     }
 
     #[test]
-    fn damaged_keys_are_said_with_their_place() {
+    fn damaged_credentials_error_names_directory() {
         let dir = tempfile::tempdir().unwrap();
         identity().save(dir.path()).unwrap();
         let other = identity();
@@ -386,7 +410,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_read_is_said() {
+    fn rejects_newer_or_malformed_membership() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("node.json");
         std::fs::write(&path, "{\"version\":99}").unwrap();

@@ -1,16 +1,17 @@
-//! Addresses that users give by the name of a network interface, as Docker allows: `eth1`, `eth1:2377`.
+//! Resolves addresses given as a network interface name, as Docker allows: `eth1`, `eth1:2377`.
 //!
-//! Used by `cluster init` and `cluster join`, and by `location` to notice that an interface has another address.
+//! Used by `cluster init` and `cluster join`, and by `location` to detect that an interface's address has
+//! changed.
 
 use nix::ifaddrs::getifaddrs;
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
-/// This host's network interfaces and their addresses, without link-local ones of IPv6.
+/// This host's network interfaces and their addresses, excluding IPv6 link-local addresses.
 #[derive(Debug)]
 pub(crate) struct Interfaces(BTreeMap<String, Vec<IpAddr>>);
 
-/// An address of a flag cannot be used.
+/// An invalid address in a flag.
 #[derive(Debug, thiserror::Error)]
 pub enum AddressError {
     #[error("cannot list the network interfaces: {0}")]
@@ -28,7 +29,7 @@ pub enum AddressError {
 }
 
 impl Interfaces {
-    pub(crate) fn of_host() -> Result<Self, AddressError> {
+    pub(crate) fn list() -> Result<Self, AddressError> {
         let mut all: BTreeMap<String, Vec<IpAddr>> = BTreeMap::new();
         for entry in getifaddrs().map_err(AddressError::List)? {
             let addresses = all.entry(entry.interface_name).or_default();
@@ -40,7 +41,8 @@ impl Interfaces {
         Ok(Self(all))
     }
 
-    /// `--advertise-addr` with an interface replaced by its address. Any other address may be that of a NAT router.
+    /// Parses `--advertise-addr`, replacing an interface name with its address. Other addresses pass
+    /// unchecked, since they may belong to a NAT router.
     pub(crate) fn advertise(&self, text: &str) -> Result<String, AddressError> {
         let (host, port) = self.split(text);
         Ok(match (self.address_of(host)?, port) {
@@ -50,7 +52,7 @@ impl Interfaces {
         })
     }
 
-    /// `--listen-addr`; either of host and port may be left out.
+    /// Parses `--listen-addr`. The host or the port may be omitted.
     pub(crate) fn listen(&self, text: &str, default_port: u16) -> Result<SocketAddr, AddressError> {
         let (host, port) = self.split(text);
         let ip = match host {
@@ -61,10 +63,10 @@ impl Interfaces {
         Ok(SocketAddr::new(ip, port.unwrap_or(default_port)))
     }
 
-    /// `--data-path-addr`. Tunnels send from it, so it must be this machine's own.
+    /// Parses `--data-path-addr`. Tunnels use it as their source address, so it must be local.
     pub(crate) fn data_path(&self, text: &str) -> Result<IpAddr, AddressError> {
-        let is_own = |ip: &IpAddr| self.0.values().any(|addresses| addresses.contains(ip));
-        let ip = self.address_of(text)?.or(text.parse().ok().filter(is_own));
+        let is_local = |ip: &IpAddr| self.0.values().any(|addresses| addresses.contains(ip));
+        let ip = self.address_of(text)?.or(text.parse().ok().filter(is_local));
         ip.ok_or_else(|| self.unknown("an address of this machine", text))
     }
 
@@ -76,14 +78,14 @@ impl Interfaces {
             .map(|(name, _)| name)
     }
 
-    /// Returns the interface's first address of the same family as `old` that other machines can use.
-    pub(crate) fn successor(&self, name: &str, old: IpAddr) -> Option<IpAddr> {
+    /// Returns the interface's first routable address in the same family as `old`.
+    pub(crate) fn replacement(&self, name: &str, old: IpAddr) -> Option<IpAddr> {
         let mut all = self.0.get(name)?.iter().copied();
         all.find(|ip| ip.is_ipv4() == old.is_ipv4() && is_routable(*ip))
     }
 
     #[cfg(test)]
-    pub(crate) fn of(all: &[(&str, &[&str])]) -> Self {
+    pub(crate) fn from_pairs(all: &[(&str, &[&str])]) -> Self {
         let parse = |texts: &[&str]| texts.iter().map(|text| text.parse().unwrap()).collect();
         Self(
             all.iter()
@@ -101,7 +103,8 @@ impl Interfaces {
         }
     }
 
-    /// Host and port. A bare IPv6 address and an alias such as `eth0:1` have colons but no port.
+    /// Splits `text` into host and port. A bare IPv6 address and an alias such as `eth0:1` contain colons but
+    /// no port.
     fn split<'a>(&self, text: &'a str) -> (&'a str, Option<u16>) {
         let is_whole = self.0.contains_key(text) || text.parse::<IpAddr>().is_ok();
         let parts = text.rsplit_once(':').filter(|_| !is_whole);
@@ -110,7 +113,8 @@ impl Interfaces {
         (host.trim_matches(['[', ']']), port)
     }
 
-    /// The interface's one IPv4 address, else its one IPv6 address. `None` if there is no such interface.
+    /// Returns the interface's only IPv4 address, or else its only IPv6 address. Returns `None` if there is
+    /// no such interface.
     fn address_of(&self, name: &str) -> Result<Option<IpAddr>, AddressError> {
         let Some(all) = self.0.get(name) else {
             return Ok(None);
@@ -131,7 +135,8 @@ impl Interfaces {
     }
 }
 
-/// Returns whether an address may replace one that is gone. A host that waits for DHCP has link-local ones, and so has Shoal's router.
+/// Returns whether an address can replace a lost one. Link-local addresses cannot: a host that waits for DHCP
+/// has them, and so does Shoal's router.
 pub(crate) fn is_routable(ip: IpAddr) -> bool {
     !ip.is_loopback() && !matches!(ip, IpAddr::V4(v4) if v4.is_link_local())
 }
@@ -148,7 +153,7 @@ mod tests {
             ("two", &["10.1.0.1", "10.1.0.2"]),
             ("none", &[]),
         ];
-        Interfaces::of(&all)
+        Interfaces::from_pairs(&all)
     }
 
     fn check(found: Result<impl ToString, AddressError>, expect: Result<&str, &str>) {
@@ -160,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn an_advertised_interface_becomes_its_address() {
+    fn advertise_resolves_interface_name() {
         for (text, expect) in [
             ("eth0", Ok("10.0.0.5")),
             ("eth0:99", Ok("10.0.0.5:99")),
@@ -178,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn a_listen_address_may_lack_host_or_port() {
+    fn listen_host_and_port_are_optional() {
         for (text, expect) in [
             ("0.0.0.0:99", Ok("0.0.0.0:99")),
             (":99", Ok("0.0.0.0:99")),
@@ -195,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn a_data_path_is_one_of_the_machines_own() {
+    fn data_path_must_be_local() {
         for (text, expect) in [
             ("eth0", Ok("10.0.0.5")),
             ("10.1.0.2", Ok("10.1.0.2")),

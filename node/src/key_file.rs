@@ -1,7 +1,8 @@
-//! `key.pem`: the node's private key, in PEM or, on a manager with autolock, sealed with the unlock key.
+//! `key.pem`: the node's private key, as PEM or, on a manager with autolock, sealed with the unlock key.
 //!
-//! The private key proves the node's identity and wraps all keys of the manager's folder, so sealing it locks both.
-//! Both forms have the same file name: one rename changes the form or the unlock key, and no older copy remains.
+//! The private key proves the node's identity and wraps all keys in the manager's directory, so sealing it
+//! protects both. Both forms use the same file name, so one rename changes the form or the unlock key and
+//! leaves no older copy.
 
 use crate::files::{FileError, write_file};
 use shoal_core::model::ClusterId;
@@ -13,14 +14,14 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::{fmt, str::FromStr};
 
-/// The first line of a sealed file. The second one is the sealed PEM, in hexadecimal.
+/// First line of a sealed file. The second line is the sealed PEM in hexadecimal.
 const SEALED_HEADER: &str = "shoal locked key 1\n";
 
 /// A well-formed unlock key. It is never printed.
 #[derive(Clone, PartialEq, Eq)]
 pub struct UnlockKey(String);
 
-/// A text that is not an unlock key. The text is left out: it may be a key with a typo.
+/// A malformed unlock key. The input is not included, because it may be the real key with a typo.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "the unlock key is malformed: expected {UNLOCK_KEY_PREFIX} and {UNLOCK_KEY_DIGITS} characters 0-9 and a-z, found {found}"
@@ -29,7 +30,7 @@ pub struct MalformedKey {
     found: String,
 }
 
-/// Why the file gave no private key.
+/// A failure to decrypt the key file.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum UnsealError {
     /// The sealed text is not hexadecimal.
@@ -38,8 +39,9 @@ pub(crate) enum UnsealError {
 }
 
 impl UnlockKey {
-    /// The key as the store or a manager's answer has it: empty while autolock is off.
-    pub(crate) fn of_cluster(text: &str) -> Option<Self> {
+    /// Wraps the key from the store or from a manager's response. Returns `None` for an empty string, which
+    /// means that autolock is off.
+    pub(crate) fn from_cluster(text: &str) -> Option<Self> {
         (!text.is_empty()).then(|| Self(text.to_owned()))
     }
 }
@@ -71,7 +73,7 @@ pub(crate) fn is_sealed(content: &str) -> bool {
     content.starts_with(SEALED_HEADER)
 }
 
-/// The PEM in the content of a sealed file.
+/// Decrypts the content of a sealed file and returns the PEM.
 pub(crate) fn unseal(content: &str, cluster: &ClusterId, key: &UnlockKey) -> Result<String, UnsealError> {
     let digits = content.strip_prefix(SEALED_HEADER).unwrap_or_default();
     let sealed = hex::decode(digits.trim()).or(Err(UnsealError::Damaged))?;
@@ -79,7 +81,7 @@ pub(crate) fn unseal(content: &str, cluster: &ClusterId, key: &UnlockKey) -> Res
     pem.ok_or(UnsealError::WrongKey)
 }
 
-/// Replaces the file; it is sealed if there is an unlock key.
+/// Replaces the key file, sealing it if an unlock key is given.
 pub(crate) fn write(
     path: &Path,
     key_pem: &str,
@@ -101,7 +103,8 @@ pub(crate) fn write(
     Ok(())
 }
 
-/// Zeroes the blocks of a removed file, on file systems that write in place. A file with another link is somebody's backup.
+/// Zeroes the blocks of an unlinked file, which works on file systems that write in place. A file with
+/// another hard link may be a backup and is left alone.
 fn overwrite(mut removed: File) -> io::Result<()> {
     let metadata = removed.metadata()?;
     if metadata.nlink() > 0 {
@@ -117,7 +120,7 @@ mod tests {
     use shoal_core::model::IdGen;
 
     #[test]
-    fn a_malformed_key_is_described_and_not_repeated() {
+    fn malformed_key_error_omits_the_key() {
         let digits = "a1".repeat(25);
         for (text, found) in [
             (" \n".to_owned(), "nothing"),
@@ -135,11 +138,11 @@ mod tests {
     }
 
     #[test]
-    fn the_replaced_file_is_zeroed_unless_it_has_another_link() {
+    fn zeroes_replaced_file_unless_hard_linked() {
         let dir = tempfile::tempdir().unwrap();
         let (path, backup) = (dir.path().join("key.pem"), dir.path().join("backup"));
         let cluster = ClusterId::mint(&mut IdGen::from_number(1));
-        let key = UnlockKey::of_cluster("key");
+        let key = UnlockKey::from_cluster("key");
         write(&path, "pem", &cluster, None).unwrap();
         let replaced = File::open(&path).unwrap();
         write(&path, "pem", &cluster, key.as_ref()).unwrap();

@@ -1,7 +1,7 @@
-//! `shoald`: the daemon of a node. Settings, identity, and the roles that it plays.
+//! `shoald`, the node daemon: configuration, identity, and the manager and worker roles.
 //!
-//! A manager and a worker in one daemon know nothing of each other here: the worker dials the manager over
-//! mutual TLS like any other. What outlives the daemon (shims, containers) is never ended by it.
+//! A manager and a worker in the same daemon are independent: the worker connects to the local manager over
+//! mutual TLS like any other worker. The daemon never stops shims or containers when it exits.
 
 mod address;
 pub mod args;
@@ -10,11 +10,11 @@ pub mod config;
 pub mod core_dump;
 pub mod crash;
 pub mod daemon;
+pub mod dirs;
 mod docker_api;
 pub mod down;
 pub mod file_limit;
 pub mod files;
-mod gate;
 pub mod identity;
 mod interfaces;
 mod joining;
@@ -24,17 +24,17 @@ pub mod lock;
 pub mod log;
 mod metrics;
 mod notify;
-pub mod place;
 pub mod programs;
 mod renewal;
 mod resolver;
 pub mod roles;
+mod router;
 mod routes;
 pub mod socket;
 pub mod tag;
 
-/// An error with its causes, on one line.
-pub(crate) fn chain(error: &dyn std::error::Error) -> String {
+/// Formats an error and its sources on one line.
+pub(crate) fn error_chain(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut source = error.source();
     while let Some(cause) = source {

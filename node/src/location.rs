@@ -1,7 +1,8 @@
-//! This machine's current host name and addresses, followed while the daemon runs.
+//! Tracks this host's current host name and addresses while the daemon runs.
 //!
-//! An address is kept for as long as the machine has it, so that a changed route moves no node. A configured address that
-//! disappears is replaced by the new one of its interface, any other by the one that leads to the managers.
+//! An address is kept as long as the host has it, so a route change does not move the node. A configured
+//! address that disappears is replaced by its interface's new address; a detected one, by the source address
+//! of the route to the managers.
 
 use crate::address;
 use crate::identity::Membership;
@@ -11,37 +12,38 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-/// Short enough to reconnect from a new address before three heartbeats of a second are missed.
-const POLL: Duration = Duration::from_millis(500);
+/// Short enough to reconnect from a new address before three one-second heartbeats are missed.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Between lookups of an advertised name whose address is not on this machine.
-const RESOLVE_AGAIN: Duration = Duration::from_secs(10);
+/// Interval between lookups of an advertised name that does not resolve to a local address.
+const RESOLVE_INTERVAL: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Location {
     pub(crate) hostname: String,
-    pub(crate) configured: Configured,
+    pub(crate) configured: ConfiguredAddresses,
     /// The IP address of `configured.advertise`.
     resolved: Option<IpAddr>,
-    /// The address that leads to the managers.
+    /// The source address of the route to the managers.
     routed: Option<IpAddr>,
-    /// The first value of `routed`. The node returns to it, since a link may be down only for a moment.
+    /// The initial value of `routed`. It is preferred when it comes back, since a link may be down only
+    /// briefly.
     first_routed: Option<IpAddr>,
 }
 
-/// The addresses that a user chose, with those that have disappeared replaced.
+/// The user-configured addresses, with lost ones replaced.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Configured {
+pub(crate) struct ConfiguredAddresses {
     pub(crate) listen: SocketAddr,
     advertise: Option<String>,
     data_path: Option<IpAddr>,
 }
 
 impl Location {
-    /// Finds the location at a start. `listen` is the daemon's setting.
-    pub(crate) async fn find(membership: &Membership, listen: SocketAddr) -> Self {
-        let configured = Configured::now(membership, listen);
-        let routed = toward_managers(membership);
+    /// Detects the location at startup. `listen` is the daemon's setting.
+    pub(crate) async fn detect(membership: &Membership, listen: SocketAddr) -> Self {
+        let configured = ConfiguredAddresses::current(membership, listen);
+        let routed = source_for_managers(membership);
         Self {
             hostname: hostname(),
             resolved: configured.resolve().await,
@@ -53,21 +55,23 @@ impl Location {
 
     /// Waits until the location differs from this one, and returns the new one.
     pub(crate) async fn changed(&self, membership: &Membership, listen: SocketAddr) -> Self {
-        let mut resolve_at = Instant::now() + RESOLVE_AGAIN;
+        let mut resolve_at = Instant::now() + RESOLVE_INTERVAL;
         loop {
-            sleep(POLL).await;
-            let Ok(interfaces) = Interfaces::of_host() else {
+            sleep(POLL_INTERVAL).await;
+            let Ok(interfaces) = Interfaces::list() else {
                 continue;
             };
-            let mut next = self.on(&interfaces, || toward_managers(membership));
+            let mut next = self.refreshed(&interfaces, || source_for_managers(membership));
             next.hostname = hostname();
-            if let Some(configured) = Configured::of(membership, listen).on(&interfaces, membership) {
+            if let Some(configured) =
+                ConfiguredAddresses::stored(membership, listen).refreshed(&interfaces, membership)
+            {
                 next.configured = configured;
             }
             let is_local = next.resolved.is_some_and(|ip| interfaces.owner(ip).is_some());
             if next.configured != self.configured || (!is_local && Instant::now() >= resolve_at) {
                 next.resolved = next.configured.resolve().await.or(self.resolved);
-                resolve_at = Instant::now() + RESOLVE_AGAIN;
+                resolve_at = Instant::now() + RESOLVE_INTERVAL;
             }
             if next != *self {
                 return next;
@@ -75,25 +79,25 @@ impl Location {
         }
     }
 
-    /// Returns the IP address for containers' traffic; empty if the node listens on this machine only.
+    /// Returns the IP address for container traffic, or an empty string if the node only listens on loopback.
     pub(crate) fn node_address(&self, role: Role) -> String {
         let listen = (role == Role::Manager).then_some(self.configured.listen);
-        address::of_node(self.configured.data_path.or(self.resolved), listen, self.routed)
+        address::node_address(self.configured.data_path.or(self.resolved), listen, self.routed)
     }
 
     /// Returns the `host:port` of this node's manager, whose listener is at `bound`.
     pub(crate) fn manager_address(&self, bound: SocketAddr) -> String {
-        address::of_manager(self.configured.advertise.as_deref(), bound, self.routed)
+        address::manager_address(self.configured.advertise.as_deref(), bound, self.routed)
     }
 
-    /// Returns this location with a routed address that the machine has, if there is one.
-    fn on(&self, interfaces: &Interfaces, by_route: impl FnOnce() -> Option<IpAddr>) -> Self {
-        let known = [self.first_routed, self.routed.filter(|ip| is_routable(*ip))];
-        let kept = known
+    /// Returns this location with `routed` updated to an address that the host has, if there is one.
+    fn refreshed(&self, interfaces: &Interfaces, by_route: impl FnOnce() -> Option<IpAddr>) -> Self {
+        let candidates = [self.first_routed, self.routed.filter(|ip| is_routable(*ip))];
+        let still_local = candidates
             .into_iter()
             .flatten()
             .find(|ip| interfaces.owner(*ip).is_some());
-        let routed = kept.or_else(|| by_route().filter(|ip| is_routable(*ip)));
+        let routed = still_local.or_else(|| by_route().filter(|ip| is_routable(*ip)));
         Self {
             routed: routed.or(self.routed),
             ..self.clone()
@@ -101,17 +105,17 @@ impl Location {
     }
 }
 
-impl Configured {
-    /// Returns the addresses as the machine has them now.
-    pub(crate) fn now(membership: &Membership, listen: SocketAddr) -> Self {
-        let stored = Self::of(membership, listen);
-        let current = Interfaces::of_host()
+impl ConfiguredAddresses {
+    /// Returns the configured addresses, adjusted to the host's current interfaces.
+    pub(crate) fn current(membership: &Membership, listen: SocketAddr) -> Self {
+        let stored = Self::stored(membership, listen);
+        let current = Interfaces::list()
             .ok()
-            .and_then(|host| stored.on(&host, membership));
+            .and_then(|host| stored.refreshed(&host, membership));
         current.unwrap_or(stored)
     }
 
-    fn of(membership: &Membership, listen: SocketAddr) -> Self {
+    fn stored(membership: &Membership, listen: SocketAddr) -> Self {
         Self {
             listen: membership.listen.unwrap_or(listen),
             advertise: membership.advertise.clone(),
@@ -119,11 +123,11 @@ impl Configured {
         }
     }
 
-    /// Replaces the addresses that are gone. Returns `None` while the interface of one has no other.
-    fn on(&self, interfaces: &Interfaces, membership: &Membership) -> Option<Self> {
-        // An address that was never on this machine may be that of a NAT router.
+    /// Replaces lost addresses. Returns `None` while the interface of a lost address has no replacement.
+    fn refreshed(&self, interfaces: &Interfaces, membership: &Membership) -> Option<Self> {
+        // An address that was never local may belong to a NAT router.
         let current = |ip: IpAddr| match membership.interfaces.get(&ip) {
-            Some(name) if interfaces.owner(ip).is_none() => interfaces.successor(name, ip),
+            Some(name) if interfaces.owner(ip).is_none() => interfaces.replacement(name, ip),
             Some(_) | None => Some(ip),
         };
         let mut next = self.clone();
@@ -148,9 +152,9 @@ impl Configured {
     }
 }
 
-/// Records the interfaces of the configured addresses in the membership. Returns whether that changed it.
+/// Records the interfaces of the configured addresses in `membership`. Returns whether it changed.
 pub(crate) fn record_interfaces(membership: &mut Membership, listen: SocketAddr, host: &Interfaces) -> bool {
-    let configured = Configured::of(membership, listen);
+    let configured = ConfiguredAddresses::stored(membership, listen);
     let addresses = [
         Some(configured.listen.ip()),
         configured.advertised_ip(),
@@ -161,13 +165,14 @@ pub(crate) fn record_interfaces(membership: &mut Membership, listen: SocketAddr,
     std::mem::replace(&mut membership.interfaces, interfaces) != membership.interfaces
 }
 
-/// Returns the address that leads to the managers. `cluster join 127.0.0.1` on a manager must not make that a loopback address.
-fn toward_managers(membership: &Membership) -> Option<IpAddr> {
+/// Returns the source address for reaching the managers. `cluster join 127.0.0.1` on a manager must not turn
+/// that into a loopback address.
+fn source_for_managers(membership: &Membership) -> Option<IpAddr> {
     let suggested = Some(&membership.suggested_managers).filter(|all| !all.is_empty());
-    let suggested = suggested.and_then(|all| address::found(all));
+    let suggested = suggested.and_then(|all| address::detect(all));
     suggested
         .filter(|ip| is_routable(*ip))
-        .or_else(|| address::found(&membership.managers))
+        .or_else(|| address::detect(&membership.managers))
 }
 
 pub(crate) fn hostname() -> String {
@@ -185,13 +190,13 @@ mod tests {
         let mut ids = IdGen::from_number(1);
         let mut membership = Membership::new(ClusterId::mint(&mut ids), NodeId::mint(&mut ids), Role::Worker);
         membership.advertise = Some(advertise.to_owned());
-        let host = Interfaces::of(&[("eth0", &["10.0.0.5", "fd00::5"])]);
+        let host = Interfaces::from_pairs(&[("eth0", &["10.0.0.5", "fd00::5"])]);
         record_interfaces(&mut membership, ANY, &host);
         membership
     }
 
     #[test]
-    fn a_configured_address_follows_its_interface() {
+    fn configured_address_follows_interface() {
         for (advertise, eth0, expect) in [
             ("10.0.0.5", &["10.0.0.4", "10.0.0.5"][..], Some("10.0.0.5")),
             ("10.0.0.5", &["fd00::5", "10.0.0.6"], Some("10.0.0.6")),
@@ -202,8 +207,8 @@ mod tests {
             ("one.example", &["10.0.0.6"], Some("one.example")),
         ] {
             let membership = advertising(advertise);
-            let host = Interfaces::of(&[("eth0", eth0), ("eth1", &["10.1.0.1"])]);
-            let now = Configured::of(&membership, ANY).on(&host, &membership);
+            let host = Interfaces::from_pairs(&[("eth0", eth0), ("eth1", &["10.1.0.1"])]);
+            let now = ConfiguredAddresses::stored(&membership, ANY).refreshed(&host, &membership);
             assert_eq!(
                 now.and_then(|now| now.advertise).as_deref(),
                 expect,
@@ -213,11 +218,11 @@ mod tests {
     }
 
     #[test]
-    fn a_routed_address_changes_only_when_the_machine_loses_it() {
+    fn routed_address_changes_only_when_lost() {
         let first = "10.0.0.5".parse().ok();
         let mut location = Location {
             hostname: String::new(),
-            configured: Configured::of(&advertising(""), ANY),
+            configured: ConfiguredAddresses::stored(&advertising(""), ANY),
             resolved: None,
             routed: first,
             first_routed: first,
@@ -228,7 +233,9 @@ mod tests {
             (&["10.8.0.2"], "10.8.0.2", "10.8.0.2"),
             (&["10.8.0.2", "10.0.0.5"], "10.8.0.2", "10.0.0.5"),
         ] {
-            location = location.on(&Interfaces::of(&[("eth0", addresses)]), || by_route.parse().ok());
+            location = location.refreshed(&Interfaces::from_pairs(&[("eth0", addresses)]), || {
+                by_route.parse().ok()
+            });
             assert_eq!(location.node_address(Role::Worker), expect, "{addresses:?}");
         }
     }

@@ -1,7 +1,8 @@
-//! One `shoald` per state directory and per run directory: advisory locks, held for the life of the process.
+//! Advisory locks that allow one `shoald` per state directory and per run directory, held for the life of the
+//! process.
 //!
-//! The file also names its holder, so that a second one can say who is in the way. Only root may open it, since read access
-//! is enough to lock a file. Earlier releases let everyone read it, so such a file is replaced.
+//! The lock file contains the holder's PID, for error messages. Only root may open it, because read access is
+//! enough to lock a file. A world-readable file from an earlier release is replaced.
 
 use shoal_agent_runtime::{has_ended, is_host_root};
 use std::fs::{self, File, OpenOptions, TryLockError};
@@ -11,30 +12,31 @@ use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// Bytes of the lock file that are read: a pid and a line feed.
-const PID_LIMIT: u64 = 32;
+/// Maximum number of bytes read from the lock file, which holds a PID and a newline.
+const MAX_PID_BYTES: u64 = 32;
 
-const LOCK: &str = "lock";
+const LOCK_FILE: &str = "lock";
 
-/// A process that was killed while it started another leaves it with a copy of its files, until that one executes its
-/// program: a moment, but for a machine that is busy.
-const PATIENCE: Duration = Duration::from_secs(5);
-const PAUSE: Duration = Duration::from_millis(5);
+/// How long to wait for the lock of a dead holder. A daemon that was killed while spawning a child leaves the
+/// child with a copy of the locked descriptor until it calls `exec`. That is brief, except on a busy machine.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
+const RETRY_INTERVAL: Duration = Duration::from_millis(5);
 
-/// The lock; released when dropped or when the process ends.
+/// A directory lock, released on drop or when the process exits.
 #[derive(Debug)]
 pub struct StateLock {
     file: File,
 }
 
 impl Drop for StateLock {
-    /// Closing is not enough: until its exec, a process that is just being started has the file open too.
+    /// Unlocks explicitly. Closing is not enough, because a child that is being spawned shares the file until
+    /// its `exec`.
     fn drop(&mut self) {
-        let _goes_with_the_file_otherwise = self.file.unlock();
+        let _released_on_close_anyway = self.file.unlock();
     }
 }
 
-/// The directory could not be locked.
+/// A failure to lock a directory.
 #[derive(Debug, thiserror::Error)]
 pub enum LockError {
     #[error(
@@ -50,15 +52,15 @@ pub enum LockError {
 }
 
 impl StateLock {
-    /// Takes the lock of a directory, which must exist. Waits for a moment if the holder has ended, which only lets go
-    /// of what it held.
-    pub fn take(dir: &Path) -> Result<Self, LockError> {
-        let path = dir.join(LOCK);
+    /// Locks an existing directory. If the recorded holder has exited, waits briefly for its lock to be
+    /// released.
+    pub fn acquire(dir: &Path) -> Result<Self, LockError> {
+        let path = dir.join(LOCK_FILE);
         let fail = |source| LockError::Io {
             path: path.clone(),
             source,
         };
-        let give_up = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + RELEASE_TIMEOUT;
         let mut file = loop {
             let mut file = open(&path).map_err(fail)?;
             let is_locked = match file.try_lock() {
@@ -66,21 +68,21 @@ impl StateLock {
                 Err(TryLockError::WouldBlock) => false,
                 Err(TryLockError::Error(source)) => return Err(fail(source)),
             };
-            let pid = holder(&mut file);
+            let pid = read_holder(&mut file);
             let has_no_daemon = is_locked || !is_daemon(&pid);
-            if has_no_daemon && is_at(&file, &path) && is_public(&file) {
+            if has_no_daemon && is_same_file(&file, &path) && is_public(&file) {
                 fs::remove_file(&path).map_err(fail)?;
                 continue;
             }
             // Another daemon may have replaced the file since it was opened.
-            if is_locked && is_at(&file, &path) {
+            if is_locked && is_same_file(&file, &path) {
                 break file;
             }
-            if !has_no_daemon || Instant::now() > give_up {
+            if !has_no_daemon || Instant::now() > deadline {
                 let dir = dir.to_owned();
                 return Err(LockError::Held { dir, pid });
             }
-            thread::park_timeout(PAUSE);
+            thread::park_timeout(RETRY_INTERVAL);
         };
         file.set_len(0).map_err(fail)?;
         file.rewind().map_err(fail)?;
@@ -88,13 +90,13 @@ impl StateLock {
         Ok(Self { file })
     }
 
-    /// Does a process hold the directory's lock now? Changes nothing.
+    /// Returns whether a process holds the directory's lock, without changing anything.
     pub fn is_held(dir: &Path) -> bool {
         let locked = |mut probe: Self| {
             matches!(probe.file.try_lock(), Err(TryLockError::WouldBlock))
-                && (!is_public(&probe.file) || is_daemon(&holder(&mut probe.file)))
+                && (!is_public(&probe.file) || is_daemon(&read_holder(&mut probe.file)))
         };
-        File::open(dir.join(LOCK))
+        File::open(dir.join(LOCK_FILE))
             .map(|file| Self { file })
             .is_ok_and(locked)
     }
@@ -106,27 +108,28 @@ fn open(path: &Path) -> io::Result<File> {
     options.mode(0o600).open(path)
 }
 
-/// Returns whether an earlier daemon left this file readable by other users. An empty file is new, whatever its mode.
+/// Returns whether an earlier daemon left this file readable by other users. An empty file is new, so its
+/// mode is ignored.
 fn is_public(file: &File) -> bool {
     file.metadata()
         .is_ok_and(|found| found.mode() & 0o077 != 0 && found.len() > 0)
 }
 
-fn is_at(file: &File, path: &Path) -> bool {
+fn is_same_file(file: &File, path: &Path) -> bool {
     let inode = |found: io::Result<fs::Metadata>| found.ok().map(|found| found.ino());
     inode(file.metadata()) == inode(fs::metadata(path))
 }
 
-/// Returns whether the process that a lock file names can still be a daemon.
+/// Returns whether the PID from a lock file may belong to a running daemon.
 fn is_daemon(pid: &str) -> bool {
     pid.parse().is_ok_and(|pid| !has_ended(pid) && is_host_root(pid))
 }
 
-fn holder(file: &mut File) -> String {
+fn read_holder(file: &mut File) -> String {
     let mut text = String::new();
     let read = file
         .rewind()
-        .and_then(|()| file.take(PID_LIMIT).read_to_string(&mut text));
+        .and_then(|()| file.take(MAX_PID_BYTES).read_to_string(&mut text));
     match read {
         Ok(_) if !text.trim().is_empty() => text.trim().to_owned(),
         Ok(_) | Err(_) => "unknown".to_owned(),
@@ -140,58 +143,58 @@ mod tests {
     use std::process::{Command, Stdio};
 
     #[test]
-    fn a_second_holder_is_told_of_the_first() {
+    fn second_acquire_reports_holder_pid() {
         let dir = tempfile::tempdir().unwrap();
-        let lock = StateLock::take(dir.path()).unwrap();
-        let error = StateLock::take(dir.path()).unwrap_err().to_string();
+        let lock = StateLock::acquire(dir.path()).unwrap();
+        let error = StateLock::acquire(dir.path()).unwrap_err().to_string();
         assert!(
             error.contains(&format!("(pid {})", std::process::id())),
             "{error}"
         );
         assert!(StateLock::is_held(dir.path()));
-        // As a process has that is being started.
+        // Simulates a child between `fork` and `exec`.
         let _copy = lock.file.try_clone().unwrap();
         drop(lock);
         assert!(!StateLock::is_held(dir.path()));
-        drop(StateLock::take(dir.path()).unwrap());
+        drop(StateLock::acquire(dir.path()).unwrap());
     }
 
     #[test]
-    fn a_public_lock_file_is_replaced_unless_its_daemon_runs() {
+    fn replaces_public_lock_file_unless_daemon_runs() {
         let dir = tempfile::tempdir().unwrap();
-        let path = dir.path().join(LOCK);
+        let path = dir.path().join(LOCK_FILE);
         fs::write(&path, std::process::id().to_string()).unwrap();
         fs::set_permissions(&path, fs::Permissions::from_mode(0o644)).unwrap();
         let reader = File::open(&path).unwrap();
         reader.lock().unwrap();
         assert!(StateLock::is_held(dir.path()));
-        StateLock::take(dir.path()).unwrap_err();
+        StateLock::acquire(dir.path()).unwrap_err();
 
-        // No process has this id.
+        // No process has this PID.
         fs::write(&path, u32::MAX.to_string()).unwrap();
         assert!(!StateLock::is_held(dir.path()));
-        let _lock = StateLock::take(dir.path()).unwrap();
+        let _lock = StateLock::acquire(dir.path()).unwrap();
         assert_eq!(fs::metadata(&path).unwrap().mode() & 0o777, 0o600);
     }
 
     #[test]
-    fn what_a_killed_holder_left_to_its_child_is_waited_for() {
+    fn waits_for_lock_inherited_by_child() {
         let dir = tempfile::tempdir().unwrap();
-        // The child has a copy of the open file, and with it the lock.
-        let left = open(&dir.path().join(LOCK)).unwrap();
-        left.lock().unwrap();
+        // The child inherits the open file, and with it the lock.
+        let inherited = open(&dir.path().join(LOCK_FILE)).unwrap();
+        inherited.lock().unwrap();
         let mut child = Command::new("cat")
             .stdin(Stdio::piped())
-            .stdout(left)
+            .stdout(inherited)
             .spawn()
             .unwrap();
         let mut holder = Command::new("true").spawn().unwrap();
-        fs::write(dir.path().join(LOCK), holder.id().to_string()).unwrap();
+        fs::write(dir.path().join(LOCK_FILE), holder.id().to_string()).unwrap();
         holder.wait().unwrap();
         assert!(StateLock::is_held(dir.path()));
         thread::scope(|scope| {
-            let waiting = scope.spawn(|| StateLock::take(dir.path()));
-            thread::park_timeout(PAUSE * 10);
+            let waiting = scope.spawn(|| StateLock::acquire(dir.path()));
+            thread::park_timeout(RETRY_INTERVAL * 10);
             assert!(!waiting.is_finished());
             drop(child.stdin.take());
             child.wait().unwrap();

@@ -1,17 +1,18 @@
-//! Logging of the daemon: lines on stderr, for a journal or a file.
+//! Sets up the daemon's logging: one line per event on stderr, for the journal or a file.
 //!
-//! Set up once by `main`; nothing else in the daemon chooses where lines go.
+//! Called once by `main`.
 
 use crate::config::NodeConfig;
 use std::io::{self, IsTerminal, Write};
 use tracing_subscriber::EnvFilter;
 
-/// A bare level is about Shoal's own parts; what they are built on stays at warnings.
+/// Expands a bare level into filter directives. The level applies to Shoal's crates; dependencies stay at
+/// `warn`.
 fn directives(level: &str) -> String {
     if level.contains(['=', ',']) {
         return level.to_owned();
     }
-    let parts = [
+    let crates = [
         "shoald",
         "shoal_node",
         "shoal_manager",
@@ -19,23 +20,23 @@ fn directives(level: &str) -> String {
         "shoal_agent_runtime",
         "shoal_overlay_net",
     ];
-    let own = parts.map(|part| format!("{part}={level}")).join(",");
+    let own = crates.map(|part| format!("{part}={level}")).join(",");
     format!("warn,{own}")
 }
 
-/// Starts logging; a second call changes nothing.
-pub fn start(config: &NodeConfig) {
-    begin(&config.log_level, config.log_json);
+/// Initializes logging. Later calls have no effect.
+pub fn init(config: &NodeConfig) {
+    init_subscriber(&config.log_level, config.log_json);
 }
 
-fn begin(level: &str, json: bool) {
-    // Checked with the other settings.
+fn init_subscriber(level: &str, json: bool) {
+    // The level was validated with the other settings.
     let filter = EnvFilter::try_new(directives(level)).unwrap_or_else(|_| EnvFilter::new("info"));
     let builder = tracing_subscriber::fmt()
         .with_env_filter(filter)
         .with_ansi(io::stderr().is_terminal())
-        // What cannot be written would be complained of on the same stderr, by `eprintln!`, which then panics: a full
-        // disk or a closed terminal is no reason to end.
+        // Write errors would be reported to the same stderr with `eprintln!`, which panics. A full disk or a
+        // closed terminal must not stop the daemon.
         .log_internal_errors(false)
         .with_writer(|| OneLine(io::stderr()));
     let set = if json {
@@ -43,11 +44,12 @@ fn begin(level: &str, json: bool) {
     } else {
         builder.try_init()
     };
-    // A logger is there already in tests, which is as good.
+    // Fails only if a subscriber is already set, as in tests.
     drop(set);
 }
 
-/// Escapes the line breaks inside an event, which is written in one call. Its fields may quote a container's output.
+/// A writer that escapes line breaks within an event, since fields may quote a container's output. Each event
+/// arrives in a single `write` call.
 struct OneLine<W>(W);
 
 impl<W: Write> Write for OneLine<W> {
@@ -72,18 +74,18 @@ mod tests {
     use std::fs::File;
     use std::process::{Command, Stdio};
 
-    /// Set for the process that logs to where nothing can be written.
+    /// Set in the child process whose stderr is unwritable.
     const UNWRITABLE: &str = "SHOAL_TEST_LOG_UNWRITABLE";
 
     #[test]
-    fn an_event_is_one_line() {
+    fn escapes_line_breaks() {
         let mut log = OneLine(Vec::new());
         log.write_all(b"WARN error=a\r\nINFO forged\n").unwrap();
         assert_eq!(log.0, b"WARN error=a\\r\\nINFO forged\n");
     }
 
     #[test]
-    fn every_part_that_logs_follows_the_level() {
+    fn bare_level_applies_to_shoal_crates() {
         assert_eq!(
             directives("debug"),
             "warn,shoald=debug,shoal_node=debug,shoal_manager=debug,shoal_worker=debug,shoal_agent_runtime=debug,\
@@ -95,7 +97,7 @@ mod tests {
     #[test]
     fn a_line_that_cannot_be_written_ends_nothing() {
         if std::env::var_os(UNWRITABLE).is_some() {
-            begin("info", false);
+            init_subscriber("info", false);
             for _ in 0..3 {
                 tracing::error!("this line is lost");
             }
@@ -103,8 +105,8 @@ mod tests {
         }
         let full = File::options().write(true).open("/dev/full").unwrap();
         let own = std::env::current_exe().unwrap();
-        let ended = Command::new(own)
-            // The harness would hold back what is written otherwise.
+        let output = Command::new(own)
+            // Without `--nocapture` the test harness would capture the output.
             .args([
                 "--exact",
                 "log::tests::a_line_that_cannot_be_written_ends_nothing",
@@ -115,7 +117,7 @@ mod tests {
             .stderr(full)
             .output()
             .unwrap();
-        let said = String::from_utf8_lossy(&ended.stdout);
-        assert!(ended.status.success() && said.contains("1 passed"), "{said}");
+        let stdout = String::from_utf8_lossy(&output.stdout);
+        assert!(output.status.success() && stdout.contains("1 passed"), "{stdout}");
     }
 }

@@ -1,6 +1,4 @@
-//! `shoald`: settings first, then either the daemon or one of its errands.
-//!
-//! It decides nothing else and fits on a screen.
+//! Entry point of `shoald`: loads the settings, then runs the daemon or a subcommand.
 
 use anyhow::Context;
 use rustix::fs::Mode;
@@ -10,20 +8,21 @@ use shoal_node::{core_dump, daemon, down, file_limit, log};
 use std::io::Write;
 use std::process::ExitCode;
 
-/// Threads for the daemon's tasks: it decides and waits, and blocking work has threads of its own.
-const THREADS: usize = 4;
+/// Maximum number of Tokio worker threads. The daemon mostly waits, and blocking work runs on separate
+/// threads.
+const MAX_WORKER_THREADS: usize = 4;
 
-/// Replaces the caller's umask, so that the modes of files do not depend on it. All helper programs inherit it.
+/// Replaces the inherited umask, so that file modes do not depend on the caller. All helper programs inherit
+/// it.
 const UMASK: Mode = Mode::WGRP.union(Mode::WOTH);
 
 fn main() -> ExitCode {
     rustix::process::umask(UMASK);
     shoal_overlay_net::memory::limit_arenas();
-    match run(NodeArgs::of_process()) {
+    match run(NodeArgs::parse_process_args()) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            // For the journal and for whoever started it by hand: one line with every cause. With stderr gone
-            // there is nobody to tell.
+            // Print one line with all causes. If stderr is closed, there is nowhere to report that.
             drop(writeln!(std::io::stderr(), "shoald: {error:#}"));
             ExitCode::FAILURE
         }
@@ -36,24 +35,24 @@ fn run(args: NodeArgs) -> anyhow::Result<()> {
         return Ok(shoal_node::crash::print()?);
     }
     let config = NodeConfig::load(args).context("cannot start with these settings")?;
-    log::start(&config);
+    log::init(&config);
     file_limit::raise();
-    core_dump::forbid();
+    core_dump::disable();
     let threads = std::thread::available_parallelism().map_or(1, usize::from);
     let runtime = tokio::runtime::Builder::new_multi_thread()
-        .worker_threads(threads.min(THREADS))
+        .worker_threads(threads.min(MAX_WORKER_THREADS))
         .enable_all()
         .build()?;
-    let ended = runtime.block_on(async {
+    let result = runtime.block_on(async {
         match command {
             Some(NodeCommand::Down { purge }) => {
-                down::down(&config, purge).await.context("not everything is down")
+                down::down(&config, purge).await.context("cleanup is incomplete")
             }
             Some(NodeCommand::CrashPoints) => Ok(()),
             None => daemon::run(config).await.map_err(anyhow::Error::from),
         }
     });
-    // Blocking work that a client no longer waits for must not keep the daemon.
+    // Do not wait for blocking work that was abandoned by its client.
     runtime.shutdown_background();
-    ended
+    result
 }

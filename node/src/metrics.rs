@@ -1,7 +1,7 @@
-//! `GET /metrics` for Prometheus, on an address of its own that is off unless asked for.
+//! Serves `GET /metrics` for Prometheus on a separate address, disabled by default.
 //!
-//! Everything is read when the page is: nothing is gathered while nobody looks. The page needs no login, so it has nothing
-//! that is secret: names of services and ids of tasks are all that its labels say.
+//! Values are collected on each request, not in the background. The endpoint is unauthenticated, so it
+//! exposes nothing secret: labels contain only service names and task IDs.
 
 mod manager;
 mod page;
@@ -25,12 +25,12 @@ use tokio::sync::Semaphore;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-/// Readers at a time: a few Prometheus servers, and a person.
-const READERS: usize = 8;
-/// For one request with its answer; Prometheus itself waits ten seconds.
-const PATIENCE: Duration = Duration::from_secs(10);
+/// Maximum number of concurrent scrapes: a few Prometheus servers and a person.
+const MAX_CONNECTIONS: usize = 8;
+/// Timeout for one request and its response. Prometheus's default scrape timeout is also ten seconds.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Between attempts to bind a port that is in use.
+/// Interval between attempts to bind a port that is in use.
 const BIND_RETRY: Duration = Duration::from_secs(1);
 
 /// Serves until `stop` is cancelled. Without a listener, waits until `address` is free.
@@ -49,9 +49,9 @@ pub(crate) async fn serve(
             () = tokio::time::sleep(BIND_RETRY) => listener = TcpListener::bind(address).await.ok(),
         }
     };
-    let places = Arc::new(Semaphore::new(READERS));
+    let permits = Arc::new(Semaphore::new(MAX_CONNECTIONS));
     loop {
-        let Ok(place) = Arc::clone(&places).acquire_owned().await else {
+        let Ok(permit) = Arc::clone(&permits).acquire_owned().await else {
             return;
         };
         let accepted = tokio::select! {
@@ -62,21 +62,21 @@ pub(crate) async fn serve(
             Ok((stream, _)) => {
                 let roles = Arc::clone(&roles);
                 tokio::spawn(async move {
-                    let _place = place;
-                    answer(stream, roles).await;
+                    let _permit = permit;
+                    serve_connection(stream, roles).await;
                 });
             }
-            // Most likely the process has no file descriptor left.
+            // The process has most likely run out of file descriptors.
             Err(error) => {
-                tracing::warn!(%error, "a reader of metrics could not be answered");
+                tracing::warn!(%error, "cannot accept a metrics connection");
                 tokio::time::sleep(Duration::from_secs(1)).await;
             }
         }
     }
 }
 
-/// Answers one request; the connection ends with it.
-async fn answer(stream: TcpStream, roles: Arc<Roles>) {
+/// Serves one request and closes the connection.
+async fn serve_connection(stream: TcpStream, roles: Arc<Roles>) {
     let service = service_fn(move |request| {
         let roles = Arc::clone(&roles);
         async move { Ok::<_, Infallible>(respond(&request, &roles).await) }
@@ -85,19 +85,19 @@ async fn answer(stream: TcpStream, roles: Arc<Roles>) {
         .timer(TokioTimer::new())
         .keep_alive(false)
         .serve_connection(TokioIo::new(stream), service);
-    if let Ok(Err(error)) = timeout(PATIENCE, serving).await {
-        tracing::debug!(%error, "a reader of metrics went away");
+    if let Ok(Err(error)) = timeout(REQUEST_TIMEOUT, serving).await {
+        tracing::debug!(%error, "metrics connection failed");
     }
 }
 
 async fn respond(request: &Request<Incoming>, roles: &Roles) -> Response<String> {
     match (request.method(), request.uri().path()) {
         (&Method::GET, "/metrics") => match gather(roles).await.text() {
-            Ok(text) => text_of(StatusCode::OK, CONTENT_TYPE, text),
-            Err(error) => plain(StatusCode::INTERNAL_SERVER_ERROR, &format!("{error}\n")),
+            Ok(text) => text_response(StatusCode::OK, CONTENT_TYPE, text),
+            Err(error) => plain_response(StatusCode::INTERNAL_SERVER_ERROR, &format!("{error}\n")),
         },
-        (_, "/metrics") => plain(StatusCode::METHOD_NOT_ALLOWED, "expected GET\n"),
-        _ => plain(StatusCode::NOT_FOUND, "metrics are at /metrics\n"),
+        (_, "/metrics") => plain_response(StatusCode::METHOD_NOT_ALLOWED, "expected GET\n"),
+        _ => plain_response(StatusCode::NOT_FOUND, "metrics are at /metrics\n"),
     }
 }
 
@@ -117,14 +117,14 @@ async fn gather(roles: &Roles) -> Page {
     page
 }
 
-fn plain(status: StatusCode, text: &str) -> Response<String> {
-    text_of(status, "text/plain; charset=utf-8", text.to_owned())
+fn plain_response(status: StatusCode, text: &str) -> Response<String> {
+    text_response(status, "text/plain; charset=utf-8", text.to_owned())
 }
 
-fn text_of(status: StatusCode, kind: &'static str, text: String) -> Response<String> {
+fn text_response(status: StatusCode, content_type: &'static str, text: String) -> Response<String> {
     let mut response = Response::new(text);
     *response.status_mut() = status;
-    let kind = header::HeaderValue::from_static(kind);
-    response.headers_mut().insert(header::CONTENT_TYPE, kind);
+    let content_type = header::HeaderValue::from_static(content_type);
+    response.headers_mut().insert(header::CONTENT_TYPE, content_type);
     response
 }

@@ -1,7 +1,7 @@
-//! Readiness for systemd: the `READY=1` message of sd_notify(3).
+//! Readiness notification for systemd: the `READY=1` message of sd_notify(3).
 //!
-//! The daemon sends it once its socket serves, so that `systemctl start shoald` returns when commands can be answered.
-//! Does nothing when no service manager asks for it.
+//! The daemon sends it once its socket is served, so `systemctl start shoald` returns only when commands
+//! work. Does nothing if `NOTIFY_SOCKET` is unset.
 
 use std::ffi::OsStr;
 use std::io;
@@ -9,17 +9,17 @@ use std::os::linux::net::SocketAddrExt;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 
-/// Tells the service manager that started this process that it is ready.
+/// Notifies the service manager that the daemon is ready.
 pub(crate) fn ready() {
     let Some(socket) = std::env::var_os("NOTIFY_SOCKET") else {
         return;
     };
     if let Err(error) = send(&socket, b"READY=1") {
-        tracing::warn!(?socket, %error, "the service manager was not notified and may end this daemon as too slow");
+        tracing::warn!(?socket, %error, "cannot notify the service manager; its start timeout may stop the daemon");
     }
 }
 
-/// A name that begins with `@` is in the abstract namespace of Linux.
+/// Sends a datagram to `socket`. A name that starts with `@` is in Linux's abstract namespace.
 fn send(socket: &OsStr, message: &[u8]) -> io::Result<()> {
     let address = match socket.as_bytes() {
         [b'@', name @ ..] => SocketAddr::from_abstract_name(name)?,
@@ -34,7 +34,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_message_arrives_at_a_path_and_at_an_abstract_name() {
+    fn sends_to_path_and_abstract_sockets() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("notify");
         let abstract_name = format!("shoal-test-{}", std::process::id());

@@ -1,30 +1,30 @@
-//! Where `shoal-shim`, `shoal-spawn`, `shoal-net` and `shoal-docker` are: named by a setting, beside `shoald`, or in the
-//! libexec directory.
+//! Locates `shoal-shim`, `shoal-spawn`, `shoal-net` and `shoal-docker`: at a configured path, next to
+//! `shoald`, or in the libexec directory.
 //!
-//! Asked once at the start; never searches `PATH`.
+//! Runs once at startup and never searches `PATH`.
 
 use std::path::{Path, PathBuf};
 
-/// The programs that containers and their networks are made with, and the one that answers Docker's clients.
+/// Paths of the helper programs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Programs {
     pub shim: PathBuf,
     pub spawn: PathBuf,
     pub net: PathBuf,
-    /// Nothing that runs containers needs it: an installation may lack it.
+    /// Optional, because running containers does not require it.
     pub docker: Option<PathBuf>,
 }
 
-/// Programs that a setting names.
+/// Helper paths that are set explicitly in the configuration.
 #[derive(Clone, Debug, Default)]
-pub struct NamedPrograms {
+pub struct ProgramOverrides {
     pub shim: Option<PathBuf>,
     pub spawn: Option<PathBuf>,
     pub net: Option<PathBuf>,
     pub docker: Option<PathBuf>,
 }
 
-/// A program is missing.
+/// A helper program that was not found.
 #[derive(Debug, thiserror::Error)]
 pub enum ProgramError {
     #[error("{flag}: there is no file {path}")]
@@ -41,16 +41,16 @@ pub enum ProgramError {
 }
 
 impl Programs {
-    /// `own` is the path of the running `shoald`.
-    pub fn find(named: NamedPrograms, own: &Path) -> Result<Self, ProgramError> {
-        let docker = match find(named.docker, "shoal-docker", "--docker", own) {
+    /// Locates all helper programs. `exe` is the path of the running `shoald`.
+    pub fn find(named: ProgramOverrides, exe: &Path) -> Result<Self, ProgramError> {
+        let docker = match find(named.docker, "shoal-docker", "--docker", exe) {
             Err(ProgramError::Missing { .. }) => None,
             found => Some(found?),
         };
         Ok(Self {
-            shim: find(named.shim, "shoal-shim", "--shim", own)?,
-            spawn: find(named.spawn, "shoal-spawn", "--spawn", own)?,
-            net: find(named.net, "shoal-net", "--net", own)?,
+            shim: find(named.shim, "shoal-shim", "--shim", exe)?,
+            spawn: find(named.spawn, "shoal-spawn", "--spawn", exe)?,
+            net: find(named.net, "shoal-net", "--net", exe)?,
             docker,
         })
     }
@@ -60,7 +60,7 @@ fn find(
     named: Option<PathBuf>,
     name: &'static str,
     flag: &'static str,
-    own: &Path,
+    exe: &Path,
 ) -> Result<PathBuf, ProgramError> {
     if let Some(path) = named {
         return if path.is_file() {
@@ -69,9 +69,9 @@ fn find(
             Err(ProgramError::Named { flag, path })
         };
     }
-    let beside = own.parent().unwrap_or(Path::new("/"));
-    let libexec = beside.parent().unwrap_or(Path::new("/")).join("libexec/shoal");
-    let searched = vec![beside.to_owned(), libexec];
+    let exe_dir = exe.parent().unwrap_or(Path::new("/"));
+    let libexec = exe_dir.parent().unwrap_or(Path::new("/")).join("libexec/shoal");
+    let searched = vec![exe_dir.to_owned(), libexec];
     searched
         .iter()
         .map(|dir| dir.join(name))
@@ -84,14 +84,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn beside_shoald_then_libexec_then_a_clear_error() {
+    fn searches_exe_dir_then_libexec() {
         let root = tempfile::tempdir().unwrap();
         let (bin, libexec) = (root.path().join("bin"), root.path().join("libexec/shoal"));
         std::fs::create_dir_all(&bin).unwrap();
         std::fs::create_dir_all(&libexec).unwrap();
-        let own = bin.join("shoald");
-        let find = |named: NamedPrograms| Programs::find(named, &own);
-        let error = find(NamedPrograms::default()).unwrap_err().to_string();
+        let exe = bin.join("shoald");
+        let find = |named: ProgramOverrides| Programs::find(named, &exe);
+        let error = find(ProgramOverrides::default()).unwrap_err().to_string();
         assert!(error.starts_with("shoal-shim was not found in "), "{error}");
         assert!(
             error.ends_with("install it beside shoald, or name it with --shim"),
@@ -100,16 +100,16 @@ mod tests {
         std::fs::write(libexec.join("shoal-shim"), "").unwrap();
         std::fs::write(bin.join("shoal-spawn"), "").unwrap();
         std::fs::write(bin.join("shoal-net"), "").unwrap();
-        let found = find(NamedPrograms::default()).unwrap();
+        let found = find(ProgramOverrides::default()).unwrap();
         assert_eq!(found.shim, libexec.join("shoal-shim"));
         assert_eq!(
             (found.spawn, found.net),
             (bin.join("shoal-spawn"), bin.join("shoal-net"))
         );
         assert_eq!(found.docker, None);
-        let named = find(NamedPrograms {
+        let named = find(ProgramOverrides {
             shim: Some(root.path().join("nope")),
-            ..NamedPrograms::default()
+            ..ProgramOverrides::default()
         });
         assert!(matches!(named, Err(ProgramError::Named { .. })));
     }

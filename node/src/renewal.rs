@@ -1,7 +1,7 @@
-//! Renewal of the node's certificate, at a random point between half and four fifths of its life.
+//! Renews the node's certificate at a random time between 50% and 80% of its lifetime.
 //!
-//! It is asked for over the old one and for the same key, which also wraps the manager's data key: so one file
-//! is replaced, whole.
+//! The request is authenticated with the old certificate and keeps the same key, which also wraps the
+//! manager's data key. A renewal therefore replaces a single file atomically.
 
 use crate::identity::Identity;
 use crate::key_file::UnlockKey;
@@ -14,20 +14,20 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tokio::time::timeout;
 use tonic::service::Routes;
 
-/// A timer runs no longer than this, so that a changed wall clock or a slept laptop is noticed soon.
-const LOOK_AGAIN: Duration = Duration::from_secs(5);
-/// A manager that passes the request on to a new leader waits ten seconds for it.
-const ANSWER: Duration = Duration::from_secs(15);
+/// Longest single sleep, so that a wall clock change or a suspend is noticed soon.
+const MAX_SLEEP: Duration = Duration::from_secs(5);
+/// Longer than the ten seconds that a manager waits for a new leader when it forwards the request.
+const RENEW_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Why a certificate was not renewed.
+/// A failure to renew the certificate.
 #[derive(Debug, thiserror::Error)]
 pub enum RenewalError {
     #[error(transparent)]
     Call(#[from] CallError),
     #[error("the manager refused: {}", details_of(.0).message)]
     Refused(Box<tonic::Status>),
-    #[error("the manager did not answer within {} s", ANSWER.as_secs())]
-    Silent,
+    #[error("the manager did not answer within {} s", RENEW_TIMEOUT.as_secs())]
+    Timeout,
     #[error(transparent)]
     Identity(#[from] IdentityError),
 }
@@ -38,30 +38,30 @@ impl From<tonic::Status> for RenewalError {
     }
 }
 
-/// What came of a renewal.
+/// The result of a renewal.
 #[derive(Debug)]
 pub(crate) struct Renewed {
     pub(crate) credentials: Credentials,
-    /// As the store has it now.
+    /// The node's current role in the store.
     pub(crate) role: Role,
-    /// For managers only.
+    /// Set only for managers.
     pub(crate) cluster_key: Vec<u8>,
-    /// For managers of a cluster with autolock, unless the old certificate had expired.
+    /// Set only for managers of a cluster with autolock, and not if the old certificate had expired.
     pub(crate) unlock_key: Option<UnlockKey>,
-    /// The Raft ids of the cluster's managers, with those that are about to become members.
+    /// Raft IDs of the cluster's managers, including those about to become members.
     pub(crate) members: Vec<u64>,
 }
 
-/// Asks any manager for a new certificate. `own` leads to the one on this node, if there is one.
+/// Requests a new certificate from any manager. `local` is the manager on this node, if any.
 pub(crate) async fn renew(
     identity: &Identity,
     managers: &Managers,
-    own: Option<Routes>,
+    local: Option<Routes>,
 ) -> Result<Renewed, RenewalError> {
     let key = NewKey::again(&identity.credentials.key_pem)?;
-    let asking = async {
+    let call = async {
         if has_expired(identity) {
-            return readmit(identity, managers, own, key.csr_pem.clone()).await;
+            return readmit(identity, managers, local, key.csr_pem.clone()).await;
         }
         let mut client = CaClient::new(managers.connect().await?.channel);
         let request = v1::RenewRequest {
@@ -69,38 +69,41 @@ pub(crate) async fn renew(
         };
         Ok(client.renew(request).await?.into_inner())
     };
-    let answer = timeout(ANSWER, asking).await.or(Err(RenewalError::Silent))??;
+    let response = timeout(RENEW_TIMEOUT, call)
+        .await
+        .or(Err(RenewalError::Timeout))??;
     Ok(Renewed {
-        role: match answer.role() {
+        role: match response.role() {
             v1::Role::Manager => Role::Manager,
             v1::Role::Worker | v1::Role::Unspecified => Role::Worker,
         },
-        credentials: key.certified(answer.certificate, answer.root_certificate),
-        cluster_key: answer.cluster_key,
-        unlock_key: UnlockKey::of_cluster(&answer.unlock_key),
-        members: answer.managers.iter().map(|manager| manager.raft_id).collect(),
+        credentials: key.certified(response.certificate, response.root_certificate),
+        cluster_key: response.cluster_key,
+        unlock_key: UnlockKey::from_cluster(&response.unlock_key),
+        members: response.managers.iter().map(|manager| manager.raft_id).collect(),
     })
 }
 
-/// No manager takes a connection with a certificate that has expired: the request is signed with the key that it was for.
+/// Renews an expired certificate. Managers reject connections that present one, so the node proves its
+/// identity by signing the request with the same key.
 async fn readmit(
     identity: &Identity,
     managers: &Managers,
-    own: Option<Routes>,
+    local: Option<Routes>,
     csr: String,
 ) -> Result<v1::RenewResponse, RenewalError> {
     let request = v1::ReadmitRequest {
         node_id: identity.membership.node.to_string(),
         csr,
     };
-    // A manager whose certificate has expired answers nobody but its own node.
-    if let Some(own) = own
-        && let Ok(answer) = CaClient::new(own).readmit(request.clone()).await
+    // A manager whose own certificate has expired is reachable only from its own node.
+    if let Some(local) = local
+        && let Ok(response) = CaClient::new(local).readmit(request.clone()).await
     {
-        return Ok(answer.into_inner());
+        return Ok(response.into_inner());
     }
     let addresses = managers.subscribe().borrow().clone();
-    // Of a token only the root counts here.
+    // Only the token's root digest is used here.
     let root = JoinToken::new(&identity.credentials.root_pem, "")?;
     let connection = Managers::joining(addresses, &root)?.connect().await?;
     Ok(CaClient::new(connection.channel)
@@ -114,12 +117,12 @@ pub(crate) fn has_expired(identity: &Identity) -> bool {
     validity.is_ok_and(|validity| validity.not_after.0 <= now())
 }
 
-/// When the certificate is to be renewed, in wall time.
+/// Returns the time at which to renew the certificate, in nanoseconds since the Unix epoch.
 pub(crate) fn renewal_due(identity: &Identity) -> i64 {
     match identity.credentials.validity() {
         Ok(validity) => renewal_time(validity, rand::random()).0,
         Err(error) => {
-            tracing::error!(error = %crate::chain(&error), "this node's certificate cannot be read");
+            tracing::error!(error = %crate::error_chain(&error), "this node's certificate cannot be read");
             i64::MAX
         }
     }
@@ -127,11 +130,11 @@ pub(crate) fn renewal_due(identity: &Identity) -> i64 {
 
 pub(crate) async fn wait_until(wall: i64) {
     while let Ok(left @ 1..) = u64::try_from(wall.saturating_sub(now())) {
-        tokio::time::sleep(Duration::from_nanos(left).min(LOOK_AGAIN)).await;
+        tokio::time::sleep(Duration::from_nanos(left).min(MAX_SLEEP)).await;
     }
 }
 
-/// Wall time, in nanoseconds since 1970.
+/// Returns the wall time in nanoseconds since the Unix epoch.
 pub(crate) fn now() -> i64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     i64::try_from(since.as_nanos()).unwrap_or(i64::MAX)

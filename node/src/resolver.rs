@@ -1,15 +1,15 @@
-//! Which image a reference stands for: asked by the manager's control service, answered by this node's images
-//! first and their registry second.
+//! Resolves image references to digests for the manager's control service, using this node's images first and
+//! the registry second.
 
 use shoal_agent_runtime::image::{Credential, Images, Reference, ResolveError as Failed};
 use shoal_core::model::Platform;
 use shoal_manager::{ImageResolver, ResolveError, ResolvedImage};
 use std::time::Duration;
 
-/// A registry that is silent for so long is not waited for by whoever creates a service.
-const PATIENCE: Duration = Duration::from_secs(20);
+/// How long a request to create a service waits for the registry.
+const RESOLVE_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Resolves with the images of this node.
+/// An `ImageResolver` backed by this node's image store.
 #[derive(Debug)]
 pub(crate) struct NodeResolver {
     images: Images,
@@ -45,16 +45,18 @@ impl ImageResolver for NodeResolver {
 
     async fn resolve(&self, reference: &str, login: Option<&[u8]>) -> Result<ResolvedImage, ResolveError> {
         let parsed: Reference = reference.parse().map_err(|error| ResolveError {
-            message: crate::chain(&error),
-            hint: "an image is named as repository[:tag] or repository@sha256:…".to_owned(),
+            message: crate::error_chain(&error),
+            hint: "an image reference has the form repository[:tag] or repository@sha256:…".to_owned(),
         })?;
         let login = login.map(Credential::from_json);
-        let asked = self.images.resolve_as(&parsed, login.as_ref());
-        let resolved = match tokio::time::timeout(PATIENCE, asked).await {
-            Ok(resolved) => resolved.map_err(|error| refuse(&error))?,
+        let resolving = self.images.resolve_as(&parsed, login.as_ref());
+        let resolved = match tokio::time::timeout(RESOLVE_TIMEOUT, resolving).await {
+            Ok(resolved) => resolved.map_err(|error| to_resolve_error(&error))?,
             Err(_) => {
                 return Err(ResolveError {
-                    message: format!("the registry of image {reference} did not answer within {PATIENCE:?}"),
+                    message: format!(
+                        "the registry of image {reference} did not answer within {RESOLVE_TIMEOUT:?}"
+                    ),
                     hint: "load the image on this node with shoal image load, or try again".to_owned(),
                 });
             }
@@ -71,9 +73,9 @@ impl ImageResolver for NodeResolver {
     }
 }
 
-fn refuse(error: &Failed) -> ResolveError {
+fn to_resolve_error(error: &Failed) -> ResolveError {
     ResolveError {
-        message: crate::chain(error),
+        message: crate::error_chain(error),
         hint: "check the name and tag; load it with shoal image load, or name a plain HTTP registry with --insecure-registry".to_owned(),
     }
 }

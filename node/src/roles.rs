@@ -1,25 +1,26 @@
-//! The roles that this node plays: started when it is a member, or made one by `cluster init`, `cluster join` or `--dev`.
+//! The node's roles, which start when the node is a member or becomes one through `cluster init`, `cluster
+//! join` or `--dev`.
 //!
-//! Manager and worker are given nothing of each other but an address: the worker comes in through the
-//! listener, with the node's certificate.
+//! The worker knows the local manager only by its address, and connects to its listener with the node's
+//! certificate.
 
 mod autolock;
 mod certificates;
-mod founding;
-mod keeper;
+mod enrollment;
 mod leaving;
+mod local_manager;
 mod manager;
-mod own;
 mod reconnect;
+mod role_manager;
 mod start;
 
 use crate::config::NodeConfig;
 use crate::down::DownError;
-use crate::gate::{Door, Gate, HINT_UNLOCK, LOCKED};
 use crate::identity::{Identity, IdentityError, Membership};
 use crate::joining::{JoinError, JoinSpec};
 use crate::renewal::RenewalError;
-pub(crate) use own::new_request_id;
+use crate::router::{HINT_UNLOCK, LOCKED, ManagerRoute, SocketRouter};
+pub(crate) use local_manager::new_request_id;
 pub(crate) use reconnect::Reconnect;
 use shoal_agent_runtime::Runtime;
 use shoal_api::convert::details_of;
@@ -32,7 +33,7 @@ use shoal_manager::{FoundError, PoolsAsked, StartError};
 use shoal_overlay_net::{NetConfig, NetStatus};
 use shoal_worker::WorkerError;
 use shoal_worker::local::{LocalService, WorkerView};
-use start::Running;
+use start::RunningRoles;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
@@ -43,10 +44,11 @@ use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
 use tonic::transport::Server;
 
-/// A session opens within a second, and a manager has a vote once it has the whole state.
-const JOIN_PATIENCE: Duration = Duration::from_secs(30);
+/// How long to wait for a new member to become ready. A session opens within a second, but a manager becomes
+/// a voter only after it has received the whole state.
+const JOIN_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// How a cluster shall begin.
+/// The arguments of `cluster init`.
 #[derive(Clone, Debug)]
 pub(crate) struct InitSpec {
     pub cluster: ClusterSpec,
@@ -57,9 +59,9 @@ pub(crate) struct InitSpec {
     pub pools: PoolsAsked,
 }
 
-/// A cluster that has begun.
+/// A newly created cluster.
 #[derive(Clone, Debug)]
-pub(crate) struct Made {
+pub(crate) struct CreatedCluster {
     pub cluster: ClusterId,
     pub node: NodeId,
     pub worker_token: String,
@@ -67,7 +69,7 @@ pub(crate) struct Made {
     pub pools: AddressPools,
 }
 
-/// How far the node is.
+/// The node's membership and readiness.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct NodeStatus {
     pub membership: Option<Membership>,
@@ -75,28 +77,28 @@ pub(crate) struct NodeStatus {
     pub problems: Vec<String>,
     pub ready: bool,
     pub manager_serves: bool,
-    /// It waits for the unlock key.
+    /// Whether the node is waiting for the unlock key.
     pub locked: bool,
-    /// What stands in the way of its containers; it takes part all the same.
-    pub of_containers: Vec<NodeProblem>,
-    /// The one that the worker is in session with, `host:port`.
+    /// Problems that affect containers but not the node's participation in the cluster.
+    pub container_problems: Vec<NodeProblem>,
+    /// `host:port` of the manager that the worker has a session with.
     pub manager: Option<String>,
 }
 
-/// A role could not be started, or a cluster not made.
+/// A failure to start a role or to change the node's membership.
 #[derive(Debug, thiserror::Error)]
 pub enum RolesError {
     #[error("the address to advertise cannot be used")]
     Address(#[from] crate::interfaces::AddressError),
     #[error("this node already belongs to cluster {cluster}")]
     Member { cluster: ClusterId },
-    #[error("this node is becoming a member of a cluster already")]
+    #[error("this node is already joining or creating a cluster")]
     Busy,
     #[error(transparent)]
     Join(#[from] JoinError),
     #[error(transparent)]
     Disk(#[from] IdentityError),
-    #[error("making the cluster's identity")]
+    #[error("creating the cluster's identity")]
     Identity(#[from] shoal_api::identity::IdentityError),
     #[error("listening on {address}")]
     Listen {
@@ -104,28 +106,29 @@ pub enum RolesError {
         #[source]
         source: std::io::Error,
     },
-    #[error("making a cluster")]
-    Found(#[from] FoundError),
+    #[error("creating a cluster")]
+    Bootstrap(#[from] FoundError),
     #[error("starting the manager")]
     Manager(#[from] StartError),
-    #[error("the manager ended before it served: {0}")]
+    #[error("the manager stopped before it was ready: {0}")]
     Ended(Ended),
     #[error("starting the worker")]
     Worker(#[from] WorkerError),
     #[error("the cluster refused: {}", details_of(.0).message)]
     Refused(Box<tonic::Status>),
     #[error("this manager may not leave: {}", details_of(.0).message)]
-    Kept(Box<tonic::Status>),
+    LeaveRejected(Box<tonic::Status>),
     #[error("this node is in no cluster")]
     NoMember,
     #[error("this node is not locked")]
     NotLocked,
     #[error("this manager is locked, so it cannot ask the cluster to demote it")]
     LeavingLocked,
-    #[error("this node is a worker: its cluster is recovered on a manager")]
+    #[error("this node is a worker: a cluster can only be recovered on a manager")]
     NoManager,
     #[error(
-        "the managers of the cluster did not let this one go: a majority of them must run and reach each other"
+        "cannot demote this manager: a majority of the managers must be running and able to reach each \
+         other"
     )]
     NoLeader,
     #[error(transparent)]
@@ -134,12 +137,12 @@ pub enum RolesError {
     Recover(#[from] RecoverError),
     #[error(transparent)]
     Down(#[from] DownError),
-    #[error("taking the network of this node's containers down")]
+    #[error("removing this node's container network")]
     Network(#[source] shoal_overlay_net::OpenError),
-    #[error("removing what belonged to the cluster")]
+    #[error("removing the cluster's data from this node")]
     Remove(#[source] std::io::Error),
-    #[error("this node has joined the cluster, but takes no part in it yet: {problems}")]
-    Slow { problems: String },
+    #[error("this node has joined the cluster but is not ready yet: {problems}")]
+    NotReady { problems: String },
 }
 
 impl RolesError {
@@ -148,14 +151,14 @@ impl RolesError {
     }
 }
 
-/// See the module.
+/// Starts, stops and reports on the node's manager and worker.
 #[derive(Debug)]
 pub(crate) struct Roles {
     config: Arc<NodeConfig>,
     runtime: Runtime,
     net: NetConfig,
-    running: Mutex<Option<Running>>,
-    door: watch::Sender<Door>,
+    running: Mutex<Option<RunningRoles>>,
+    route: watch::Sender<ManagerRoute>,
     worker: watch::Sender<Option<WorkerView>>,
 }
 
@@ -166,7 +169,7 @@ impl Roles {
             runtime,
             net,
             running: Mutex::new(None),
-            door: watch::Sender::default(),
+            route: watch::Sender::default(),
             worker: watch::Sender::new(None),
         }
     }
@@ -179,20 +182,20 @@ impl Roles {
         &self.runtime
     }
 
-    /// How the network of this node's containers is; `None` before it is a member.
+    /// Returns the status of the node's container network, or `None` if the node is not a member.
     pub(crate) fn network(&self) -> Option<NetStatus> {
         let worker = self.worker.borrow();
         worker.as_ref().map(|worker| worker.network_status())
     }
 
-    /// The manager of this node, if one runs and no role is being started or ended.
+    /// Returns the local manager, or `None` if there is none or the roles are starting or stopping.
     pub(crate) fn manager(&self) -> Option<Handle> {
         let running = self.running.try_lock().ok()?;
         running.as_ref()?.manager()
     }
 
-    /// Starts what the identity on disk says; with `--dev` makes one if there is none.
-    pub(crate) async fn take_up(self: &Arc<Self>) -> Result<(), RolesError> {
+    /// Starts the roles of the identity on disk. If there is none, `--dev` creates a cluster.
+    pub(crate) async fn start_from_disk(self: &Arc<Self>) -> Result<(), RolesError> {
         match Identity::load(&self.config.state("node"), None) {
             Ok(Some(identity)) => {
                 let mut running = self.running.lock().await;
@@ -201,7 +204,7 @@ impl Roles {
             }
             Err(IdentityError::Locked) => {
                 tracing::warn!("this manager is locked: run `shoal cluster unlock`");
-                self.door.send_replace(Door::Locked);
+                self.route.send_replace(ManagerRoute::Locked);
                 return Ok(());
             }
             Err(error) => return Err(error.into()),
@@ -225,11 +228,11 @@ impl Roles {
     }
 
     /// Starts the roles of an identity that was read from disk.
-    async fn resume(&self, mut identity: Identity) -> Result<Running, RolesError> {
-        self.follow_advertise_setting(&mut identity)?;
+    async fn resume(&self, mut identity: Identity) -> Result<RunningRoles, RolesError> {
+        self.apply_advertise_setting(&mut identity)?;
         let membership = &identity.membership;
         let listener = match membership.role {
-            Role::Manager => match self.site().listen(membership).await {
+            Role::Manager => match self.manager_host().listen(membership).await {
                 // Any user can occupy the port. The worker starts anyway, and the manager is retried.
                 Err(RolesError::Listen { source, .. }) if source.kind() == std::io::ErrorKind::AddrInUse => {
                     None
@@ -241,23 +244,24 @@ impl Roles {
         self.start(identity, listener).await
     }
 
-    /// Makes a cluster with this node as its first manager.
+    /// Creates a cluster with this node as its first manager.
     ///
-    /// The cluster exists once the identity is written: a crash before leaves nothing that the next try minds.
-    pub(crate) async fn init(self: &Arc<Self>, spec: InitSpec) -> Result<Made, RolesError> {
+    /// The cluster exists once the identity is written. A crash before that leaves nothing that would block a
+    /// retry.
+    pub(crate) async fn init(self: &Arc<Self>, spec: InitSpec) -> Result<CreatedCluster, RolesError> {
         let mut running = self.running.try_lock().or(Err(RolesError::Busy))?;
-        self.refuse_member()?;
+        self.check_not_member()?;
         let autolock = spec.cluster.autolock;
-        let (identity, pools, listener) = self.found(spec).await?;
+        let (identity, pools, listener) = self.bootstrap(spec).await?;
         let membership = identity.membership.clone();
         let started = self.start(identity, Some(listener)).await?;
         let (worker_token, manager_token) = started.tokens.clone();
         let started = running.insert(started);
         if autolock {
-            started.sealed().await;
+            started.wait_until_sealed().await;
         }
-        tracing::info!(cluster = %membership.cluster, node = %membership.node, "a cluster was made");
-        Ok(Made {
+        tracing::info!(cluster = %membership.cluster, node = %membership.node, "created a cluster");
+        Ok(CreatedCluster {
             cluster: membership.cluster,
             node: membership.node,
             worker_token,
@@ -266,31 +270,31 @@ impl Roles {
         })
     }
 
-    /// Waits until the next command finds the node that made a cluster by its name. The cluster is there in any case, and
-    /// `cluster info` says what holds the node up.
+    /// Waits until the node that created a cluster can be found by name, so that the next command works. A
+    /// timeout is ignored: the cluster exists anyway, and `cluster info` shows what blocks the node.
     pub(crate) async fn wait_until_listed(&self) {
         if let Some(running) = self.running.lock().await.as_ref() {
-            let _late = tokio::time::timeout(JOIN_PATIENCE, running.taking_part(&self.door)).await;
+            let _timeout = tokio::time::timeout(JOIN_TIMEOUT, running.wait_until_ready(&self.route)).await;
         }
     }
 
-    /// Makes this node a member of a cluster that exists; returns once it takes part.
+    /// Joins an existing cluster and waits until the node is ready.
     pub(crate) async fn join(self: &Arc<Self>, spec: JoinSpec) -> Result<Membership, RolesError> {
         let mut running = self.running.try_lock().or(Err(RolesError::Busy))?;
-        self.refuse_member()?;
-        let (identity, listener) = self.admit(spec).await?;
+        self.check_not_member()?;
+        let (identity, listener) = self.enroll(spec).await?;
         let membership = identity.membership.clone();
         tracing::info!(cluster = %membership.cluster, node = %membership.node, role = ?membership.role, "joined a cluster");
         let started = running.insert(self.start(identity, listener).await?);
-        let taking_part = tokio::time::timeout(JOIN_PATIENCE, started.taking_part(&self.door)).await;
-        taking_part.map_err(|_late| RolesError::Slow {
+        let ready = tokio::time::timeout(JOIN_TIMEOUT, started.wait_until_ready(&self.route)).await;
+        ready.map_err(|_timeout| RolesError::NotReady {
             problems: started.status().problems.join("; "),
         })?;
         Ok(membership)
     }
 
-    /// What is on disk counts: a member whose roles could not be started is one all the same.
-    fn refuse_member(&self) -> Result<(), RolesError> {
+    /// Fails if the node is a member according to the disk, even if its roles could not be started.
+    fn check_not_member(&self) -> Result<(), RolesError> {
         match Membership::load(&self.config.state("node"))? {
             None => Ok(()),
             Some(membership) => Err(RolesError::Member {
@@ -299,7 +303,7 @@ impl Roles {
         }
     }
 
-    /// Serves the local socket until told to stop.
+    /// Serves the local socket until `stop` is cancelled.
     pub(crate) fn serve_socket(
         &self,
         listener: UnixListener,
@@ -310,10 +314,11 @@ impl Roles {
         let local = LocalServer::new(local)
             .max_decoding_message_size(MAX_MESSAGE_BYTES)
             .max_encoding_message_size(MAX_MESSAGE_BYTES);
-        let mut own = Routes::builder();
-        own.add_service(local)
+        let mut node_routes = Routes::builder();
+        node_routes
+            .add_service(local)
             .add_service(BootstrapServer::new(bootstrap));
-        let routes = Gate::new(own.routes(), self.door.subscribe()).routes();
+        let routes = SocketRouter::new(node_routes.routes(), self.route.subscribe()).into_routes();
         let incoming = UnixListenerStream::new(listener);
         async move {
             Server::builder()
@@ -323,12 +328,11 @@ impl Roles {
         }
     }
 
-    /// How far the node is.
     pub(crate) async fn status(&self) -> NodeStatus {
         match self.running.lock().await.as_ref() {
             None if self.is_locked() => {
                 let stored = Membership::load(&self.config.state("node")).ok().flatten();
-                // The file has the role that the node joined with until its next change.
+                // Only managers are locked. The file may still have the role that the node joined with.
                 let role = Role::Manager;
                 NodeStatus {
                     membership: stored.map(|stored| Membership { role, ..stored }),
@@ -342,11 +346,11 @@ impl Roles {
         }
     }
 
-    /// Ends the roles, the worker first. Containers go on.
+    /// Stops the roles, the worker first. Containers keep running.
     pub(crate) async fn stop(&self) {
         if let Some(running) = self.running.lock().await.take() {
             running.stop().await;
         }
-        self.door.send_replace(Door::Alone);
+        self.route.send_replace(ManagerRoute::NoCluster);
     }
 }

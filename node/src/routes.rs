@@ -1,6 +1,6 @@
-//! Where this host has routes to, as the kernel lists them, for the choice of a new cluster's address pools.
+//! Reads the host's routes from the kernel, to choose address pools for a new cluster.
 //!
-//! Read once, before there is a network of Shoal's own; what happens later a node's description says.
+//! They are read once, before Shoal creates any network. Later routes are reported in the node's description.
 
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use std::{
@@ -8,16 +8,17 @@ use std::{
     net::{IpAddr, Ipv4Addr, Ipv6Addr},
 };
 
-/// Returns every destination of the main tables but those of the loopback device, and the host's addresses that none of them
-/// covers, as on Google Cloud. What cannot be read is not there: a host without IPv6 has no such file.
+/// Returns all destinations in the main routing tables except loopback ones, plus host addresses that no
+/// route covers (as on Google Cloud). An unreadable file counts as empty: a host without IPv6 has no
+/// `ipv6_route`.
 pub(crate) fn host_routes() -> Vec<IpNet> {
     let read = |path| fs::read_to_string(path).unwrap_or_default();
     let v4 = parse_v4(&read("/proc/net/route"));
     let v6 = parse_v6(&read("/proc/net/ipv6_route"));
-    with_addresses(v4.into_iter().chain(v6).collect(), own_addresses())
+    with_addresses(v4.into_iter().chain(v6).collect(), local_addresses())
 }
 
-fn own_addresses() -> impl Iterator<Item = IpAddr> {
+fn local_addresses() -> impl Iterator<Item = IpAddr> {
     let links = nix::ifaddrs::getifaddrs().into_iter().flatten();
     links.filter_map(|link| {
         let address = link.address?;
@@ -26,7 +27,8 @@ fn own_addresses() -> impl Iterator<Item = IpAddr> {
     })
 }
 
-/// Adds the addresses, unless a subnet's route has them. Pools may overlap routes of /16 and shorter, so those do not count.
+/// Adds each address that no subnet route covers. Routes of /16 and shorter do not count, because pools may
+/// overlap them.
 fn with_addresses(mut routes: Vec<IpNet>, addresses: impl Iterator<Item = IpAddr>) -> Vec<IpNet> {
     for address in addresses.filter(|address| !address.is_loopback()) {
         let covers = |route: &IpNet| route.prefix_len() > 16 && route.contains(&address);
@@ -37,10 +39,11 @@ fn with_addresses(mut routes: Vec<IpNet>, addresses: impl Iterator<Item = IpAddr
     routes
 }
 
-/// An address that lies on this host's way out by IPv4: the next router, or without one somebody in its first network.
-pub(crate) fn way_out() -> Option<IpAddr> {
+/// Returns an address on this host's IPv4 egress path: the default gateway, or else the first host of its
+/// first network.
+pub(crate) fn egress_next_hop() -> Option<IpAddr> {
     let table = fs::read_to_string("/proc/net/route").ok()?;
-    gateway(&table).or_else(|| neighbour(&table))
+    gateway(&table).or_else(|| first_host(&table))
 }
 
 fn gateway(table: &str) -> Option<IpAddr> {
@@ -52,11 +55,12 @@ fn gateway(table: &str) -> Option<IpAddr> {
     })
 }
 
-fn neighbour(table: &str) -> Option<IpAddr> {
+fn first_host(table: &str) -> Option<IpAddr> {
     parse_v4(table).iter().find_map(|net| net.hosts().next())
 }
 
-/// `Iface Destination Gateway Flags RefCnt Use Metric Mask …`; addresses are hexadecimal, in the memory order of the host.
+/// Parses `/proc/net/route`: `Iface Destination Gateway Flags RefCnt Use Metric Mask …`. Addresses are
+/// hexadecimal in host byte order.
 fn parse_v4(table: &str) -> Vec<IpNet> {
     let parse = |line: &str| {
         let fields: Vec<&str> = line.split_whitespace().collect();
@@ -70,7 +74,8 @@ fn parse_v4(table: &str) -> Vec<IpNet> {
     table.lines().skip(1).filter_map(parse).collect()
 }
 
-/// `destination length source length next-hop metric references use flags device`.
+/// Parses `/proc/net/ipv6_route`: `destination length source length next-hop metric references use flags
+/// device`.
 fn parse_v6(table: &str) -> Vec<IpNet> {
     let parse = |line: &str| {
         let fields: Vec<&str> = line.split_whitespace().collect();
@@ -100,7 +105,7 @@ mod tests {
 
     #[cfg(target_endian = "little")]
     #[test]
-    fn the_kernels_lists_are_read() {
+    fn parses_kernel_route_tables() {
         let table = "Iface\tDestination\tGateway\tFlags\tRefCnt\tUse\tMetric\tMask\tMTU\tWindow\tIRTT\n\
             eth0\t00000000\t010011AC\t0003\t0\t0\t0\t00000000\t0\t0\t0\n\
             eth0\t000011AC\t00000000\t0001\t0\t0\t0\t0000FFFF\t0\t0\t0\n\
@@ -108,9 +113,9 @@ mod tests {
             torn\t00\n";
         assert_eq!(texts(&parse_v4(table)), ["0.0.0.0/0", "172.17.0.0/16"]);
         assert_eq!(gateway(table).unwrap().to_string(), "172.17.0.1");
-        let alone = "Iface\neth0\t000011AC\t00000000\t0001\t0\t0\t0\t0000FFFF";
+        let without_gateway = "Iface\neth0\t000011AC\t00000000\t0001\t0\t0\t0\t0000FFFF";
         assert_eq!(
-            (gateway(alone), neighbour(alone)),
+            (gateway(without_gateway), first_host(without_gateway)),
             (None, "172.17.0.1".parse().ok())
         );
         let table = "fd0000000000000000000000000000aa 40 00000000000000000000000000000000 00 \

@@ -1,7 +1,7 @@
-//! The local socket: `<run>/shoal.sock`, mode 0660, group `shoal` where that group exists.
+//! The local socket, `<run>/shoal.sock`: mode 0660, owned by the group `shoal` if that exists.
 //!
-//! Whoever may open it is trusted with the node. A socket that a killed daemon left is replaced; that no living
-//! one is behind it follows from the lock on the state directory and from a try to connect.
+//! Anyone who can open it has full control of the node. A stale socket from a killed daemon is replaced; the
+//! lock on the state directory and a connection attempt ensure that it is not in use.
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -9,48 +9,48 @@ use tokio::net::UnixListener;
 
 const GROUP: &str = "shoal";
 const MODE: u32 = 0o660;
-/// /etc/group of a large site; more is not read.
+/// Maximum number of bytes of /etc/group that are parsed.
 const GROUP_FILE_LIMIT: usize = 8 * 1024 * 1024;
 
-/// The socket could not be opened.
+/// A failure to bind the socket.
 #[derive(Debug, thiserror::Error)]
 pub enum SocketError {
-    #[error("another daemon answers on {0}: stop it, or give this one its own --run-dir")]
-    Taken(PathBuf),
-    #[error("{what} {path}")]
+    #[error("another daemon is listening on {0}: stop it, or give this one its own --run-dir")]
+    InUse(PathBuf),
+    #[error("{operation} {path}")]
     Io {
-        what: &'static str,
+        operation: &'static str,
         path: PathBuf,
         #[source]
         source: std::io::Error,
     },
 }
 
-/// Binds the socket. Must run inside a tokio runtime.
+/// Binds the socket. Must be called inside a Tokio runtime.
 pub fn bind(path: &Path) -> Result<UnixListener, SocketError> {
-    let fail = |what| {
+    let fail = |operation| {
         move |source| SocketError::Io {
-            what,
+            operation,
             path: path.to_owned(),
             source,
         }
     };
     if std::os::unix::net::UnixStream::connect(path).is_ok() {
-        return Err(SocketError::Taken(path.to_owned()));
+        return Err(SocketError::InUse(path.to_owned()));
     }
     match std::fs::remove_file(path) {
         Ok(()) => {}
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
         Err(error) => return Err(fail("removing")(error)),
     }
-    // Bound under another name and renamed, so that it is never there with the wrong mode.
+    // Bind under a temporary name and rename, so that the socket never appears with the wrong mode.
     let staged = path.with_extension("new");
     drop(std::fs::remove_file(&staged));
     let listener = UnixListener::bind(&staged).map_err(fail("binding"))?;
-    std::os::unix::fs::chown(&staged, None, group_id(GROUP)).map_err(fail("giving to its group"))?;
+    std::os::unix::fs::chown(&staged, None, group_id(GROUP)).map_err(fail("setting the group of"))?;
     std::fs::set_permissions(&staged, std::fs::Permissions::from_mode(MODE))
         .map_err(fail("setting the mode of"))?;
-    std::fs::rename(&staged, path).map_err(fail("putting in place"))?;
+    std::fs::rename(&staged, path).map_err(fail("replacing"))?;
     Ok(listener)
 }
 
@@ -79,15 +79,16 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_dead_socket_is_replaced_and_a_living_one_is_not() {
+    async fn replaces_stale_socket_but_not_live_one() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("shoal.sock");
-        // Not by a listener that is closed: a process that another test is starting would keep it open.
+        // Use `mknod` rather than a closed listener, which a process that another test is spawning could keep
+        // open.
         mknodat(CWD, &path, FileType::Socket, Mode::RWXU, 0).unwrap();
-        let living = bind(&path).unwrap();
+        let listener = bind(&path).unwrap();
         let mode = std::fs::metadata(&path).unwrap().permissions().mode();
         assert_eq!(mode & 0o777, MODE);
-        assert!(matches!(bind(&path), Err(SocketError::Taken(_))));
-        drop(living);
+        assert!(matches!(bind(&path), Err(SocketError::InUse(_))));
+        drop(listener);
     }
 }

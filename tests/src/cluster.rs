@@ -1,13 +1,11 @@
-//! Clusters of several hosts that a switch joins, made and watched as users do.
-//!
-//! For every test that needs more than one node; each drives its cluster by the hosts' own command lines.
+//! Helpers that create and observe multi-node clusters on a `Lan`, using each host's CLI.
 
-use crate::{Host, HostOptions, Lan, PATIENCE, json_lines, text, until};
+use crate::{Host, HostOptions, Lan, WAIT_TIMEOUT, json_lines, text, until};
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 use std::collections::BTreeMap;
 
-/// A cluster of these managers, the first of which made it, and of these workers. All have `busybox:1`.
+/// Creates a cluster, bootstrapped by the first manager. Every node has `busybox:1`.
 pub fn cluster(lan: &Lan, managers: &[&str], workers: &[&str]) -> Result<Vec<Host>> {
     cluster_with(lan, managers, workers, &HostOptions::default())
 }
@@ -33,17 +31,17 @@ pub fn cluster_with(
     Ok(hosts)
 }
 
-/// Runs on the host what `join-token` on a manager says; gives what came of it.
+/// Runs the join command that `join-token` prints on `manager`, and returns its output.
 pub fn join(host: &Host, manager: &Host, role: &str) -> Result<String> {
-    let said = manager.shoal(&["cluster", "join-token", role])?;
-    let command = said.lines().find_map(|line| line.trim().strip_prefix("shoal "));
-    let words: Vec<&str> = command.with_context(|| said.clone())?.split(' ').collect();
-    host.shoal(&words).with_context(|| host.daemon_log())
+    let output = manager.shoal(&["cluster", "join-token", role])?;
+    let command = output.lines().find_map(|line| line.trim().strip_prefix("shoal "));
+    let args: Vec<&str> = command.with_context(|| output.clone())?.split(' ').collect();
+    host.shoal(&args).with_context(|| host.daemon_log())
 }
 
-/// Waits until so many nodes are ready, and gives their rows by host name.
+/// Waits until `count` nodes are ready and returns their rows by hostname.
 pub fn wait_nodes(manager: &Host, count: usize) -> Result<BTreeMap<String, Value>> {
-    until(&format!("{count} nodes to be ready"), PATIENCE, || {
+    until(&format!("{count} nodes to be ready"), WAIT_TIMEOUT, || {
         let rows = nodes(manager)?;
         let ready = rows.values().filter(|row| text(row, "Status") == "Ready").count();
         ensure!(ready == count, "{rows:#?}");
@@ -51,7 +49,7 @@ pub fn wait_nodes(manager: &Host, count: usize) -> Result<BTreeMap<String, Value
     })
 }
 
-/// The rows of `node ls` by host name.
+/// Returns the rows of `node ls` by hostname.
 pub fn nodes(manager: &Host) -> Result<BTreeMap<String, Value>> {
     let rows = json_lines(&manager.shoal(&["node", "ls", "--format", "json"])?)?;
     Ok(rows
@@ -60,7 +58,7 @@ pub fn nodes(manager: &Host) -> Result<BTreeMap<String, Value>> {
         .collect())
 }
 
-/// The host of this name.
+/// Returns the host with this name.
 pub fn named<'a>(hosts: &'a mut [Host], name: &str) -> Result<&'a mut Host> {
     hosts
         .iter_mut()
@@ -68,11 +66,14 @@ pub fn named<'a>(hosts: &'a mut [Host], name: &str) -> Result<&'a mut Host> {
         .with_context(|| name.to_owned())
 }
 
-/// The manager that leads, as this one sees it.
+/// Returns the leader's hostname, as seen by `manager`.
 pub fn leader(manager: &Host) -> Result<String> {
     let rows = nodes(manager)?;
-    let leads = |row: &&Value| text(row, "ManagerStatus") == "Leader";
-    let row = rows.values().find(leads).with_context(|| format!("{rows:#?}"))?;
+    let is_leader = |row: &&Value| text(row, "ManagerStatus") == "Leader";
+    let row = rows
+        .values()
+        .find(is_leader)
+        .with_context(|| format!("{rows:#?}"))?;
     Ok(text(row, "Hostname"))
 }
 

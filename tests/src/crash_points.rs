@@ -1,15 +1,16 @@
-//! Ending one process of a host at a named point: what a build with crash points adds to a host.
+//! Kills one process of a host at a named crash point. Requires a build with crash points.
 //!
-//! A test names one point at a time; whoever reaches it takes the name away and dies by SIGKILL.
+//! A test arms one point at a time. The first process to reach it removes the trigger file and dies by
+//! SIGKILL.
 
-use crate::{Host, PATIENCE, until};
+use crate::{Host, WAIT_TIMEOUT, until};
 use anyhow::{Context, Result, bail, ensure};
 use std::{fs, os::unix::process::ExitStatusExt, path::PathBuf};
 
 const SIGKILL: i32 = 9;
 
 impl Host {
-    /// The closed table of points, as the daemon's own build says it.
+    /// Returns all crash points, as listed by the daemon binary.
     pub fn crash_points(&self) -> Result<Vec<String>> {
         let output = self
             .command(self.program("shoald"))
@@ -25,32 +26,32 @@ impl Host {
     }
 
     fn trigger(&self) -> PathBuf {
-        self.outside(&self.run_dir().join("crash"))
+        self.external_path(&self.run_dir().join("crash"))
     }
 
-    /// Names the point at which somebody is to die.
+    /// Arms a crash point.
     pub fn arm(&self, point: &str) -> Result<()> {
         let trigger = self.trigger();
-        // Whole or not at all: it is read by others at any time.
-        let fresh = trigger.with_extension("new");
-        fs::write(&fresh, point)?;
-        fs::rename(&fresh, &trigger).with_context(|| trigger.display().to_string())
+        // Write atomically, since other processes may read the file at any time.
+        let staged = trigger.with_extension("new");
+        fs::write(&staged, point)?;
+        fs::rename(&staged, &trigger).with_context(|| trigger.display().to_string())
     }
 
-    /// Waits until somebody has died of it.
-    pub fn wait_struck(&self, point: &str) -> Result<()> {
-        until(&format!("{point} to be reached"), PATIENCE, || {
-            ensure!(!self.trigger().exists(), "nobody came by");
+    /// Waits until a process has hit the crash point.
+    pub fn wait_crashed(&self, point: &str) -> Result<()> {
+        until(&format!("{point} to be reached"), WAIT_TIMEOUT, || {
+            ensure!(!self.trigger().exists(), "the crash point is still armed");
             Ok(())
         })
         .with_context(|| self.daemon_log())
     }
 
-    /// Waits for the daemon's own death by SIGKILL.
+    /// Waits for the daemon to die by SIGKILL.
     pub fn wait_daemon_killed(&mut self) -> Result<()> {
-        let status = until("the daemon to die", PATIENCE, || {
-            let daemon = self.daemon.as_mut().context("it was not running")?;
-            daemon.try_wait()?.context("it lives")
+        let status = until("the daemon to die", WAIT_TIMEOUT, || {
+            let daemon = self.daemon.as_mut().context("the daemon was not running")?;
+            daemon.try_wait()?.context("the daemon is still running")
         })?;
         self.daemon = None;
         if status.signal() == Some(SIGKILL) {
@@ -60,8 +61,8 @@ impl Host {
         }
     }
 
-    /// Is the daemon that was started last still the one that runs?
-    pub fn daemon_lives(&mut self) -> Result<bool> {
+    /// Returns whether the most recently started daemon is still running.
+    pub fn is_daemon_running(&mut self) -> Result<bool> {
         let daemon = self.daemon.as_mut().context("the daemon is not running")?;
         Ok(daemon.try_wait()?.is_none())
     }

@@ -1,8 +1,8 @@
-//! Numbered UDP datagrams from one container to another, and a count of those that did not arrive.
+//! Sends numbered UDP datagrams between two containers and counts the lost ones.
 //!
-//! TCP would hide a lost packet by sending it again.
+//! TCP would hide packet loss by retransmitting.
 
-use crate::{ANSWER, Netns, PATIENCE, until};
+use crate::{Netns, RESPONSE_TIMEOUT, WAIT_TIMEOUT, until};
 use anyhow::{Context, Result};
 use rustix::net::sockopt::set_socket_recv_buffer_size_force;
 use std::{
@@ -15,12 +15,12 @@ use std::{
 
 const PERIOD: Duration = Duration::from_millis(2);
 
-/// Room for the datagrams of many seconds, in case they arrive in a burst.
+/// Holds many seconds of datagrams, in case they arrive in a burst.
 const BUFFER_BYTES: usize = 8 << 20;
 
 #[derive(Debug)]
 pub struct Datagrams {
-    /// Dropped to end the thread.
+    /// Dropping this stops the thread.
     running: Sender<()>,
     thread: JoinHandle<Result<DatagramCount>>,
 }
@@ -29,12 +29,12 @@ pub struct Datagrams {
 pub struct DatagramCount {
     pub sent: u32,
     pub lost: u32,
-    /// Arrived while an earlier one was still missing.
-    pub early: u32,
+    /// Datagrams that arrived while an earlier one was still missing.
+    pub reordered: u32,
 }
 
 impl Datagrams {
-    /// Begins counting once a first datagram has arrived.
+    /// Starts counting once a first datagram has arrived.
     pub fn start(from: &Netns, to: &Netns) -> Result<Self> {
         let address = to.addresses()?.into_iter().find(IpAddr::is_ipv4);
         let address = address.context("no IPv4 address")?;
@@ -43,7 +43,7 @@ impl Datagrams {
         receiver.set_nonblocking(true)?;
         let sender = from.inside(|| UdpSocket::bind("0.0.0.0:0"))??;
         sender.connect(receiver.local_addr()?)?;
-        until("a first datagram", PATIENCE, || {
+        until("a first datagram", WAIT_TIMEOUT, || {
             sender.send(&u32::MAX.to_be_bytes())?;
             Ok(receiver.recv(&mut [0; 4])?)
         })?;
@@ -64,23 +64,23 @@ fn count(sender: &UdpSocket, receiver: &UdpSocket, stop: &Receiver<()>) -> Resul
         sender.send(&count.sent.to_be_bytes())?;
         missing.insert(count.sent);
         count.sent += 1;
-        count.early += receive(receiver, &mut missing);
+        count.reordered += receive(receiver, &mut missing);
     }
     receiver.set_nonblocking(false)?;
-    receiver.set_read_timeout(Some(ANSWER))?;
-    count.early += receive(receiver, &mut missing);
+    receiver.set_read_timeout(Some(RESPONSE_TIMEOUT))?;
+    count.reordered += receive(receiver, &mut missing);
     count.lost = missing.len().try_into()?;
     Ok(count)
 }
 
-/// Takes what has arrived out of `missing`, and says how many of them overtook another.
+/// Removes received datagrams from `missing` and returns how many were out of order.
 fn receive(receiver: &UdpSocket, missing: &mut BTreeSet<u32>) -> u32 {
-    let (mut bytes, mut early) = ([0; 4], 0);
+    let (mut bytes, mut reordered) = ([0; 4], 0);
     while !missing.is_empty() && receiver.recv(&mut bytes).is_ok() {
         let number = u32::from_be_bytes(bytes);
         if missing.remove(&number) && missing.first().is_some_and(|first| *first < number) {
-            early += 1;
+            reordered += 1;
         }
     }
-    early
+    reordered
 }

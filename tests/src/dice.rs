@@ -1,6 +1,6 @@
-//! Random choices of a test, the same for the same seed.
+//! Seeded pseudo-random numbers for tests.
 //!
-//! Without a crate for it: the lower bits of a linear congruential generator are poor and are not used.
+//! A linear congruential generator. Its low bits are weak and are discarded.
 
 #[derive(Clone, Debug)]
 pub struct Dice(u64);
@@ -10,7 +10,7 @@ impl Dice {
         Self(seed)
     }
 
-    /// A number from 0 to `sides - 1`.
+    /// Returns a number in `0..sides`.
     pub fn roll(&mut self, sides: usize) -> usize {
         self.0 = self
             .0

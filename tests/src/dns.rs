@@ -1,6 +1,6 @@
-//! Just enough of the name protocol (RFC 1035) to ask a resolver and to be one, byte by byte.
+//! A minimal DNS (RFC 1035) client and server.
 //!
-//! It shares nothing with the product's own, so that the two do not agree on a mistake.
+//! It shares no code with the product, so the two cannot have the same bug.
 
 use anyhow::{Context, Result, ensure};
 use std::net::IpAddr;
@@ -8,24 +8,25 @@ use std::net::IpAddr;
 pub(crate) const A: u16 = 1;
 pub(crate) const AAAA: u16 = 28;
 pub(crate) const NO_ERROR: u8 = 0;
-pub(crate) const NO_SUCH_NAME: u8 = 3;
+pub(crate) const NXDOMAIN: u8 = 3;
 
-/// Recursion desired; in an answer also: it is one, and recursion is available.
-const ASKED: [u8; 2] = [0x01, 0x00];
-const ANSWERED: [u8; 2] = [0x81, 0x80];
-/// The name of the question, again.
-const SAME_NAME: [u8; 2] = [0xc0, 12];
+/// Header flags. A query sets recursion desired; a response also sets the response bit and recursion
+/// available.
+const QUERY_FLAGS: [u8; 2] = [0x01, 0x00];
+const RESPONSE_FLAGS: [u8; 2] = [0x81, 0x80];
+/// Compression pointer to the name in the question section.
+const NAME_POINTER: [u8; 2] = [0xc0, 12];
 
 #[derive(Debug)]
-pub(crate) struct Answer {
+pub(crate) struct DnsResponse {
     pub(crate) code: u8,
     pub(crate) addresses: Vec<IpAddr>,
 }
 
-/// A question about one name, of a type by its number.
-pub fn question(name: &str, kind: u16) -> Result<Vec<u8>> {
+/// Encodes a query for one name and record type.
+pub fn dns_query(name: &str, kind: u16) -> Result<Vec<u8>> {
     let mut bytes = vec![0x5a, 0xa5];
-    bytes.extend(ASKED);
+    bytes.extend(QUERY_FLAGS);
     bytes.extend([0, 1, 0, 0, 0, 0, 0, 0]);
     for label in name.split('.') {
         bytes.push(u8::try_from(label.len())?);
@@ -37,70 +38,74 @@ pub fn question(name: &str, kind: u16) -> Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// Code and addresses of an answer to one question.
-pub(crate) fn answer(bytes: &[u8]) -> Result<Answer> {
-    let byte = |at: usize| bytes.get(at).copied().context("the answer is cut short");
-    let number =
-        |at: usize| Ok::<_, anyhow::Error>(usize::from(u16::from_be_bytes([byte(at)?, byte(at + 1)?])));
-    ensure!(number(0)? == 0x5aa5, "an answer to another question");
-    let mut at = end_of_name(bytes, 12)? + 4;
+/// Parses the response code and addresses of a response.
+pub(crate) fn parse_response(bytes: &[u8]) -> Result<DnsResponse> {
+    let byte = |offset: usize| bytes.get(offset).copied().context("truncated response");
+    let number = |offset: usize| {
+        Ok::<_, anyhow::Error>(usize::from(u16::from_be_bytes([
+            byte(offset)?,
+            byte(offset + 1)?,
+        ])))
+    };
+    ensure!(number(0)? == 0x5aa5, "the response id does not match the query");
+    let mut offset = end_of_name(bytes, 12)? + 4;
     let mut addresses = Vec::new();
     for _ in 0..number(6)? {
-        at = end_of_name(bytes, at)?;
-        let length = number(at + 8)?;
+        offset = end_of_name(bytes, offset)?;
+        let length = number(offset + 8)?;
         let data = bytes
-            .get(at + 10..at + 10 + length)
-            .context("a record is cut short")?;
-        match number(at)? {
+            .get(offset + 10..offset + 10 + length)
+            .context("truncated record")?;
+        match number(offset)? {
             1 => addresses.push(IpAddr::from(<[u8; 4]>::try_from(data)?)),
             28 => addresses.push(IpAddr::from(<[u8; 16]>::try_from(data)?)),
             _ => {}
         }
-        at += 10 + length;
+        offset += 10 + length;
     }
-    Ok(Answer {
+    Ok(DnsResponse {
         code: byte(3)? & 15,
         addresses,
     })
 }
 
-fn end_of_name(bytes: &[u8], mut at: usize) -> Result<usize> {
+fn end_of_name(bytes: &[u8], mut offset: usize) -> Result<usize> {
     loop {
-        match *bytes.get(at).context("a name is cut short")? {
-            0 => return Ok(at + 1),
-            length if length >= 0xc0 => return Ok(at + 2),
-            length => at += usize::from(length) + 1,
+        match *bytes.get(offset).context("truncated name")? {
+            0 => return Ok(offset + 1),
+            length if length >= 0xc0 => return Ok(offset + 2),
+            length => offset += usize::from(length) + 1,
         }
     }
 }
 
-/// The answer of a server that knows these names.
-pub(crate) fn serve(question: &[u8], names: &[(String, IpAddr)]) -> Result<Vec<u8>> {
-    let end = end_of_name(question, 12)?;
-    let kind = u16::from_be_bytes([question[end], *question.get(end + 1).context("no type")?]);
+/// Returns the response of a server with these records.
+pub(crate) fn serve(query: &[u8], names: &[(String, IpAddr)]) -> Result<Vec<u8>> {
+    let end = end_of_name(query, 12)?;
+    let kind = u16::from_be_bytes([query[end], *query.get(end + 1).context("no type")?]);
     let mut labels = Vec::new();
-    let mut at = 12;
-    while question[at] != 0 {
-        let next = at + 1 + usize::from(question[at]);
-        labels.push(String::from_utf8_lossy(&question[at + 1..next]).to_lowercase());
-        at = next;
+    let mut offset = 12;
+    while query[offset] != 0 {
+        let next = offset + 1 + usize::from(query[offset]);
+        labels.push(String::from_utf8_lossy(&query[offset + 1..next]).to_lowercase());
+        offset = next;
     }
-    let asked = labels.join(".");
-    let known = names.iter().any(|(name, _)| *name == asked);
-    let found: Vec<_> = names
+    let queried = labels.join(".");
+    let known = names.iter().any(|(name, _)| *name == queried);
+    let records: Vec<_> = names
         .iter()
-        .filter(|(name, address)| *name == asked && (kind == A) == address.is_ipv4())
+        .filter(|(name, address)| *name == queried && (kind == A) == address.is_ipv4())
         .filter(|_| kind == A || kind == AAAA)
         .collect();
-    let mut bytes = question[..2].to_vec();
+    let mut bytes = query[..2].to_vec();
     bytes.extend([
-        ANSWERED[0],
-        ANSWERED[1] | if known { NO_ERROR } else { NO_SUCH_NAME },
+        RESPONSE_FLAGS[0],
+        RESPONSE_FLAGS[1] | if known { NO_ERROR } else { NXDOMAIN },
     ]);
-    bytes.extend([0, 1, 0, u8::try_from(found.len())?, 0, 0, 0, 0]);
-    bytes.extend(&question[12..end + 4]);
-    for (_, address) in found {
-        bytes.extend(SAME_NAME);
+    bytes.extend([0, 1, 0, u8::try_from(records.len())?, 0, 0, 0, 0]);
+    bytes.extend(&query[12..end + 4]);
+    for (_, address) in records {
+        bytes.extend(NAME_POINTER);
         bytes.extend(kind.to_be_bytes());
         bytes.extend([0, 1, 0, 0, 0, 5]);
         let data = match address {

@@ -1,8 +1,8 @@
-//! Clients that ask over and over, on new connections or on one that is kept, and keep account of what failed.
+//! HTTP load generators that record failed requests, using new or keep-alive connections.
 //!
-//! They run beside a test that changes something, and say at the end whether anybody noticed.
+//! They run while a test changes the cluster, to show whether clients were affected.
 
-use crate::{ANSWER, Netns, get_over};
+use crate::{Netns, RESPONSE_TIMEOUT, get_over};
 use anyhow::{Context, Result, ensure};
 use std::{
     io::{BufRead, BufReader, Read, Write},
@@ -15,111 +15,111 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Between the beginnings of two requests, on average: what an answer delays is made up for.
+/// Average time between request starts. Later requests catch up after a slow response.
 const PERIOD: Duration = Duration::from_millis(20);
 
-/// So many failures say enough.
-const SHOWN: usize = 10;
+/// Maximum number of failures included in an error.
+const MAX_FAILURES_SHOWN: usize = 10;
 
-/// Longer answers are no answers of a test.
-const MOST: u64 = 64 * 1024;
+/// Maximum length of a response line.
+const MAX_LINE_BYTES: u64 = 64 * 1024;
 
 #[derive(Debug)]
 pub struct Hammer {
-    account: Arc<Account>,
+    stats: Arc<Stats>,
     thread: Option<thread::JoinHandle<()>>,
 }
 
-/// Several at a time.
+/// A group of load generators.
 #[derive(Debug)]
 pub struct Hammers(Vec<Hammer>);
 
 #[derive(Debug, Default)]
-struct Account {
+struct Stats {
     stop: AtomicBool,
-    answered: AtomicUsize,
-    /// The longest time that an answer took, in milliseconds.
-    slowest: AtomicU64,
+    succeeded: AtomicUsize,
+    /// Highest latency so far, in milliseconds.
+    max_latency: AtomicU64,
     failures: Mutex<Vec<String>>,
 }
 
-/// How a client connects.
+/// Connection strategy of a client.
 enum Connections {
-    /// For each request.
+    /// A new connection per request.
     New,
-    /// Until the server says that it ends; one that ends otherwise fails the request.
-    Kept(Option<BufReader<TcpStream>>),
+    /// One connection until the server sends `Connection: close`. Any other disconnect fails the request.
+    KeepAlive(Option<BufReader<TcpStream>>),
 }
 
-impl Account {
-    fn failed(&self, what: String) {
+impl Stats {
+    fn record_failure(&self, message: String) {
         self.failures
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
-            .push(what);
+            .push(message);
     }
 }
 
 impl Hammer {
-    /// Asks this address from a namespace 50 times a second, each time on a new connection, until it is finished.
+    /// Starts sending 50 requests per second from a namespace, each on a new connection.
     pub fn start(from: &Netns, to: &str) -> Result<Self> {
         Self::start_with(from, to, Connections::New)
     }
 
-    /// The same on a connection that is kept.
-    pub fn start_kept(from: &Netns, to: &str) -> Result<Self> {
-        Self::start_with(from, to, Connections::Kept(None))
+    /// Like `start`, but on a keep-alive connection.
+    pub fn start_keep_alive(from: &Netns, to: &str) -> Result<Self> {
+        Self::start_with(from, to, Connections::KeepAlive(None))
     }
 
     fn start_with(from: &Netns, to: &str, connections: Connections) -> Result<Self> {
         let address: SocketAddr = to.parse().with_context(|| to.to_owned())?;
-        let (net, account) = (from.again()?, Arc::<Account>::default());
-        let shared = account.clone();
+        let (net, stats) = (from.try_clone()?, Arc::<Stats>::default());
+        let shared = stats.clone();
         let thread = thread::spawn(move || {
             let hammering = net.inside(|| hammer(address, connections, &shared));
             if let Err(error) = hammering {
-                shared.failed(format!("{error:#}"));
+                shared.record_failure(format!("{error:#}"));
             }
         });
         Ok(Self {
-            account,
+            stats,
             thread: Some(thread),
         })
     }
 
-    /// How many requests were answered so far.
-    pub fn answered(&self) -> usize {
-        self.account.answered.load(Ordering::Relaxed)
+    /// Returns the number of successful requests so far.
+    pub fn succeeded(&self) -> usize {
+        self.stats.succeeded.load(Ordering::Relaxed)
     }
 
-    /// The longest time that an answer took so far.
-    pub fn slowest(&self) -> Duration {
-        Duration::from_millis(self.account.slowest.load(Ordering::Relaxed))
+    /// Returns the highest latency so far.
+    pub fn max_latency(&self) -> Duration {
+        Duration::from_millis(self.stats.max_latency.load(Ordering::Relaxed))
     }
 
-    /// Ends it; every request must have been answered, and there must have been some.
+    /// Stops the client. Fails if any request failed or none was sent.
     pub fn finish(self) -> Result<usize> {
-        let (answered, failures) = self.end_and_count();
+        let (succeeded, failures) = self.stop_and_count();
         ensure!(
             failures.is_empty(),
-            "{} requests failed, {answered} were answered: {:#?}",
+            "{} requests failed, {succeeded} succeeded: {:#?}",
             failures.len(),
-            &failures[..failures.len().min(SHOWN)]
+            &failures[..failures.len().min(MAX_FAILURES_SHOWN)]
         );
-        ensure!(answered > 0, "nothing was asked");
-        Ok(answered)
+        ensure!(succeeded > 0, "no request was sent");
+        Ok(succeeded)
     }
 
-    /// Ends it; says how many requests were answered, and what became of the others.
-    fn end_and_count(mut self) -> (usize, Vec<String>) {
-        self.end();
-        let failures = self.account.failures.lock();
+    /// Stops the client and returns the number of successes and the failures.
+    fn stop_and_count(mut self) -> (usize, Vec<String>) {
+        self.stop();
+        let failures = self.stats.failures.lock();
         let failures = std::mem::take(&mut *failures.unwrap_or_else(PoisonError::into_inner));
-        (self.answered(), failures)
+        (self.succeeded(), failures)
     }
 
-    fn end(&mut self) {
-        self.account.stop.store(true, Ordering::Relaxed);
+    fn stop(&mut self) {
+        self.stats.stop.store(true, Ordering::Relaxed);
         if let Some(thread) = self.thread.take() {
             drop(thread.join());
         }
@@ -127,48 +127,48 @@ impl Hammer {
 }
 
 impl Hammers {
-    /// So many on new connections and as many on kept ones, at each of these addresses.
-    pub fn start(from: &Netns, addresses: &[String], of_each: usize) -> Result<Self> {
+    /// Starts `per_kind` clients of each connection strategy for every address.
+    pub fn start(from: &Netns, addresses: &[String], per_kind: usize) -> Result<Self> {
         let mut hammers = Vec::new();
-        for _ in 0..of_each {
+        for _ in 0..per_kind {
             for address in addresses {
                 hammers.push(Hammer::start(from, address)?);
-                hammers.push(Hammer::start_kept(from, address)?);
+                hammers.push(Hammer::start_keep_alive(from, address)?);
             }
         }
         Ok(Self(hammers))
     }
 
-    pub fn slowest(&self) -> Duration {
-        self.0.iter().map(Hammer::slowest).max().unwrap_or_default()
+    pub fn max_latency(&self) -> Duration {
+        self.0.iter().map(Hammer::max_latency).max().unwrap_or_default()
     }
 
-    /// Ends them; says how many requests were answered, and what became of the others.
+    /// Stops all clients and returns the number of successes and the failures.
     pub fn finish(self) -> (usize, Vec<String>) {
         for hammer in &self.0 {
-            hammer.account.stop.store(true, Ordering::Relaxed);
+            hammer.stats.stop.store(true, Ordering::Relaxed);
         }
-        let ends = self.0.into_iter().map(Hammer::end_and_count);
-        ends.fold((0, Vec::new()), |(sum, mut all), (answered, failures)| {
+        let results = self.0.into_iter().map(Hammer::stop_and_count);
+        results.fold((0, Vec::new()), |(sum, mut all), (succeeded, failures)| {
             all.extend(failures);
-            (sum + answered, all)
+            (sum + succeeded, all)
         })
     }
 }
 
-fn hammer(address: SocketAddr, mut connections: Connections, account: &Account) {
+fn hammer(address: SocketAddr, mut connections: Connections, stats: &Stats) {
     let mut due = Instant::now();
     loop {
-        let begun = Instant::now();
-        match connections.ask(address) {
+        let started = Instant::now();
+        match connections.request(address) {
             Ok(()) => {
-                let took = u64::try_from(begun.elapsed().as_millis()).unwrap_or(u64::MAX);
-                account.slowest.fetch_max(took, Ordering::Relaxed);
-                account.answered.fetch_add(1, Ordering::Relaxed);
+                let took = u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX);
+                stats.max_latency.fetch_max(took, Ordering::Relaxed);
+                stats.succeeded.fetch_add(1, Ordering::Relaxed);
             }
-            Err(error) => account.failed(format!("{address} after {:?}: {error:#}", begun.elapsed())),
+            Err(error) => stats.record_failure(format!("{address} after {:?}: {error:#}", started.elapsed())),
         }
-        if account.stop.load(Ordering::Relaxed) {
+        if stats.stop.load(Ordering::Relaxed) {
             return;
         }
         due += PERIOD;
@@ -177,54 +177,61 @@ fn hammer(address: SocketAddr, mut connections: Connections, account: &Account) 
 }
 
 impl Connections {
-    fn ask(&mut self, address: SocketAddr) -> Result<()> {
-        let Self::Kept(kept) = self else {
+    fn request(&mut self, address: SocketAddr) -> Result<()> {
+        let Self::KeepAlive(cached) = self else {
             return get_over(connect(address)?).map(drop);
         };
-        let (how, mut stream) = match kept.take() {
-            Some(stream) => ("a kept", stream),
+        let (how, mut stream) = match cached.take() {
+            Some(stream) => ("a reused", stream),
             None => ("a new", BufReader::new(connect(address)?)),
         };
-        let own = stream.get_ref().local_addr()?;
-        let keeps = ask_again(&mut stream).with_context(|| format!("on {how} connection from {own}"))?;
-        *kept = keeps.then_some(stream);
+        let local = stream.get_ref().local_addr()?;
+        let keep_alive =
+            request_keep_alive(&mut stream).with_context(|| format!("on {how} connection from {local}"))?;
+        *cached = keep_alive.then_some(stream);
         Ok(())
     }
 }
 
 fn connect(address: SocketAddr) -> Result<TcpStream> {
-    let stream = TcpStream::connect_timeout(&address, ANSWER).context("connecting")?;
-    stream.set_read_timeout(Some(ANSWER))?;
+    let stream = TcpStream::connect_timeout(&address, RESPONSE_TIMEOUT).context("connecting")?;
+    stream.set_read_timeout(Some(RESPONSE_TIMEOUT))?;
     Ok(stream)
 }
 
-/// `GET /` on a connection that may go on; says whether it does.
-fn ask_again(stream: &mut BufReader<TcpStream>) -> Result<bool> {
+/// Sends `GET /` on a keep-alive connection and returns whether it stays open.
+fn request_keep_alive(stream: &mut BufReader<TcpStream>) -> Result<bool> {
     stream
         .get_mut()
         .write_all(b"GET / HTTP/1.1\r\nHost: test\r\n\r\n")
         .context("asking")?;
-    let (mut length, mut keeps, mut line) = (None, true, String::new());
-    stream.take(MOST).read_line(&mut line).context("no answer")?;
-    ensure!(line.split(' ').nth(1) == Some("200"), "the answer is {line:?}");
+    let (mut length, mut keep_alive, mut line) = (None, true, String::new());
+    stream
+        .take(MAX_LINE_BYTES)
+        .read_line(&mut line)
+        .context("no response")?;
+    ensure!(
+        line.split(' ').nth(1) == Some("200"),
+        "unexpected status line {line:?}"
+    );
     loop {
         line.clear();
-        stream.take(MOST).read_line(&mut line)?;
+        stream.take(MAX_LINE_BYTES).read_line(&mut line)?;
         let header = line.trim_end().to_ascii_lowercase();
         match header.split_once(": ") {
             Some(("content-length", value)) => length = Some(value.parse()?),
-            Some(("connection", value)) => keeps = value != "close",
+            Some(("connection", value)) => keep_alive = value != "close",
             Some(_) => {}
             None => break,
         }
     }
-    let mut body = vec![0; length.context("an answer without a length")?];
-    stream.read_exact(&mut body).context("half an answer")?;
-    Ok(keeps)
+    let mut body = vec![0; length.context("response without Content-Length")?];
+    stream.read_exact(&mut body).context("truncated response")?;
+    Ok(keep_alive)
 }
 
 impl Drop for Hammer {
     fn drop(&mut self) {
-        self.end();
+        self.stop();
     }
 }

@@ -1,13 +1,14 @@
-//! A host of its own on this machine: network, mount and UTS namespace, root file system and boot id.
+//! A simulated host with its own network, mount and UTS namespaces, root file system and boot id.
 //!
-//! Several stand side by side. Entered with setns, which leaves /sys and its cgroups as they are.
-//! `root.rs` explains how to put a file on one host only, and `power.rs` how to cut a host's power.
-//! `finish` ends the daemon and demands that nothing is left; a host that is dropped without it (a
-//! failed test) clears up by force.
+//! Several hosts can run side by side. They are entered with setns, so /sys and its cgroups are the
+//! machine's. See `root.rs` for per-host files and `power.rs` for power cuts.
+//!
+//! `finish` stops the daemon and asserts that nothing leaked. A host dropped without it, as in a failed test,
+//! is cleaned up by force.
 
 use crate::{
-    keeper::Keeper,
-    leftovers::{Leftovers, end_processes},
+    holder::NamespaceHolder,
+    leftovers::{Leftovers, kill_processes},
     power::{Uplink, boot},
     root::RootFileSystem,
     service::{is_running, json_lines},
@@ -23,10 +24,10 @@ use std::{
     time::Duration,
 };
 
-/// Generous: two cores carry several hosts at a time.
-pub const PATIENCE: Duration = Duration::from_secs(30);
+/// Default timeout for waits. Generous, because several hosts share two cores.
+pub const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Where the programs are.
+/// Returns the directory of the built binaries.
 pub fn dist() -> PathBuf {
     std::env::var_os("SHOAL_DIST").map_or_else(
         || Path::new(env!("CARGO_MANIFEST_DIR")).join("../target/dist"),
@@ -34,25 +35,25 @@ pub fn dist() -> PathBuf {
     )
 }
 
-/// What a test may want otherwise.
+/// Configuration of a test host.
 #[derive(Clone, Debug)]
 pub struct HostOptions {
-    /// The folder under `SHOAL_DIST`.
+    /// Subdirectory of `SHOAL_DIST` with the binaries.
     pub kind: &'static str,
-    /// Whether the daemon makes a cluster by itself.
+    /// Whether the daemon bootstraps a cluster by itself (`--dev`).
     pub dev: bool,
-    /// Further arguments of `shoald`.
+    /// Extra arguments for `shoald`.
     pub daemon_args: Vec<String>,
-    /// Size of a disk of its own for the state (`64m`); absent: the machine's.
+    /// Size of a dedicated disk for the state, such as `64m`. By default the machine's disk is used.
     pub disk: Option<&'static str>,
-    /// Where the state is in the host; absent: where no other host has it.
+    /// State directory on the host. By default a path unique to this host.
     pub state_dir: Option<&'static str>,
-    /// How far its clock is from the machine's (`+80d`, `-1d`), which `set_clock` changes.
+    /// Clock offset from the machine, such as `+80d` or `-1d`. `set_clock` changes it.
     pub clock: Option<&'static str>,
 }
 
-/// Answers the programs of a host that ask for the time (libfaketime).
-const CLOCK: &str = "/usr/lib/x86_64-linux-gnu/faketime/libfaketimeMT.so.1";
+/// Library preloaded to fake a host's clock.
+const LIBFAKETIME: &str = "/usr/lib/x86_64-linux-gnu/faketime/libfaketimeMT.so.1";
 
 impl Default for HostOptions {
     fn default() -> Self {
@@ -71,45 +72,45 @@ impl Default for HostOptions {
 pub struct Host {
     name: String,
     /// Holds the namespaces of the current boot.
-    pub(crate) keeper: Keeper,
+    pub(crate) holder: NamespaceHolder,
     pub(crate) root: RootFileSystem,
     /// Dropped after the namespaces that mount it.
-    folder: tempfile::TempDir,
+    dir: tempfile::TempDir,
     pub(crate) uplinks: Mutex<Vec<Uplink>>,
     pub(crate) is_off: bool,
     pub(crate) daemon: Option<Child>,
     options: HostOptions,
-    /// The folder of the programs.
-    programs: PathBuf,
+    /// Directory of the binaries.
+    bin_dir: PathBuf,
     finished: bool,
 }
 
 impl Host {
-    /// A host with a running one-node cluster.
+    /// Creates a host with a running single-node cluster.
     pub fn with_cluster(name: &str) -> Result<Self> {
         let mut host = Self::new(name, HostOptions::default())?;
         host.start_daemon()?;
         Ok(host)
     }
 
-    /// A bare host.
+    /// Creates a host without starting its daemon.
     pub fn new(name: &str, options: HostOptions) -> Result<Self> {
         if !rustix::process::geteuid().is_root() {
-            bail!("host tests make namespaces and mounts: run them as root");
+            bail!("host tests create namespaces and mounts: run them as root");
         }
-        let folder = tempfile::Builder::new()
+        let dir = tempfile::Builder::new()
             .prefix("shoal-test-")
             .tempdir_in("/var/tmp")?;
-        let root = RootFileSystem::new(folder.path(), options.disk)?;
+        let root = RootFileSystem::new(dir.path(), options.disk)?;
         let host = Self {
             name: name.to_owned(),
-            keeper: boot(&root, name)?,
+            holder: boot(&root, name)?,
             root,
-            folder,
+            dir,
             uplinks: Mutex::default(),
             is_off: false,
             daemon: None,
-            programs: dist().join(options.kind),
+            bin_dir: dist().join(options.kind),
             options,
             finished: false,
         };
@@ -119,18 +120,18 @@ impl Host {
         Ok(host)
     }
 
-    /// Where the state is; a mount of its own if the test asked for one.
+    /// Returns the directory of the state's disk, a separate mount if `HostOptions::disk` is set.
     fn disk(&self) -> PathBuf {
-        self.folder.path().join("disk")
+        self.dir.path().join("disk")
     }
 
-    /// Fills the state's own disk to the last byte; `free_disk` takes it back.
+    /// Fills the dedicated state disk completely. `free_disk` undoes it.
     pub fn fill_disk(&self) -> Result<()> {
-        ensure!(self.options.disk.is_some(), "only a disk of its own is filled");
+        ensure!(self.options.disk.is_some(), "only a dedicated disk can be filled");
         let mut fill = self.command("dd");
         fill.args(["if=/dev/zero", "bs=64k", "status=none"])
             .arg(format!("of={}", self.filler()));
-        // It ends with an error when nothing is left, which is the point.
+        // `dd` is expected to fail once the disk is full.
         fill.stderr(Stdio::null()).status()?;
         Ok(())
     }
@@ -154,21 +155,18 @@ impl Host {
         given.unwrap_or_else(|| self.disk().join("state"))
     }
 
-    /// On the host's own /run.
+    /// Returns the run directory, on the host's private /run.
     pub fn run_dir(&self) -> PathBuf {
         PathBuf::from("/run/shoal")
     }
 
-    /// Sets the clock of a host that has one of its own.
+    /// Sets the clock offset of a host with a fake clock.
     pub fn set_clock(&self, offset: &str) -> Result<()> {
         ensure!(
-            Path::new(CLOCK).exists(),
-            "{CLOCK} is missing: is libfaketime installed?"
+            Path::new(LIBFAKETIME).exists(),
+            "{LIBFAKETIME} is missing: is libfaketime installed?"
         );
-        ensure!(
-            self.options.clock.is_some(),
-            "the host goes by the machine's clock"
-        );
+        ensure!(self.options.clock.is_some(), "the host has no fake clock");
         let staged = self.clock().with_extension("new");
         fs::write(&staged, offset)?;
         fs::rename(staged, self.clock())?;
@@ -176,60 +174,59 @@ impl Host {
     }
 
     fn clock(&self) -> PathBuf {
-        self.folder.path().join("clock")
+        self.dir.path().join("clock")
     }
 
-    /// A path of the host as the test itself reaches it.
-    pub fn outside(&self, path: &Path) -> PathBuf {
-        let root = PathBuf::from(format!("/proc/{}/root", self.keeper.id()));
+    /// Translates a path on the host into one that the test process can open.
+    pub fn external_path(&self, path: &Path) -> PathBuf {
+        let root = PathBuf::from(format!("/proc/{}/root", self.holder.id()));
         root.join(path.strip_prefix("/").unwrap_or(path))
     }
 
-    /// Returns a folder that the test and this host see at the same path. Other hosts do not see it.
-    pub fn folder(&self) -> &Path {
-        self.folder.path()
+    /// Returns a directory that the test and this host see at the same path. Other hosts do not see it.
+    pub fn dir(&self) -> &Path {
+        self.dir.path()
     }
 
     pub(crate) fn program(&self, name: &str) -> PathBuf {
-        self.programs.join(name)
+        self.bin_dir.join(name)
     }
 
-    /// Other arguments for the next start of the daemon.
-    pub fn set_daemon_args(&mut self, words: &[&str]) {
-        self.options.daemon_args = words.iter().map(|word| (*word).to_owned()).collect();
+    /// Sets the arguments for the daemon's next start.
+    pub fn set_daemon_args(&mut self, args: &[&str]) {
+        self.options.daemon_args = args.iter().map(|word| (*word).to_owned()).collect();
     }
 
-    /// Puts the programs into another folder, as an upgrade does, and uses those from now on; gives the folder.
-    pub fn install_anew(&mut self) -> Result<PathBuf> {
-        let folder = self.folder.path().join("installed");
-        self.run(
-            "cp",
-            &format!("-a {} {}", self.programs.display(), folder.display()),
-        )?;
-        self.programs.clone_from(&folder);
-        Ok(folder)
+    /// Copies the binaries to a new directory, as an upgrade does, switches to them and returns the
+    /// directory.
+    pub fn reinstall(&mut self) -> Result<PathBuf> {
+        let dir = self.dir.path().join("installed");
+        self.run("cp", &format!("-a {} {}", self.bin_dir.display(), dir.display()))?;
+        self.bin_dir.clone_from(&dir);
+        Ok(dir)
     }
 
-    /// Installs the programs of this folder over those of the last call, as a package upgrade does. No process is restarted.
+    /// Installs the binaries in `from` over those of the previous call, as a package upgrade does. No process
+    /// is restarted.
     pub fn install_programs(&mut self, from: &Path) -> Result<()> {
-        let folder = self.folder.path().join("bin");
-        fs::create_dir_all(&folder)?;
+        let dir = self.dir.path().join("bin");
+        fs::create_dir_all(&dir)?;
         for entry in fs::read_dir(from).with_context(|| from.display().to_string())? {
             let entry = entry?;
             if entry.file_name().to_string_lossy().starts_with("shoal") {
-                crate::install(&entry.path(), &folder.join(entry.file_name()))?;
+                crate::install(&entry.path(), &dir.join(entry.file_name()))?;
             }
         }
-        self.programs = folder;
+        self.bin_dir = dir;
         Ok(())
     }
 
-    /// A command that will run in the host.
+    /// Returns a command that runs on the host.
     pub fn command(&self, program: impl AsRef<OsStr>) -> Command {
         let mut command = Command::new("nsenter");
         command.args([
             "--target",
-            &self.keeper.id().to_string(),
+            &self.holder.id().to_string(),
             "--net",
             "--mount",
             "--uts",
@@ -239,11 +236,12 @@ impl Host {
         self.with_environment(command)
     }
 
-    /// Runs a program in the host to its end. A thread enters the host and starts it there, which costs far less than nsenter.
-    pub(crate) fn output(&self, program: impl AsRef<OsStr>, words: &[&str]) -> Result<Output> {
+    /// Runs a program on the host to completion. It is spawned from a thread that enters the host, which is
+    /// much cheaper than nsenter.
+    pub(crate) fn output(&self, program: impl AsRef<OsStr>, args: &[&str]) -> Result<Output> {
         let mut command = self.with_environment(Command::new(program));
-        command.args(words);
-        self.keeper.inside(|| Ok(command.output()?))
+        command.args(args);
+        self.holder.inside(|| Ok(command.output()?))
     }
 
     fn with_environment(&self, mut command: Command) -> Command {
@@ -253,7 +251,7 @@ impl Host {
         );
         if self.options.clock.is_some() {
             command
-                .env("LD_PRELOAD", CLOCK)
+                .env("LD_PRELOAD", LIBFAKETIME)
                 .env("FAKETIME_TIMESTAMP_FILE", self.clock())
                 .env("FAKETIME_NO_CACHE", "1")
                 .env("FAKETIME_DONT_FAKE_MONOTONIC", "1");
@@ -261,27 +259,27 @@ impl Host {
         command
     }
 
-    /// `shoal` with these words, ready to run.
-    pub fn shoal_command(&self, words: &[&str]) -> Command {
+    /// Returns a `shoal` command with these arguments.
+    pub fn shoal_command(&self, args: &[&str]) -> Command {
         let mut command = self.command(self.program("shoal"));
-        // nsenter would read the files of a locale each time; `shoal` has no use for one.
-        command.args(words).env("LC_ALL", "C").stdin(Stdio::null());
+        // `LC_ALL=C` saves nsenter from loading a locale on each run; `shoal` does not use one.
+        command.args(args).env("LC_ALL", "C").stdin(Stdio::null());
         command
     }
 
-    /// Runs `shoal` and gives what it did.
-    pub fn shoal_output(&self, words: &[&str]) -> Result<Output> {
-        self.output(self.program("shoal"), words)
-            .with_context(|| format!("cannot run shoal {words:?}"))
+    /// Runs `shoal` and returns its status and output.
+    pub fn shoal_output(&self, args: &[&str]) -> Result<Output> {
+        self.output(self.program("shoal"), args)
+            .with_context(|| format!("cannot run shoal {args:?}"))
     }
 
-    /// Runs `shoal`, which must succeed, and gives its standard output.
-    pub fn shoal(&self, words: &[&str]) -> Result<String> {
-        let output = self.shoal_output(words)?;
+    /// Runs `shoal`, which must succeed, and returns its stdout.
+    pub fn shoal(&self, args: &[&str]) -> Result<String> {
+        let output = self.shoal_output(args)?;
         if !output.status.success() {
             bail!(
                 "shoal {}: {}\n{}{}",
-                words.join(" "),
+                args.join(" "),
                 output.status,
                 String::from_utf8_lossy(&output.stdout),
                 String::from_utf8_lossy(&output.stderr)
@@ -290,39 +288,39 @@ impl Host {
         Ok(String::from_utf8(output.stdout)?)
     }
 
-    /// Runs `shoal`, which must fail with this code, and gives its standard error.
-    pub fn shoal_fails(&self, code: i32, words: &[&str]) -> Result<String> {
-        let output = self.shoal_output(words)?;
+    /// Runs `shoal`, which must exit with `code`, and returns its stderr.
+    pub fn shoal_fails(&self, code: i32, args: &[&str]) -> Result<String> {
+        let output = self.shoal_output(args)?;
         let stderr = String::from_utf8(output.stderr)?;
         if output.status.code() != Some(code) {
             bail!(
                 "shoal {}: expected exit code {code}, found {}\n{stderr}",
-                words.join(" "),
+                args.join(" "),
                 output.status
             );
         }
         Ok(stderr)
     }
 
-    /// Starts `shoald` and waits until it serves; one that makes no cluster by itself serves its images at least.
+    /// Starts `shoald` and waits until it responds: to `node ls` with `--dev`, otherwise to `image ls`.
     pub fn start_daemon(&mut self) -> Result<()> {
         self.spawn_daemon()?;
-        let question = if self.options.dev { "node" } else { "image" };
-        let socket = self.outside(&self.run_dir().join("shoal.sock"));
-        until("the daemon to serve", PATIENCE, || {
-            ensure!(socket.exists(), "it has no socket");
-            self.shoal(&[question, "ls"]).map(|_| ())
+        let object = if self.options.dev { "node" } else { "image" };
+        let socket = self.external_path(&self.run_dir().join("shoal.sock"));
+        until("the daemon to serve", WAIT_TIMEOUT, || {
+            ensure!(socket.exists(), "the socket does not exist");
+            self.shoal(&[object, "ls"]).map(|_| ())
         })
         .with_context(|| self.daemon_log())
     }
 
-    /// Starts `shoald` and returns at once.
+    /// Starts `shoald` without waiting for it.
     pub fn spawn_daemon(&mut self) -> Result<()> {
         self.power_on()?;
         let log = File::options()
             .create(true)
             .append(true)
-            .open(self.folder.path().join("shoald.log"))?;
+            .open(self.dir.path().join("shoald.log"))?;
         let mut command = self.command(self.program("shoald"));
         if self.options.dev {
             command.arg("--dev");
@@ -342,7 +340,7 @@ impl Host {
     }
 
     pub fn daemon_log(&self) -> String {
-        fs::read_to_string(self.folder.path().join("shoald.log")).unwrap_or_default()
+        fs::read_to_string(self.dir.path().join("shoald.log")).unwrap_or_default()
     }
 
     pub fn daemon_pid(&self) -> Result<u32> {
@@ -352,17 +350,17 @@ impl Host {
             .context("the daemon is not running")
     }
 
-    /// Stops the daemon as a service manager does, and starts it again.
+    /// Restarts the daemon with SIGTERM, as a service manager does.
     pub fn restart_daemon(&mut self) -> Result<()> {
         self.signal("-TERM", &self.daemon_pid()?.to_string())?;
         let daemon = self.daemon.as_mut().context("the daemon is not running")?;
-        until("the daemon to end", PATIENCE, || {
-            daemon.try_wait()?.context("it still runs")
+        until("the daemon to exit", WAIT_TIMEOUT, || {
+            daemon.try_wait()?.context("still running")
         })?;
         self.start_daemon()
     }
 
-    /// Ends the daemon without a chance to clean up; its shims and containers go on.
+    /// Kills the daemon with SIGKILL. Its shims and containers keep running.
     pub fn kill_daemon(&mut self) -> Result<()> {
         let mut daemon = self.daemon.take().context("the daemon is not running")?;
         daemon.kill()?;
@@ -375,15 +373,15 @@ impl Host {
         Ok(self.daemon.take().context("the daemon is not running")?.wait()?)
     }
 
-    /// Kills every process of the host, but keeps its links, mounts and boot id. See also `power_off`.
-    pub fn end_processes(&mut self) -> Result<()> {
+    /// Kills every process of the host, but keeps its interfaces, mounts and boot id. See also `power_off`.
+    pub fn kill_processes(&mut self) -> Result<()> {
         self.kill_daemon()?;
-        end_processes(self.keeper.id())
+        kill_processes(self.holder.id())
     }
 
     /// Imports busybox under this reference.
     pub fn import_busybox(&self, reference: &str) -> Result<()> {
-        let path = self.folder.path().join("busybox.tar");
+        let path = self.dir.path().join("busybox.tar");
         fs::write(&path, crate::busybox_root()?)?;
         self.shoal(&["image", "import", &path.display().to_string(), reference])?;
         Ok(())
@@ -391,32 +389,36 @@ impl Host {
 
     /// Loads busybox as `busybox:1`, the same image on every host.
     pub fn load_busybox(&self) -> Result<()> {
-        let path = self.folder.path().join("busybox.tar");
+        let path = self.dir.path().join("busybox.tar");
         fs::write(&path, crate::image::busybox_archive()?)?;
         self.shoal(&["image", "load", "--input", &path.display().to_string()])?;
         Ok(())
     }
 
-    /// Waits until every given service has exactly this many running tasks.
+    /// Waits until the service has exactly `count` running tasks.
     pub fn wait_running(&self, service: &str, count: usize) -> Result<Vec<serde_json::Value>> {
-        until(&format!("{count} running tasks of {service}"), PATIENCE, || {
-            let tasks = self.tasks(service)?;
-            let running: Vec<_> = tasks.iter().filter(|task| is_running(task)).cloned().collect();
-            if running.len() == count {
-                Ok(running)
-            } else {
-                bail!("{tasks:#?}")
-            }
-        })
+        until(
+            &format!("{count} running tasks of {service}"),
+            WAIT_TIMEOUT,
+            || {
+                let tasks = self.tasks(service)?;
+                let running: Vec<_> = tasks.iter().filter(|task| is_running(task)).cloned().collect();
+                if running.len() == count {
+                    Ok(running)
+                } else {
+                    bail!("{tasks:#?}")
+                }
+            },
+        )
         .with_context(|| self.daemon_log())
     }
 
-    /// The rows of `service ps`, history included.
+    /// Returns the rows of `service ps`, including finished tasks.
     pub fn tasks(&self, service: &str) -> Result<Vec<serde_json::Value>> {
         json_lines(&self.shoal(&["service", "ps", "--no-trunc", "--format", "json", service])?)
     }
 
-    /// Ends the cluster and demands that it left nothing but its data.
+    /// Shuts down the cluster and asserts that only its data remains.
     pub fn finish(mut self) -> Result<()> {
         let stopped = self.shoal(&[
             "dev",
@@ -427,33 +429,33 @@ impl Host {
             &self.run_dir().display().to_string(),
         ]);
         if let Some(mut daemon) = self.daemon.take() {
-            until("the daemon to end", PATIENCE, || {
-                daemon.try_wait()?.context("it runs on")
+            until("the daemon to exit", WAIT_TIMEOUT, || {
+                daemon.try_wait()?.context("still running")
             })
             .map(drop)?;
         }
         stopped.with_context(|| self.daemon_log())?;
-        self.expect_nothing_left()?;
+        self.expect_no_leftovers()?;
         self.finished = true;
         Ok(())
     }
 
-    /// Ends a host on which no cluster was ever started.
+    /// Asserts that nothing leaked on a host that never ran a cluster.
     pub fn finish_bare(mut self) -> Result<()> {
-        self.expect_nothing_left()?;
+        self.expect_no_leftovers()?;
         self.finished = true;
         Ok(())
     }
 
-    fn expect_nothing_left(&mut self) -> Result<()> {
-        let keeper = self.keeper.id();
+    fn expect_no_leftovers(&mut self) -> Result<()> {
+        let holder = self.holder.id();
         let state = self.state_dir();
         until("nothing to be left behind", Duration::from_secs(5), || {
-            let left = Leftovers::look(&state, keeper)?;
-            if left.is_empty() {
+            let leftovers = Leftovers::find(&state, holder)?;
+            if leftovers.is_empty() {
                 Ok(())
             } else {
-                bail!("left behind: {left}")
+                bail!("left behind: {leftovers}")
             }
         })
         .with_context(|| self.daemon_log())
@@ -467,7 +469,7 @@ impl Drop for Host {
             drop(daemon.wait());
         }
         if !self.finished {
-            Leftovers::clear(&self.state_dir(), self.keeper.id());
+            Leftovers::clear(&self.state_dir(), self.holder.id());
         }
     }
 }

@@ -1,7 +1,7 @@
-//! Images for tests, made when the test runs from what Debian packages put on the machine.
+//! Test images, built at run time from installed Debian packages.
 //!
-//! `busybox_root` is a root file system for `image import`, `busybox_archive` an image for `image load` that is the same
-//! whenever it is made; `hello_image` is the archive that the demo loads.
+//! `busybox_root` is a root file system for `image import`, `busybox_archive` a reproducible image for `image
+//! load`, and `hello_image` the demo's archive.
 
 use anyhow::{Context, Result};
 use sha2::{Digest, Sha256};
@@ -11,10 +11,10 @@ use std::{
     process::Command,
 };
 
-/// The statically linked busybox of Debian's busybox-static.
+/// The statically linked binary of Debian's busybox-static.
 const BUSYBOX: &str = "/bin/busybox";
 
-/// A tar archive with busybox, its applets as links, and the files a user lookup needs.
+/// Returns a tar archive with busybox, symlinks for its applets, and /etc/passwd and /etc/group.
 pub fn busybox_root() -> Result<Vec<u8>> {
     let program = fs::read(BUSYBOX).with_context(|| format!("{BUSYBOX}: is busybox-static installed?"))?;
     let list = Command::new(BUSYBOX)
@@ -22,7 +22,7 @@ pub fn busybox_root() -> Result<Vec<u8>> {
         .output()
         .context("cannot run busybox")?;
     let mut archive = tar::Builder::new(Vec::new());
-    for folder in [
+    for dir in [
         "bin/",
         "etc/",
         "tmp/",
@@ -34,10 +34,10 @@ pub fn busybox_root() -> Result<Vec<u8>> {
     ] {
         let mut header = header(
             tar::EntryType::Directory,
-            if folder == "tmp/" { 0o1777 } else { 0o755 },
+            if dir == "tmp/" { 0o1777 } else { 0o755 },
             0,
         );
-        archive.append_data(&mut header, folder, &[][..])?;
+        archive.append_data(&mut header, dir, &[][..])?;
     }
     append_file(&mut archive, "bin/busybox", 0o755, &program)?;
     for applet in String::from_utf8(list.stdout)?
@@ -62,7 +62,7 @@ pub fn busybox_root() -> Result<Vec<u8>> {
     Ok(archive.into_inner()?)
 }
 
-/// `busybox:1` as `docker save` writes it.
+/// Returns `busybox:1` in the format of `docker save`.
 pub(crate) fn busybox_archive() -> Result<Vec<u8>> {
     let layer = busybox_root()?;
     let arch = match std::env::consts::ARCH {
@@ -105,7 +105,7 @@ fn append_file(archive: &mut tar::Builder<Vec<u8>>, path: &str, mode: u32, bytes
     Ok(())
 }
 
-/// The demo's image; `cargo xtask image` makes it.
+/// Returns the path of the demo image, built by `cargo xtask image`.
 pub fn hello_image(dist: &Path) -> Result<PathBuf> {
     let path = dist.join("hello.tar");
     path.exists()

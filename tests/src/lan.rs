@@ -1,42 +1,43 @@
-//! A switch that joins hosts: a bridge in a network namespace of its own, with an address that is their way out.
+//! A virtual switch that connects hosts: a bridge in its own network namespace, whose address is their
+//! default gateway.
 //!
-//! Hosts on it reach each other and nothing else.
+//! Hosts on it can reach only each other.
 
-use crate::{Host, HostOptions, Netns, keeper::Keeper};
+use crate::{Host, HostOptions, Netns, holder::NamespaceHolder};
 use anyhow::Result;
 use std::cell::Cell;
 
-/// Of every host on the switch, and the switch's own.
-const RANGE: &str = "198.51.100";
+/// The /24 prefix of all hosts, and the switch's own address.
+const PREFIX: &str = "198.51.100";
 const GATEWAY: &str = "198.51.100.1";
 
 #[derive(Debug)]
 pub struct Lan {
-    keeper: Keeper,
-    /// Where a client from elsewhere is: it reaches all hosts.
+    holder: NamespaceHolder,
+    /// The switch's namespace, from which an external client reaches all hosts.
     pub net: Netns,
     hosts: Cell<u8>,
 }
 
 impl Lan {
     pub fn new() -> Result<Self> {
-        let keeper = Keeper::start()?;
-        let net = keeper.net()?;
-        for words in [
+        let holder = NamespaceHolder::start()?;
+        let net = holder.net()?;
+        for args in [
             "link add lan type bridge".to_owned(),
             format!("addr add {GATEWAY}/24 dev lan"),
             "link set lan up".to_owned(),
         ] {
-            net.run("ip", &words)?;
+            net.run("ip", &args)?;
         }
         Ok(Self {
-            keeper,
+            holder,
             net,
             hosts: Cell::new(10),
         })
     }
 
-    /// A new host on the switch, with a daemon that is in no cluster yet.
+    /// Creates a host on the switch, with a running daemon that is not yet in a cluster.
     pub fn host(&self, name: &str) -> Result<Host> {
         self.host_with(name, HostOptions::default())
     }
@@ -61,10 +62,10 @@ impl Lan {
         Ok(host)
     }
 
-    /// Wires a host to the switch.
+    /// Connects a host to the switch.
     pub fn join(&self, host: &Host) -> Result<()> {
         self.hosts.set(self.hosts.get() + 1);
-        let (number, pid) = (self.hosts.get(), self.keeper.id());
+        let (number, pid) = (self.hosts.get(), self.holder.id());
         let port = format!("host{number}");
         host.run(
             "ip",
@@ -72,7 +73,7 @@ impl Lan {
         )?;
         self.net.run("ip", &format!("link set {port} master lan up"))?;
         let setup = vec![
-            format!("addr add {RANGE}.{number}/24 dev lan"),
+            format!("addr add {PREFIX}.{number}/24 dev lan"),
             "link set lan up".to_owned(),
             format!("route add default via {GATEWAY}"),
         ];

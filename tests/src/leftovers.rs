@@ -1,7 +1,7 @@
-//! What a host could leave on the machine, found by its tag and by its namespaces.
+//! Finds resources that a host leaked, by its tag and its namespaces.
 //!
-//! `look` is the check after a test that passed; `clear` ends what a failed one left, so that the next
-//! test and the next run start clean.
+//! `find` is the check after a passed test. `clear` cleans up after a failed one, so that later tests start
+//! clean.
 
 use crate::network::links_of;
 use anyhow::{Context, Result, ensure};
@@ -11,7 +11,7 @@ use std::{
     process::Command,
 };
 
-/// Where the tagged cgroups of the product are, below each hierarchy's root.
+/// Root of the cgroup hierarchies that contain Shoal's tagged cgroups.
 const CGROUP_ROOT: &str = "/sys/fs/cgroup";
 
 #[derive(Debug, Default)]
@@ -19,26 +19,26 @@ pub struct Leftovers {
     processes: Vec<(u32, String)>,
     cgroups: Vec<PathBuf>,
     mounts: Vec<String>,
-    /// Links, tables and routes of the host's namespace.
+    /// Interfaces, nftables entries, rules and routes in the host's namespace.
     network: Vec<String>,
 }
 
-/// What the product's links, tables and rules have in their names.
-const MARK: &str = "shoal";
+/// Substring in the names of Shoal's interfaces, tables and rules.
+const NAME_MARKER: &str = "shoal";
 
 impl Leftovers {
-    /// Everything that carries the data directory's tag or lives in the keeper's namespaces.
-    pub fn look(state_dir: &Path, keeper: u32) -> Result<Self> {
+    /// Finds everything that has the state directory's tag or is in the holder's namespaces.
+    pub fn find(state_dir: &Path, holder: u32) -> Result<Self> {
         let mut found = Self {
-            processes: processes(keeper)?,
+            processes: processes(holder)?,
             ..Self::default()
         };
         let inside = state_dir.strip_prefix("/").unwrap_or(state_dir);
-        found.cgroups = cgroups(&Path::new(&format!("/proc/{keeper}/root")).join(inside));
+        found.cgroups = cgroups(&Path::new(&format!("/proc/{holder}/root")).join(inside));
         let state = state_dir.display().to_string();
         for table in [
             "/proc/self/mountinfo".to_owned(),
-            format!("/proc/{keeper}/mountinfo"),
+            format!("/proc/{holder}/mountinfo"),
         ] {
             let text = fs::read_to_string(&table).with_context(|| table.clone())?;
             found.mounts.extend(
@@ -47,7 +47,7 @@ impl Leftovers {
                     .map(str::to_owned),
             );
         }
-        found.network = network(keeper)?;
+        found.network = network(holder)?;
         Ok(found)
     }
 
@@ -58,35 +58,35 @@ impl Leftovers {
             && self.network.is_empty()
     }
 
-    /// Ends and removes what is there, as far as that goes.
-    pub fn clear(state_dir: &Path, keeper: u32) {
-        let Ok(found) = Self::look(state_dir, keeper) else {
+    /// Kills leftover processes and removes leftover cgroups, on a best-effort basis.
+    pub fn clear(state_dir: &Path, holder: u32) {
+        let Ok(found) = Self::find(state_dir, holder) else {
             return;
         };
-        end_all(&found.processes);
-        // Containers have mount namespaces of their own: they are found by their cgroup.
+        kill_all(&found.processes);
+        // Containers have their own mount namespaces, so they are found by cgroup.
         for cgroup in &found.cgroups {
             remove_cgroup(cgroup);
         }
     }
 }
 
-/// Ends every process in the keeper's namespaces, and no other.
-pub(crate) fn end_processes(keeper: u32) -> Result<()> {
-    end_all(&processes(keeper)?);
+/// Kills every process in the holder's namespaces, and no other.
+pub(crate) fn kill_processes(holder: u32) -> Result<()> {
+    kill_all(&processes(holder)?);
     Ok(())
 }
 
-fn end_all(processes: &[(u32, String)]) {
+fn kill_all(processes: &[(u32, String)]) {
     for (pid, _) in processes {
         if let Some(pid) = i32::try_from(*pid).ok().and_then(rustix::process::Pid::from_raw) {
-            end(pid);
+            kill(pid);
         }
     }
 }
 
-/// A process that is already gone is what was wanted.
-fn end(pid: rustix::process::Pid) {
+/// Kills a process, ignoring one that has already exited.
+fn kill(pid: rustix::process::Pid) {
     rustix::process::kill_process(pid, rustix::process::Signal::KILL).unwrap_or_default();
 }
 
@@ -103,21 +103,21 @@ pub(crate) fn remove_cgroup(cgroup: &Path) {
         .filter_map(|line| line.parse().ok())
         .filter_map(rustix::process::Pid::from_raw)
     {
-        end(pid);
+        kill(pid);
     }
     drop(fs::remove_dir(cgroup));
 }
 
-/// The product's tag, which its data directory keeps.
-pub fn tag_of(state_dir: &Path) -> Option<String> {
-    let kept = fs::read_to_string(state_dir.join("tag")).ok()?;
-    kept.split_whitespace().next().map(str::to_owned)
+/// Returns the tag stored in a state directory.
+pub fn read_tag(state_dir: &Path) -> Option<String> {
+    let content = fs::read_to_string(state_dir.join("tag")).ok()?;
+    content.split_whitespace().next().map(str::to_owned)
 }
 
-/// Every process in the keeper's mount or network namespace, but the keeper.
-pub(crate) fn processes(keeper: u32) -> Result<Vec<(u32, String)>> {
-    let space = |pid: u32, kind: &str| fs::read_link(format!("/proc/{pid}/ns/{kind}")).ok();
-    let (mount, network) = (space(keeper, "mnt"), space(keeper, "net"));
+/// Lists the processes in the holder's mount or network namespace, except the holder itself.
+pub(crate) fn processes(holder: u32) -> Result<Vec<(u32, String)>> {
+    let namespace = |pid: u32, kind: &str| fs::read_link(format!("/proc/{pid}/ns/{kind}")).ok();
+    let (mount, network) = (namespace(holder, "mnt"), namespace(holder, "net"));
     let mut found = Vec::new();
     for entry in fs::read_dir("/proc")? {
         let Ok(pid) = entry?.file_name().to_string_lossy().parse::<u32>() else {
@@ -125,8 +125,8 @@ pub(crate) fn processes(keeper: u32) -> Result<Vec<(u32, String)>> {
         };
         let inside = [(&mount, "mnt"), (&network, "net")]
             .into_iter()
-            .any(|(ours, kind)| ours.is_some() && space(pid, kind) == *ours);
-        if inside && pid != keeper {
+            .any(|(ours, kind)| ours.is_some() && namespace(pid, kind) == *ours);
+        if inside && pid != holder {
             let line = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
             found.push((pid, String::from_utf8_lossy(&line).replace('\0', " ")));
         }
@@ -134,11 +134,11 @@ pub(crate) fn processes(keeper: u32) -> Result<Vec<(u32, String)>> {
     Ok(found)
 }
 
-/// What bears the product's name in the keeper's network namespace.
-fn network(keeper: u32) -> Result<Vec<String>> {
-    let links = links_of(keeper)?.into_iter().map(|name| format!("link {name}"));
-    let mut found: Vec<_> = links.filter(|link| link.contains(MARK)).collect();
-    for words in [
+/// Lists Shoal's objects in the holder's network namespace.
+fn network(holder: u32) -> Result<Vec<String>> {
+    let links = links_of(holder)?.into_iter().map(|name| format!("link {name}"));
+    let mut found: Vec<_> = links.filter(|link| link.contains(NAME_MARKER)).collect();
+    for command_line in [
         "nft list ruleset",
         "ip -4 rule",
         "ip -6 rule",
@@ -146,19 +146,19 @@ fn network(keeper: u32) -> Result<Vec<String>> {
         "ip -6 route show table all",
     ] {
         let mut command = Command::new("nsenter");
-        command.args(["--target", &keeper.to_string(), "--net", "--"]);
+        command.args(["--target", &holder.to_string(), "--net", "--"]);
         let output = command
-            .args(words.split(' '))
+            .args(command_line.split(' '))
             .output()
             .context("cannot run nsenter")?;
         ensure!(
             output.status.success(),
-            "{words}: {}",
+            "{command_line}: {}",
             String::from_utf8_lossy(&output.stderr)
         );
         let text = String::from_utf8(output.stdout)?;
-        let ours = text.lines().filter(|line| line.contains(MARK));
-        found.extend(ours.map(|line| format!("{words}: {}", line.trim())));
+        let ours = text.lines().filter(|line| line.contains(NAME_MARKER));
+        found.extend(ours.map(|line| format!("{command_line}: {}", line.trim())));
     }
     Ok(found)
 }
@@ -166,14 +166,14 @@ fn network(keeper: u32) -> Result<Vec<String>> {
 /// Returns the cgroups with the tag of this data directory. Without a tag, no daemon has run there.
 pub(crate) fn cgroups(state_dir: &Path) -> Vec<PathBuf> {
     let mut found = Vec::new();
-    if let Some(tag) = tag_of(state_dir) {
+    if let Some(tag) = read_tag(state_dir) {
         find_cgroups(Path::new(CGROUP_ROOT), &format!("shoal-{tag}"), 3, &mut found);
     }
     found
 }
 
-fn find_cgroups(folder: &Path, name: &str, depth: usize, found: &mut Vec<PathBuf>) {
-    for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
+fn find_cgroups(dir: &Path, name: &str, depth: usize, found: &mut Vec<PathBuf>) {
+    for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
         let path = entry.path();
         if entry.file_name().to_string_lossy().starts_with(name) {
             found.push(path);

@@ -1,6 +1,6 @@
-//! A network namespace as a test uses it: sockets made in it, questions asked from it.
+//! A handle to a network namespace, for opening sockets and sending requests from it.
 //!
-//! A socket stays in the namespace that it was made in, so a thread enters only for as long as making one takes.
+//! A socket stays in the namespace where it was created, so a thread enters only to create one.
 
 use crate::dns;
 use anyhow::{Context, Result, bail, ensure};
@@ -16,16 +16,16 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Everything is on one machine: what takes longer than this does not come.
-pub const ANSWER: Duration = Duration::from_secs(2);
+/// All traffic is local, so a response that takes longer is lost.
+pub const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// More than any answer in a test has.
-const MOST: u64 = 64 * 1024;
+/// Upper bound on the size of any response in a test.
+const MAX_RESPONSE_BYTES: u64 = 64 * 1024;
 
-/// After this libc asks again.
-const PATIENT_ANSWER: Duration = Duration::from_secs(15);
+/// Longer than the DNS forwarder's own timeout.
+const SLOW_DNS_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Where a container asks for names.
+/// Address of a container's DNS resolver.
 pub const RESOLVER: &str = "127.0.0.11:53";
 
 #[derive(Debug)]
@@ -34,26 +34,26 @@ pub struct Netns {
 }
 
 impl Netns {
-    /// That of a process.
-    pub fn of(pid: &str) -> Result<Self> {
+    /// Opens the network namespace of a process.
+    pub fn from_pid(pid: &str) -> Result<Self> {
         let path = format!("/proc/{pid}/ns/net");
         let file = File::open(&path).with_context(|| path.clone())?;
         Ok(Self { file })
     }
 
-    /// The one that is mounted on a file.
+    /// Opens the network namespace that is bind-mounted at `path`.
     pub fn mounted(path: &Path) -> Result<Self> {
         let file = File::open(path).with_context(|| path.display().to_string())?;
         Ok(Self { file })
     }
 
-    /// Another hold of the same.
-    pub fn again(&self) -> Result<Self> {
+    /// Returns another handle to the same namespace.
+    pub fn try_clone(&self) -> Result<Self> {
         let file = self.file.try_clone()?;
         Ok(Self { file })
     }
 
-    /// Does something in it, on a thread of its own.
+    /// Runs `work` on a new thread in the namespace.
     pub fn inside<T: Send>(&self, work: impl FnOnce() -> T + Send) -> Result<T> {
         thread::scope(|scope| {
             let entered = scope.spawn(|| {
@@ -64,58 +64,58 @@ impl Netns {
         })
     }
 
-    /// A connection, with deadlines on all that it does.
+    /// Opens a TCP connection with connect, read and write timeouts.
     pub fn connect(&self, to: &str) -> Result<TcpStream> {
         let address: SocketAddr = to.parse().with_context(|| to.to_owned())?;
         let stream = self
-            .inside(|| TcpStream::connect_timeout(&address, ANSWER))?
+            .inside(|| TcpStream::connect_timeout(&address, RESPONSE_TIMEOUT))?
             .with_context(|| format!("no connection to {to}"))?;
-        stream.set_read_timeout(Some(ANSWER))?;
-        stream.set_write_timeout(Some(ANSWER))?;
+        stream.set_read_timeout(Some(RESPONSE_TIMEOUT))?;
+        stream.set_write_timeout(Some(RESPONSE_TIMEOUT))?;
         Ok(stream)
     }
 
-    /// The body of `GET /`.
+    /// Returns the body of `GET /`.
     pub fn get(&self, to: &str) -> Result<String> {
-        get_over(self.connect(to)?).with_context(|| format!("asking {to}"))
+        get_over(self.connect(to)?).with_context(|| format!("GET from {to}"))
     }
 
-    /// What comes back for a datagram.
-    pub fn ask_udp(&self, to: &str) -> Result<String> {
-        let answer = self.datagram(to, b"who are you?", ANSWER)?;
-        Ok(String::from_utf8(answer)?)
+    /// Sends a datagram and returns the reply.
+    pub fn request_udp(&self, to: &str) -> Result<String> {
+        let response = self.datagram(to, b"who are you?", RESPONSE_TIMEOUT)?;
+        Ok(String::from_utf8(response)?)
     }
 
-    fn datagram(&self, to: &str, question: &[u8], patience: Duration) -> Result<Vec<u8>> {
+    fn datagram(&self, to: &str, query: &[u8], timeout: Duration) -> Result<Vec<u8>> {
         let address: SocketAddr = to.parse().with_context(|| to.to_owned())?;
         let any = if address.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" };
         let socket = self.inside(|| UdpSocket::bind(any))??;
-        socket.set_read_timeout(Some(patience))?;
-        // Only whoever was asked is heard.
+        socket.set_read_timeout(Some(timeout))?;
+        // Accept replies only from the queried address.
         socket.connect(address)?;
-        socket.send(question)?;
-        let mut answer = vec![0; usize::try_from(MOST)?];
+        socket.send(query)?;
+        let mut response = vec![0; usize::try_from(MAX_RESPONSE_BYTES)?];
         let length = socket
-            .recv(&mut answer)
-            .with_context(|| format!("no answer from {to}"))?;
-        answer.truncate(length);
-        Ok(answer)
+            .recv(&mut response)
+            .with_context(|| format!("no response from {to}"))?;
+        response.truncate(length);
+        Ok(response)
     }
 
-    /// Runs a program in it, which must succeed.
-    pub fn run(&self, program: &str, words: &str) -> Result<String> {
+    /// Runs a program in the namespace, which must succeed.
+    pub fn run(&self, program: &str, args: &str) -> Result<String> {
         let mut command = Command::new(program);
-        command.args(words.split_whitespace()).stdin(Stdio::null());
+        command.args(args.split_whitespace()).stdin(Stdio::null());
         let output = self.inside(|| command.output())??;
         ensure!(
             output.status.success(),
-            "{program} {words}: {}",
+            "{program} {args}: {}",
             String::from_utf8_lossy(&output.stderr)
         );
         Ok(String::from_utf8(output.stdout)?)
     }
 
-    /// Its addresses but those that every namespace has.
+    /// Returns the namespace's global addresses.
     pub fn addresses(&self) -> Result<Vec<IpAddr>> {
         let listed = self.run("ip", "-o addr show scope global")?;
         let prefixes = listed.lines().filter_map(|line| line.split_whitespace().nth(3));
@@ -124,55 +124,54 @@ impl Netns {
             .collect()
     }
 
-    /// Asks its resolver for a name as fast as it can, for so long, and does not care for answers; says how often it
-    /// has asked.
-    pub fn flood_names(&self, name: &str, time: Duration) -> Result<u32> {
-        let question = dns::question(name, dns::A)?;
+    /// Floods the resolver with queries for `time`, discarding the responses. Returns the number sent.
+    pub fn flood_dns(&self, name: &str, time: Duration) -> Result<u32> {
+        let query = dns::dns_query(name, dns::A)?;
         let socket = self.inside(|| UdpSocket::bind("0.0.0.0:0"))??;
         socket.connect(RESOLVER)?;
         socket.set_nonblocking(true)?;
-        let begun = Instant::now();
-        let mut asked = 0;
-        while begun.elapsed() < time {
-            // A queue that is full is what a flood makes.
-            asked += u32::from(socket.send(&question).is_ok());
+        let started = Instant::now();
+        let mut sent = 0;
+        while started.elapsed() < time {
+            // Sends are expected to fail when the queue is full.
+            sent += u32::from(socket.send(&query).is_ok());
             while socket.recv(&mut [0; 512]).is_ok() {}
         }
-        Ok(asked)
+        Ok(sent)
     }
 
-    /// The addresses of a name, as a container's resolver says them; none if it says that there are none.
+    /// Resolves a name through the container's resolver. An unknown name yields an empty list.
     pub fn lookup(&self, name: &str) -> Result<Vec<IpAddr>> {
         let mut found = Vec::new();
         for kind in [dns::A, dns::AAAA] {
-            let answer = self.datagram(RESOLVER, &dns::question(name, kind)?, ANSWER)?;
-            let answer = dns::answer(&answer)?;
+            let response = self.datagram(RESOLVER, &dns::dns_query(name, kind)?, RESPONSE_TIMEOUT)?;
+            let response = dns::parse_response(&response)?;
             ensure!(
-                [dns::NO_ERROR, dns::NO_SUCH_NAME].contains(&answer.code),
+                [dns::NO_ERROR, dns::NXDOMAIN].contains(&response.code),
                 "{name}: code {}",
-                answer.code
+                response.code
             );
-            found.extend(answer.addresses);
+            found.extend(response.addresses);
         }
         found.sort();
         Ok(found)
     }
 
-    /// The answer's code for one question, whatever it is; waits longer than the forwarder does.
+    /// Returns the response code of one query. Waits longer than the forwarder does.
     pub fn lookup_code(&self, name: &str) -> Result<u8> {
-        let answer = self.datagram(RESOLVER, &dns::question(name, dns::A)?, PATIENT_ANSWER)?;
-        Ok(dns::answer(&answer)?.code)
+        let response = self.datagram(RESOLVER, &dns::dns_query(name, dns::A)?, SLOW_DNS_TIMEOUT)?;
+        Ok(dns::parse_response(&response)?.code)
     }
 
-    /// Answers HTTP on a port with the address that asked.
-    pub fn tell_who_asks(&self, port: u16) -> Result<()> {
+    /// Starts an HTTP server that responds with the client's IP address.
+    pub fn serve_client_address(&self, port: u16) -> Result<()> {
         self.listen(&format!("[::]:{port}"), |stream| {
-            // A client that went away is its own affair.
-            drop(say_who_asks(&stream));
+            // Ignore clients that disconnect.
+            drop(respond_with_client_address(&stream));
         })
     }
 
-    /// Listens, and hands every connection to `serve` for as long as the process lives.
+    /// Passes every connection to `serve`, until the test process exits.
     pub fn listen(&self, on: &str, serve: impl Fn(TcpStream) + Send + 'static) -> Result<()> {
         let address: SocketAddr = on.parse()?;
         let listener = self
@@ -182,8 +181,8 @@ impl Netns {
         Ok(())
     }
 
-    /// A server of names that has one address for each of these, and none else.
-    pub fn serve_names(&self, on: &str, names: &[(&str, &str)]) -> Result<()> {
+    /// Starts a DNS server with only these records.
+    pub fn serve_dns(&self, on: &str, names: &[(&str, &str)]) -> Result<()> {
         let address: SocketAddr = on.parse()?;
         let socket = self
             .inside(|| UdpSocket::bind(address))?
@@ -193,11 +192,11 @@ impl Netns {
             .map(|(name, address)| Ok(((*name).to_owned(), address.parse()?)))
             .collect::<Result<Vec<(String, IpAddr)>>>()?;
         thread::spawn(move || {
-            let mut question = [0; 1500];
-            while let Ok((length, from)) = socket.recv_from(&mut question) {
-                if let Ok(answer) = dns::serve(&question[..length], &names) {
-                    // Whoever asked may be gone.
-                    drop(socket.send_to(&answer, from));
+            let mut query = [0; 1500];
+            while let Ok((length, from)) = socket.recv_from(&mut query) {
+                if let Ok(response) = dns::serve(&query[..length], &names) {
+                    // The client may be gone.
+                    drop(socket.send_to(&response, from));
                 }
             }
         });
@@ -205,7 +204,7 @@ impl Netns {
     }
 }
 
-fn say_who_asks(mut stream: &TcpStream) -> Result<()> {
+fn respond_with_client_address(mut stream: &TcpStream) -> Result<()> {
     let peer = stream.peer_addr()?.ip().to_canonical().to_string();
     let mut lines = BufReader::new(stream).lines();
     while lines.next().transpose()?.is_some_and(|line| !line.is_empty()) {}
@@ -217,21 +216,24 @@ fn say_who_asks(mut stream: &TcpStream) -> Result<()> {
     Ok(())
 }
 
-/// `GET /` over a connection that is open.
+/// Sends `GET /` over an open connection.
 pub fn get_over(mut stream: TcpStream) -> Result<String> {
     stream.write_all(b"GET / HTTP/1.1\r\nHost: test\r\nConnection: close\r\n\r\n")?;
-    let mut answer = String::new();
-    stream.take(MOST).read_to_string(&mut answer)?;
-    let (head, body) = answer.split_once("\r\n\r\n").context("no answer")?;
-    ensure!(head.split(' ').nth(1) == Some("200"), "the answer is {head:?}");
+    let mut response = String::new();
+    stream.take(MAX_RESPONSE_BYTES).read_to_string(&mut response)?;
+    let (head, body) = response.split_once("\r\n\r\n").context("no response")?;
+    ensure!(
+        head.split(' ').nth(1) == Some("200"),
+        "unexpected response {head:?}"
+    );
     Ok(body.trim_end().to_owned())
 }
 
-/// Says back over a connection what was said: it lives.
-pub fn echo_over(stream: &mut TcpStream, word: &str) -> Result<()> {
-    stream.write_all(word.as_bytes())?;
-    let mut heard = vec![0; word.len()];
-    stream.read_exact(&mut heard).context("nothing came back")?;
-    ensure!(heard == word.as_bytes(), "{heard:?}");
+/// Checks that a connection to an echo server is still alive.
+pub fn echo_over(stream: &mut TcpStream, message: &str) -> Result<()> {
+    stream.write_all(message.as_bytes())?;
+    let mut received = vec![0; message.len()];
+    stream.read_exact(&mut received).context("no echo")?;
+    ensure!(received == message.as_bytes(), "{received:?}");
     Ok(())
 }

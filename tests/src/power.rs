@@ -4,8 +4,8 @@
 //! and a new boot id. Files survive, even unsynced ones. Mounts, addresses and firewall rules that a test added are lost.
 
 use crate::{
-    Host, PATIENCE,
-    keeper::Keeper,
+    Host, WAIT_TIMEOUT,
+    holder::NamespaceHolder,
     leftovers::{cgroups, processes, remove_cgroup},
     root::RootFileSystem,
     until,
@@ -48,12 +48,12 @@ impl Host {
         for uplink in &uplinks {
             self.run("ip", &format!("link set {} down", uplink.name))?;
         }
-        let cgroups = cgroups(&self.outside(&self.state_dir()));
-        kill_all(self.keeper.id(), &cgroups)?;
+        let cgroups = cgroups(&self.external_path(&self.state_dir()));
+        kill_all(self.holder.id(), &cgroups)?;
         if let Some(mut daemon) = self.daemon.take() {
             daemon.wait()?;
         }
-        until("the host's cgroups to be removed", PATIENCE, || {
+        until("the host's cgroups to be removed", WAIT_TIMEOUT, || {
             cgroups.iter().for_each(|cgroup| remove_cgroup(cgroup));
             ensure!(!cgroups.iter().any(|cgroup| cgroup.exists()), "{cgroups:?}");
             Ok(())
@@ -62,7 +62,7 @@ impl Host {
         for uplink in &uplinks {
             self.run("ip", &format!("link set {} netns {}", uplink.name, next.id()))?;
         }
-        self.keeper = next;
+        self.holder = next;
         self.is_off = true;
         Ok(())
     }
@@ -93,25 +93,25 @@ impl Host {
 
     fn configure(&self, uplink: &Uplink) -> Result<()> {
         let mut commands = uplink.setup.iter();
-        commands.try_for_each(|words| self.run("ip", words).map(drop))
+        commands.try_for_each(|args| self.run("ip", args).map(drop))
     }
 }
 
 /// Creates the namespaces of one boot.
-pub(crate) fn boot(root: &RootFileSystem, name: &str) -> Result<Keeper> {
+pub(crate) fn boot(root: &RootFileSystem, name: &str) -> Result<NamespaceHolder> {
     let mut command = Command::new("nsenter");
     command
         .args(["--target", &root.mounts.id().to_string(), "--mount", "--"])
         .args(["unshare", "--net", "--mount", "--uts", "--propagation", "private"])
         .env("HOST_NAME", name);
-    Keeper::start_with(&mut command, BOOT).with_context(|| format!("host {name} did not boot"))
+    NamespaceHolder::start_with(&mut command, BOOT).with_context(|| format!("host {name} did not boot"))
 }
 
 /// Stops all processes of a host before killing any, so that none observes another's exit.
-fn kill_all(keeper: u32, cgroups: &[PathBuf]) -> Result<()> {
+fn kill_all(holder: u32, cgroups: &[PathBuf]) -> Result<()> {
     let mut stopped = BTreeMap::<u32, OwnedFd>::new();
-    until("the host's processes to stop", PATIENCE, || {
-        let mut found: Vec<u32> = processes(keeper)?.into_iter().map(|(pid, _)| pid).collect();
+    until("the host's processes to stop", WAIT_TIMEOUT, || {
+        let mut found: Vec<u32> = processes(holder)?.into_iter().map(|(pid, _)| pid).collect();
         for cgroup in cgroups {
             visit(cgroup, &mut |cgroup| found.extend(members(cgroup)));
         }
@@ -132,7 +132,7 @@ fn kill_all(keeper: u32, cgroups: &[PathBuf]) -> Result<()> {
     }
     for (pid, process) in &stopped {
         let mut exit = [PollFd::new(process, PollFlags::IN)];
-        let exited = poll(&mut exit, Some(&Timespec::try_from(PATIENCE)?))?;
+        let exited = poll(&mut exit, Some(&Timespec::try_from(WAIT_TIMEOUT)?))?;
         ensure!(exited == 1, "process {pid} survived SIGKILL");
     }
     Ok(())

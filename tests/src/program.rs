@@ -1,5 +1,7 @@
-//! Programs made by a test. They are written by another process: while this one has a file open for writing, a process
-//! that it starts meanwhile, for another test, keeps the kernel from running it.
+//! Creates executables for tests.
+//!
+//! A separate process writes them. If this process had the file open for writing, a child forked for another
+//! test would inherit the descriptor, and exec would fail with `ETXTBSY`.
 
 use std::fs;
 use std::path::Path;
@@ -7,7 +9,7 @@ use std::process::Command;
 
 use anyhow::{Result, ensure};
 
-/// Copies a program.
+/// Copies an executable.
 pub fn install(from: &Path, to: &Path) -> Result<()> {
     let status = Command::new("install")
         .args(["-m", "755"])
@@ -17,7 +19,7 @@ pub fn install(from: &Path, to: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Makes a program of a shell script.
+/// Writes an executable shell script.
 pub fn script(text: &str, to: &Path) -> Result<()> {
     let source = to.with_extension("source");
     fs::write(&source, text)?;

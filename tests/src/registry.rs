@@ -1,8 +1,8 @@
-//! A registry of images on a host: Debian's, plain, with one image; and a slow way to it.
+//! Debian's image registry, run on a host over plain HTTP with one image, and a throttling proxy for it.
 //!
-//! It is a process of the host: whoever started it drops it before the host is finished.
+//! The registry is a process of the host, so drop it before the host is finished.
 
-use crate::{ANSWER, Host, PATIENCE, dist, hello_image, until};
+use crate::{Host, RESPONSE_TIMEOUT, WAIT_TIMEOUT, dist, hello_image, until};
 use anyhow::{Context, Result};
 use std::{
     fs,
@@ -14,15 +14,15 @@ use std::{
     time::Duration,
 };
 
-/// Where it is, and where it is slow.
-const PLACE: &str = "127.0.0.1:5000";
-const SLOW_PLACE: &str = "127.0.0.1:5001";
+/// Addresses of the registry and of the throttling proxy.
+const ADDRESS: &str = "127.0.0.1:5000";
+const SLOW_ADDRESS: &str = "127.0.0.1:5001";
 
-/// Over the slow way so much comes at once, and then nothing for a while.
-const PIECE: usize = 8 << 10;
+/// The proxy pauses after each chunk of this size.
+const CHUNK_BYTES: usize = 8 << 10;
 const PAUSE: Duration = Duration::from_millis(20);
 
-/// `ada` and her password where a registry asks for them, and their line in `htpasswd`.
+/// Credentials of a private registry, and their `htpasswd` line.
 const USER: &str = "ada";
 const PASSWORD: &str = "open-sesame";
 const USERS: &str = "ada:$2y$05$abcdefghijklmnopqrstuutXu9KzOt.1yBoZUeFWoT/914/JfszCO\n";
@@ -30,39 +30,39 @@ const USERS: &str = "ada:$2y$05$abcdefghijklmnopqrstuutXu9KzOt.1yBoZUeFWoT/914/J
 #[derive(Debug)]
 pub struct Registry {
     process: Child,
-    /// A line for each request.
+    /// Access log, with one line per request.
     log: PathBuf,
 }
 
 impl Registry {
-    /// What the daemon must be told to use it.
+    /// Returns the `shoald` arguments needed to use the registry.
     pub fn daemon_args() -> Vec<String> {
-        [PLACE, SLOW_PLACE]
+        [ADDRESS, SLOW_ADDRESS]
             .into_iter()
-            .flat_map(|place| ["--insecure-registry".to_owned(), place.to_owned()])
+            .flat_map(|address| ["--insecure-registry".to_owned(), address.to_owned()])
             .collect()
     }
 
-    /// Who may use a private one, and by which password.
+    /// User and password of a private registry.
     pub const LOGIN: (&str, &str) = (USER, PASSWORD);
 
-    /// On 127.0.0.1:5000 of the host, with the image `hello:1`.
+    /// Starts a registry on the host's 127.0.0.1:5000, with the image `hello:1`.
     pub fn start(host: &Host) -> Result<Self> {
         Self::start_as(host, false, "hello:1")
     }
 
-    /// The same with the image under another name.
+    /// Like `start`, with another name for the image.
     pub fn start_with(host: &Host, image: &str) -> Result<Self> {
         Self::start_as(host, false, image)
     }
 
-    /// The same, but for `LOGIN` alone.
+    /// Like `start`, but requires `LOGIN`.
     pub fn start_private(host: &Host) -> Result<Self> {
         Self::start_as(host, true, "hello:1")
     }
 
     fn start_as(host: &Host, is_private: bool, image: &str) -> Result<Self> {
-        let users = host.folder().join("users");
+        let users = host.dir().join("users");
         fs::write(&users, USERS)?;
         let (auth, creds) = match is_private {
             true => (
@@ -71,49 +71,49 @@ impl Registry {
             ),
             false => (String::new(), String::new()),
         };
-        let config = host.folder().join("registry.yml");
-        let root = host.folder().join("registry").display().to_string();
+        let config = host.dir().join("registry.yml");
+        let root = host.dir().join("registry").display().to_string();
         fs::write(
             &config,
             format!(
-                "version: 0.1\nstorage: {{filesystem: {{rootdirectory: {root}}}}}\nhttp: {{addr: \"{PLACE}\"}}\nlog: {{level: error}}\n{auth}",
+                "version: 0.1\nstorage: {{filesystem: {{rootdirectory: {root}}}}}\nhttp: {{addr: \"{ADDRESS}\"}}\nlog: {{level: error}}\n{auth}",
             ),
         )?;
         let mut command = host.command("docker-registry");
-        let log = host.folder().join("registry.log");
+        let log = host.dir().join("registry.log");
         command.arg("serve").arg(&config).stdout(fs::File::create(&log)?);
         let process = command.spawn()?;
         let registry = Self { process, log };
-        until("the registry", PATIENCE, || {
-            host.run("curl", &format!("-s http://{PLACE}/v2/"))
+        until("the registry", WAIT_TIMEOUT, || {
+            host.run("curl", &format!("-s http://{ADDRESS}/v2/"))
         })?;
         let archive = hello_image(&dist())?.display().to_string();
         host.run(
             "skopeo",
             &format!(
-                "copy -q --dest-tls-verify=false {creds} docker-archive:{archive} docker://{PLACE}/{image}"
+                "copy -q --dest-tls-verify=false {creds} docker-archive:{archive} docker://{ADDRESS}/{image}"
             ),
         )?;
         Ok(registry)
     }
 
-    /// A way to it on 127.0.0.1:5001 by which everything takes its time.
-    pub fn slowly(&self, host: &Host) -> Result<()> {
-        self.slowly_from(host, host)
+    /// Starts a throttling proxy on the host's 127.0.0.1:5001.
+    pub fn start_slow_proxy(&self, host: &Host) -> Result<()> {
+        self.start_slow_proxy_on(host, host)
     }
 
-    /// The same from any host to the one that it runs on.
-    pub fn slowly_from(&self, client: &Host, home: &Host) -> Result<()> {
-        let there = home.net()?;
-        client.net()?.listen(SLOW_PLACE, move |client| {
-            // Whoever asks sees a connection that ends.
-            if let Ok(server) = there.connect(PLACE) {
+    /// Starts the throttling proxy on `client`, for the registry on `home`.
+    pub fn start_slow_proxy_on(&self, client: &Host, home: &Host) -> Result<()> {
+        let registry_net = home.net()?;
+        client.net()?.listen(SLOW_ADDRESS, move |client| {
+            // On failure the client sees its connection close.
+            if let Ok(server) = registry_net.connect(ADDRESS) {
                 drop(relay(client, server));
             }
         })
     }
 
-    /// The path of every blob that it has sent, once for each time.
+    /// Returns the path of each blob download, including repeats.
     pub fn blobs_sent(&self) -> Result<Vec<String>> {
         let log = fs::read_to_string(&self.log)?;
         let paths = log
@@ -126,16 +126,16 @@ impl Registry {
     }
 }
 
-/// Both ways at once, on threads of their own.
+/// Relays both directions, each on its own thread.
 fn relay(client: TcpStream, server: TcpStream) -> Result<()> {
     for stream in [&client, &server] {
         stream.set_read_timeout(None)?;
-        stream.set_write_timeout(Some(ANSWER))?;
+        stream.set_write_timeout(Some(RESPONSE_TIMEOUT))?;
     }
-    let (mut asks, mut is_asked) = (client.try_clone()?, server.try_clone()?);
+    let (mut from_client, mut to_server) = (client.try_clone()?, server.try_clone()?);
     thread::spawn(move || {
-        drop(io::copy(&mut asks, &mut is_asked));
-        drop(is_asked.shutdown(Shutdown::Write));
+        drop(io::copy(&mut from_client, &mut to_server));
+        drop(to_server.shutdown(Shutdown::Write));
     });
     thread::spawn(move || {
         drop(trickle(&server, &client));
@@ -145,11 +145,13 @@ fn relay(client: TcpStream, server: TcpStream) -> Result<()> {
 }
 
 fn trickle(mut from: &TcpStream, mut to: &TcpStream) -> Result<()> {
-    let mut piece = vec![0; PIECE];
+    let mut chunk = vec![0; CHUNK_BYTES];
     loop {
-        match from.read(&mut piece)? {
+        match from.read(&mut chunk)? {
             0 => return Ok(()),
-            length => to.write_all(&piece[..length]).context("nobody reads")?,
+            length => to
+                .write_all(&chunk[..length])
+                .context("the client stopped reading")?,
         }
         thread::park_timeout(PAUSE);
     }

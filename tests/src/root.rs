@@ -1,10 +1,11 @@
-//! The root file system of a host: an overlay over the machine's, made by `scripts/private-root`.
+//! The root file system of a host: an overlay on the machine's, created by `scripts/private-root`.
 //!
-//! To put a file on one host only, write it below `host.folder()`, which the test and that host see at the same path, or
-//! call `host.write_file` with any other path. Other hosts see neither, and no host sees the machine's `/tmp` or `/var/tmp`.
-//! All hosts can read the source tree and the programs. `host.mount_shared` gives several hosts one writable folder.
+//! To put a file on one host only, write it below `host.dir()`, which the test and that host see at the same
+//! path, or call `host.write_file` with any other path. Other hosts see neither, and no host sees the
+//! machine's `/tmp` or `/var/tmp`. All hosts can read the source tree and the binaries. `host.mount_shared`
+//! gives several hosts one writable directory.
 
-use crate::{Host, dist, keeper::Keeper};
+use crate::{Host, dist, holder::NamespaceHolder};
 use anyhow::{Context, Result};
 use rustix::{
     fs::CWD,
@@ -16,13 +17,13 @@ use tempfile::TempDir;
 /// The mounts that survive a power-off. Each boot starts with a copy of this mount namespace.
 #[derive(Debug)]
 pub(crate) struct RootFileSystem {
-    pub(crate) mounts: Keeper,
+    pub(crate) mounts: NamespaceHolder,
     _layers: TempDir,
 }
 
 impl RootFileSystem {
-    /// Creates a root with the machine's `folder` at its own path, and a tmpfs of `disk_size` on `folder/disk`.
-    pub(crate) fn new(folder: &Path, disk_size: Option<&str>) -> Result<Self> {
+    /// Creates a root with the machine's `dir` at the same path, and a tmpfs of `disk_size` on `dir/disk`.
+    pub(crate) fn new(dir: &Path, disk_size: Option<&str>) -> Result<Self> {
         let layers = tempfile::Builder::new()
             .prefix("shoal-root-")
             .tempdir_in("/var/tmp")?;
@@ -33,23 +34,23 @@ impl RootFileSystem {
         command.arg(layers.path());
         command.arg("--read-only").arg(tree);
         command.arg("--read-only").arg(programs);
-        command.arg("--bind").args([folder, folder]).arg("--");
-        let disk = folder.join("disk");
+        command.arg("--bind").args([dir, dir]).arg("--");
+        let disk = dir.join("disk");
         fs::create_dir(&disk)?;
         let setup = disk_size.map(|size| format!("mount -t tmpfs -o size={size} disk {}", disk.display()));
         Ok(Self {
-            mounts: Keeper::start_with(&mut command, &setup.unwrap_or_default())?,
+            mounts: NamespaceHolder::start_with(&mut command, &setup.unwrap_or_default())?,
             _layers: layers,
         })
     }
 }
 
 impl Host {
-    /// Writes a file on this host only, and creates its folder.
+    /// Writes a file on this host only, creating its parent directory.
     pub fn write_file(&self, path: impl AsRef<Path>, content: impl AsRef<[u8]>) -> Result<()> {
         let (path, content) = (path.as_ref(), content.as_ref());
-        let written = self.keeper.inside(|| {
-            fs::create_dir_all(path.parent().context("the path has no folder")?)?;
+        let written = self.holder.inside(|| {
+            fs::create_dir_all(path.parent().context("the path has no parent")?)?;
             Ok(fs::write(path, content)?)
         });
         written.with_context(|| format!("cannot write {} on {}", path.display(), self.name()))
@@ -58,18 +59,18 @@ impl Host {
     /// Reads a file of this host.
     pub fn read_file(&self, path: impl AsRef<Path>) -> Result<String> {
         let path = path.as_ref();
-        let content = self.keeper.inside(|| Ok(fs::read_to_string(path)?));
+        let content = self.holder.inside(|| Ok(fs::read_to_string(path)?));
         content.with_context(|| format!("cannot read {} on {}", path.display(), self.name()))
     }
 
-    /// Mounts a folder of the machine, such as another host's `folder()`, at the same path on this host.
-    pub fn mount_shared(&self, folder: &Path) -> Result<()> {
-        for namespace in [&self.root.mounts, &self.keeper] {
+    /// Mounts a directory of the machine, such as another host's `dir()`, at the same path on this host.
+    pub fn mount_shared(&self, dir: &Path) -> Result<()> {
+        for namespace in [&self.root.mounts, &self.holder] {
             let flags = OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC;
-            let mount = open_tree(CWD, folder, flags)?;
+            let mount = open_tree(CWD, dir, flags)?;
             namespace.inside(|| {
-                fs::create_dir_all(folder)?;
-                move_mount(&mount, "", CWD, folder, MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH)?;
+                fs::create_dir_all(dir)?;
+                move_mount(&mount, "", CWD, dir, MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH)?;
                 Ok(())
             })?;
         }

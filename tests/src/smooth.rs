@@ -1,12 +1,13 @@
-//! A service that loses no request while it is updated, if the cluster does its part.
+//! A service that drops no requests during a correct rolling update.
 //!
-//! For the test of updates under load and for its measurement.
+//! Used to test and measure updates under load.
 
-use crate::{Host, Lan, PATIENCE, dist, hello_image, until};
+use crate::{Host, Lan, WAIT_TIMEOUT, dist, hello_image, until};
 use anyhow::Result;
 use std::fs;
 
-/// The program is healthy once it answers, and answers what it is still asked at its end. Two tasks at a time are replaced.
+/// The server is healthy once it responds, and finishes pending requests on shutdown. Updates replace two
+/// tasks at a time.
 const STACK: &str = "
 services:
   web:
@@ -23,20 +24,20 @@ services:
       rollback_config: { parallelism: 2, monitor: 100ms }
 ";
 
-/// The service `smooth_web` on these hosts of a switch; gives its addresses on all of them once they answer.
+/// Deploys `smooth_web` and returns its published address on each host, once all respond.
 pub fn start_smooth(lan: &Lan, hosts: &[Host], replicas: usize) -> Result<Vec<String>> {
     let archive = hello_image(&dist())?.display().to_string();
     for host in hosts {
         host.shoal(&["image", "load", "--input", &archive])?;
     }
-    let file = hosts[0].folder().join("smooth.yaml");
+    let file = hosts[0].dir().join("smooth.yaml");
     fs::write(&file, STACK.replace("REPLICAS", &replicas.to_string()))?;
     let file = file.display().to_string();
     hosts[0].shoal(&["stack", "deploy", "-q", "-c", &file, "smooth"])?;
     let addresses = (0..hosts.len()).map(|number| format!("198.51.100.{}:8080", 11 + number));
     let addresses: Vec<String> = addresses.collect();
     for address in &addresses {
-        until("the port to be published", PATIENCE, || lan.net.get(address))?;
+        until("the port to be published", WAIT_TIMEOUT, || lan.net.get(address))?;
     }
     Ok(addresses)
 }

@@ -1,54 +1,55 @@
-//! Waiting for a condition, with a deadline, and nothing else.
+//! Polling for a condition with a deadline.
 //!
-//! A test that waits for time instead is a test that fails on a slower machine.
+//! Tests never sleep for a fixed time, which would fail on a slower machine.
 
 use anyhow::{Result, bail};
 use rustix::thread::{ClockId, Timespec, clock_nanosleep_relative};
 use std::time::{Duration, Instant};
 
-/// Between two looks; short beside what is waited for.
-const SHORTEST_PAUSE: Duration = Duration::from_millis(10);
+/// Minimum pause between polls, short compared to typical waits.
+const MIN_PAUSE: Duration = Duration::from_millis(10);
 
-/// A fifth of the shortest time that a test allows anything.
-const LONGEST_PAUSE: Duration = Duration::from_millis(200);
+/// Maximum pause: a fifth of the shortest timeout in any test.
+const MAX_PAUSE: Duration = Duration::from_millis(200);
 
-/// A look often starts a program. Pauses so many times as long leave the processor to what is waited for.
-const PAUSE_TO_LOOK: u32 = 4;
+/// A poll often spawns a process. Pausing this many times its duration leaves the CPU to the system under
+/// test.
+const POLL_COST_FACTOR: u32 = 4;
 
-/// What has not come for long seldom comes in the next moment: a pause is at least so small a part of the wait so far.
-const WAIT_TO_PAUSE: u32 = 4;
+/// Backoff: a pause is at least the time waited so far divided by this.
+const BACKOFF_DIVISOR: u32 = 4;
 
-/// Looks until `seen` gives a value; the error carries what it last said instead.
-pub fn until<T>(what: &str, patience: Duration, seen: impl FnMut() -> Result<T>) -> Result<T> {
-    wait(what, patience, LONGEST_PAUSE, seen)
+/// Polls until `check` returns a value. On timeout, the error includes its last error.
+pub fn until<T>(description: &str, timeout: Duration, check: impl FnMut() -> Result<T>) -> Result<T> {
+    wait(description, timeout, MAX_PAUSE, check)
 }
 
-/// The same with the shortest pauses, for whoever measures how long it took.
-pub fn as_soon_as<T>(what: &str, patience: Duration, seen: impl FnMut() -> Result<T>) -> Result<T> {
-    wait(what, patience, SHORTEST_PAUSE, seen)
+/// Like `until`, with minimal pauses, for tests that measure the time taken.
+pub fn until_precise<T>(description: &str, timeout: Duration, check: impl FnMut() -> Result<T>) -> Result<T> {
+    wait(description, timeout, MIN_PAUSE, check)
 }
 
 fn wait<T>(
-    what: &str,
-    patience: Duration,
-    longest_pause: Duration,
-    mut seen: impl FnMut() -> Result<T>,
+    description: &str,
+    timeout: Duration,
+    max_pause: Duration,
+    mut check: impl FnMut() -> Result<T>,
 ) -> Result<T> {
     let first = Instant::now();
-    let deadline = first + patience;
+    let deadline = first + timeout;
     loop {
-        let begun = Instant::now();
-        let error = match seen() {
+        let poll_start = Instant::now();
+        let error = match check() {
             Ok(value) => return Ok(value),
             Err(error) => error,
         };
-        let Some(left) = deadline.checked_duration_since(Instant::now()) else {
-            bail!("waited {patience:?} for {what}: {error:#}");
+        let Some(remaining) = deadline.checked_duration_since(Instant::now()) else {
+            bail!("waited {timeout:?} for {description}: {error:#}");
         };
-        let pause = (begun.elapsed() * PAUSE_TO_LOOK).max(first.elapsed() / WAIT_TO_PAUSE);
-        let pause = pause.clamp(SHORTEST_PAUSE, longest_pause);
-        // The last look begins at the deadline, not after it. An interrupted pause is a shorter one.
-        let pause = Timespec::try_from(pause.min(left))?;
+        let pause = (poll_start.elapsed() * POLL_COST_FACTOR).max(first.elapsed() / BACKOFF_DIVISOR);
+        let pause = pause.clamp(MIN_PAUSE, max_pause);
+        // The last poll starts at the deadline. An interrupted sleep only shortens the pause.
+        let pause = Timespec::try_from(pause.min(remaining))?;
         drop(clock_nanosleep_relative(ClockId::Monotonic, &pause));
     }
 }

@@ -1,11 +1,11 @@
-//! What is wrong is named, with what to do; nothing is half-changed and nothing is left over.
+//! Invalid input yields an error that names the problem and the next step, and changes nothing.
 
 use anyhow::{Result, bail, ensure};
 use rustix::fs::{CWD, FileType, Mode, mknodat};
-use shoal_tests::{Host, HostOptions, PATIENCE, until};
+use shoal_tests::{Host, HostOptions, WAIT_TIMEOUT, until};
 use std::{fs, net::TcpListener, process::Stdio};
 
-/// Every part must stand in the message.
+/// Asserts that the message contains every part.
 fn expect(message: &str, parts: &[&str]) -> Result<()> {
     for part in parts {
         ensure!(message.contains(part), "{part:?} is not in {message:?}");
@@ -14,9 +14,9 @@ fn expect(message: &str, parts: &[&str]) -> Result<()> {
 }
 
 #[test]
-fn a_malformed_compose_file_names_line_and_changes_nothing() -> Result<()> {
+fn malformed_compose_file_names_line_and_changes_nothing() -> Result<()> {
     let host = Host::with_cluster("compose")?;
-    let file = host.folder().join("compose.yaml");
+    let file = host.dir().join("compose.yaml");
     let path = file.display().to_string();
     for (text, code, parts) in [
         (
@@ -47,39 +47,39 @@ fn a_malformed_compose_file_names_line_and_changes_nothing() -> Result<()> {
         )?;
         ensure!(
             host.shoal(&["stack", "ls", "-q"])?.trim().is_empty(),
-            "a stack was half made from {text:?}"
+            "a stack was created from {text:?}"
         );
         ensure!(
             host.shoal(&["service", "ls", "-q"])?.trim().is_empty(),
-            "a service was made from {text:?}"
+            "a service was created from {text:?}"
         );
     }
     host.finish()
 }
 
 #[test]
-fn an_unknown_image_is_refused_when_the_service_is_created() -> Result<()> {
+fn unknown_image_fails_service_create() -> Result<()> {
     let host = Host::with_cluster("unknown")?;
     let message = host.shoal_fails(1, &["service", "create", "--name", "a", "127.0.0.1:9/none:1"])?;
     expect(&message, &["127.0.0.1:9/none:1"])?;
     ensure!(
         host.shoal(&["service", "ls", "-q"])?.trim().is_empty(),
-        "the service was made"
+        "the service was created"
     );
     host.finish()
 }
 
 #[test]
-fn an_entrypoint_that_does_not_exist_is_named_on_the_task() -> Result<()> {
+fn missing_entrypoint_is_reported_on_task() -> Result<()> {
     let host = Host::with_busybox("entry")?;
     host.create("a", &["-d", "--restart-condition", "none"], &["/no/such"])?;
     expect_task_error(&host, "a", &["/no/such", "no such file"])?;
     host.finish()
 }
 
-/// Waits until a task of the service has ended with an error that has all parts.
+/// Waits until a task of the service has an error that contains all parts.
 fn expect_task_error(host: &Host, service: &str, parts: &[&str]) -> Result<()> {
-    until("the task's error", PATIENCE, || {
+    until("the task's error", WAIT_TIMEOUT, || {
         let tasks = host.tasks(service)?;
         for task in &tasks {
             let error = task["Error"].as_str().unwrap_or_default();
@@ -101,14 +101,14 @@ fn expect_task_error(host: &Host, service: &str, parts: &[&str]) -> Result<()> {
 }
 
 #[test]
-fn a_port_in_use_is_named_before_the_container_starts() -> Result<()> {
+fn port_conflict_is_reported_before_start() -> Result<()> {
     let host = Host::with_busybox("port")?;
     let mut holder = host
         .command("busybox")
         .args(["nc", "-l", "-p", "7777"])
         .stdin(Stdio::piped())
         .spawn()?;
-    until("the port to be taken", PATIENCE, || {
+    until("the port to be taken", WAIT_TIMEOUT, || {
         let table = fs::read_to_string(format!("/proc/{}/net/tcp6", holder.id()))?
             + &fs::read_to_string(format!("/proc/{}/net/tcp", holder.id()))?;
         ensure!(table.contains(&format!(":{:04X}", 7777)), "{table}");
@@ -135,7 +135,7 @@ fn a_port_in_use_is_named_before_the_container_starts() -> Result<()> {
 }
 
 #[test]
-fn a_limit_below_what_starts_is_named() -> Result<()> {
+fn too_low_memory_limit_is_reported() -> Result<()> {
     let host = Host::with_busybox("limit")?;
     expect(
         &host.shoal_fails(
@@ -167,7 +167,7 @@ fn a_limit_below_what_starts_is_named() -> Result<()> {
 }
 
 #[test]
-fn a_second_daemon_on_the_same_data_is_refused_and_harms_nothing() -> Result<()> {
+fn second_daemon_on_same_state_is_rejected() -> Result<()> {
     let mut host = Host::with_cluster("second")?;
     let first = host.daemon_pid()?;
     let program = shoal_tests::dist().join("dev/shoald");
@@ -193,22 +193,21 @@ fn a_second_daemon_on_the_same_data_is_refused_and_harms_nothing() -> Result<()>
 }
 
 #[test]
-fn without_a_daemon_or_with_a_socket_that_refuses_the_client_says_what_to_do() -> Result<()> {
+fn unreachable_daemon_error_has_next_step() -> Result<()> {
     let host = Host::new("nobody", HostOptions::default())?;
     expect(
         &host.shoal_fails(1, &["node", "ls"])?,
         &["/run/shoal/shoal.sock", "shoal dev up"],
     )?;
-    fs::create_dir_all(host.folder().join("s"))?;
-    let refused = host.folder().join("s/refuse.sock");
-    // Not by a listener that is closed: a process that another test is starting would keep it open.
+    fs::create_dir_all(host.dir().join("s"))?;
+    let refused = host.dir().join("s/refuse.sock");
+    // Use mknod rather than a closed listener, which a process forked by another test could keep open.
     mknodat(CWD, &refused, FileType::Socket, Mode::RWXU, 0)?;
     let address = format!("unix://{}", refused.display());
     expect(
         &host.shoal_fails(1, &["--host", &address, "node", "ls"])?,
         &["refuse"],
     )?;
-    // Somebody listens, and is no shoald.
     let listener = TcpListener::bind("127.0.0.1:0")?;
     drop(listener);
     ensure!(
@@ -223,23 +222,23 @@ fn without_a_daemon_or_with_a_socket_that_refuses_the_client_says_what_to_do() -
 }
 
 #[test]
-fn broken_and_lying_archives_are_named_and_leave_no_image() -> Result<()> {
+fn corrupt_archives_leave_no_image() -> Result<()> {
     let host = Host::with_cluster("archive")?;
-    let path = host.folder().join("bad.tar");
+    let path = host.dir().join("bad.tar");
     let text = path.display().to_string();
     let good = fs::read(shoal_tests::hello_image(&shoal_tests::dist())?)?;
     let truncated = good[..good.len() / 2].to_vec();
-    for (what, bytes) in [
+    for (case, bytes) in [
         ("nothing", Vec::new()),
         ("noise", vec![7; 100_000]),
         ("half an image", truncated),
     ] {
         fs::write(&path, bytes)?;
         let message = host.shoal_fails(1, &["image", "load", "--input", &text])?;
-        ensure!(!message.trim().is_empty(), "{what}: no message");
+        ensure!(!message.trim().is_empty(), "{case}: no message");
         ensure!(
             host.shoal(&["image", "ls", "-q"])?.trim().is_empty(),
-            "{what}: an image was left"
+            "{case}: an image was left"
         );
     }
     host.finish()

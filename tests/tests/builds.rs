@@ -1,7 +1,7 @@
-//! `shoal build` and `build:` of compose files, as people know `docker build` and `docker compose`.
+//! `shoal build` and `build:` in Compose files, which behave like `docker build` and `docker compose`.
 
 use anyhow::{Context, Error, Result, bail, ensure};
-use shoal_tests::{HOST_V4, Host, OUTSIDE_V4, Outside, PATIENCE, text, until};
+use shoal_tests::{HOST_V4, Host, OUTSIDE_V4, Outside, WAIT_TIMEOUT, text, until};
 use std::{
     fs,
     io::{BufRead, BufReader, Write},
@@ -9,7 +9,7 @@ use std::{
     process::{Child, Output, Stdio},
 };
 
-/// Said when a step needs files of the directory.
+/// Printed when a step needs the build context.
 const FILES_SENT: &str = "sending the files of the build";
 
 const DOCKERFILE: &str = "# syntax=docker/dockerfile:1\r
@@ -24,35 +24,35 @@ COPY --from=build /list /list\r
 CMD [\"cat\", \"/list\"]\r
 ";
 
-/// A directory with a Dockerfile and other files.
+/// Creates a build context with a Dockerfile and other files.
 fn context(host: &Host, dockerfile: &str, files: &[(&str, &str)]) -> Result<(PathBuf, String)> {
-    let context = host.folder().join("context");
+    let context = host.dir().join("context");
     for (name, content) in files.iter().chain(&[("Dockerfile", dockerfile)]) {
         let path = context.join(name);
-        fs::create_dir_all(path.parent().context("a root has no content")?)?;
+        fs::create_dir_all(path.parent().context("the path has no parent")?)?;
         fs::write(path, content)?;
     }
     let path = context.display().to_string();
     Ok((context, path))
 }
 
-/// Exit code 0, and what was said on the way.
-fn said(output: &Output) -> Result<String> {
-    let said = String::from_utf8_lossy(&output.stderr).into_owned();
-    ensure!(output.status.success(), "{said}");
-    Ok(said)
+/// Asserts success and returns stderr.
+fn expect_success(output: &Output) -> Result<String> {
+    let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
+    ensure!(output.status.success(), "{stderr}");
+    Ok(stderr)
 }
 
-fn piped(host: &Host, words: &[&str], input: &[u8]) -> Result<Output> {
-    let mut command = host.shoal_command(words);
+fn piped(host: &Host, args: &[&str], input: &[u8]) -> Result<Output> {
+    let mut command = host.shoal_command(args);
     command.stdin(Stdio::piped()).stdout(Stdio::piped());
     let mut child = command.stderr(Stdio::piped()).spawn()?;
     child.stdin.take().context("no input")?.write_all(input)?;
     Ok(child.wait_with_output()?)
 }
 
-/// No step left a container or its writable layer.
-fn nothing_runs(host: &Host) -> Result<()> {
+/// Asserts that no build step left a container or a writable layer.
+fn expect_no_containers(host: &Host) -> Result<()> {
     let left = host.run("find", &format!("{} -name init.pid", host.run_dir().display()))?;
     ensure!(left.is_empty(), "{left}");
     let layers = host.run(
@@ -64,39 +64,39 @@ fn nothing_runs(host: &Host) -> Result<()> {
 }
 
 #[test]
-fn a_directory_becomes_an_image_that_runs() -> Result<()> {
+fn builds_runnable_image_and_caches_steps() -> Result<()> {
     let host = Host::with_busybox("build")?;
     let files = [
         ("node_modules/x/y", ""),
         (".dockerignore", "node_modules\r\n.dockerignore\r\n"),
         ("app.txt", "app"),
     ];
-    let (folder, path) = context(&host, DOCKERFILE, &files)?;
-    let key = host.folder().join("key");
+    let (dir, path) = context(&host, DOCKERFILE, &files)?;
+    let key = host.dir().join("key");
     fs::write(&key, "hunter2")?;
     let secret = format!("id=key,src={}", key.display());
-    let words = [
+    let args = [
         &["build", "-t", "made:1", "--build-arg", "WORD=said"][..],
         &["--secret", &secret, "--label", "of=tests", &path],
     ]
     .concat();
-    let first = host.shoal_output(&words)?;
-    let told = said(&first)?;
-    ensure!(told.contains("[build] RUN --mount=type=secret"), "{told}");
-    ensure!(told.contains(FILES_SENT), "{told}");
+    let first = host.shoal_output(&args)?;
+    let progress = expect_success(&first)?;
+    ensure!(progress.contains("[build] RUN --mount=type=secret"), "{progress}");
+    ensure!(progress.contains(FILES_SENT), "{progress}");
     let listed = host.shoal(&["run", "--rm", "--network", "none", "made:1"])?;
     ensure!(listed == "Dockerfile\napp.txt\nsaid\n7\n", "{listed}");
     let inspected = host.shoal(&["image", "inspect", "made:1"])?;
     ensure!(inspected.contains("\"of\": \"tests\""), "{inspected}");
 
-    // Nothing is done again, and the image is the same one.
-    let again = host.shoal_output(&words)?;
-    let told = said(&again)?;
-    // Three steps that changed files, and two that changed settings.
-    ensure!(told.matches("(cached)").count() == 5, "{told}");
-    ensure!(!told.contains(FILES_SENT), "{told}");
+    // A second build is fully cached and yields the same image.
+    let again = host.shoal_output(&args)?;
+    let progress = expect_success(&again)?;
+    // Three steps that change files, and two that change settings.
+    ensure!(progress.matches("(cached)").count() == 5, "{progress}");
+    ensure!(!progress.contains(FILES_SENT), "{progress}");
     ensure!(again.stdout == first.stdout, "{again:?}");
-    // Steps are images that no list shows, and a secret is in none of them.
+    // Cached steps are hidden from the image list, and none contains the secret.
     let images = host.shoal(&["image", "ls", "--format", "{{.Repository}}"])?;
     ensure!(!images.contains("none"), "{images}");
     let state = host.state_dir().display().to_string();
@@ -106,35 +106,37 @@ fn a_directory_becomes_an_image_that_runs() -> Result<()> {
         .output()?;
     ensure!(search.stdout.is_empty(), "{search:?}");
 
-    // Another file counts, and another time does not.
-    fs::write(folder.join("app.txt"), "app")?;
-    let touched = said(&host.shoal_output(&words)?)?;
+    // The cache depends on file content, not on modification time.
+    fs::write(dir.join("app.txt"), "app")?;
+    let touched = expect_success(&host.shoal_output(&args)?)?;
     ensure!(!touched.contains(FILES_SENT), "{touched}");
-    fs::write(folder.join("app.txt"), "App")?;
-    let changed = said(&host.shoal_output(&words)?)?;
+    fs::write(dir.join("app.txt"), "App")?;
+    let changed = expect_success(&host.shoal_output(&args)?)?;
     ensure!(changed.contains(FILES_SENT), "{changed}");
     ensure!(!changed.contains("COPY . /src (cached)"), "{changed}");
-    fs::write(folder.join("app.txt"), "app")?;
+    fs::write(dir.join("app.txt"), "app")?;
 
-    // A context by standard input, and a Dockerfile alone.
+    // A context on stdin, then only a Dockerfile on stdin.
     let mut archive = host.command("tar");
     let archive = archive.args(["-C", &path, "-cz", "."]).output()?.stdout;
-    let from_archive = [&words[..words.len() - 1], &["-q", "-"]].concat();
+    let from_archive = [&args[..args.len() - 1], &["-q", "-"]].concat();
     let piped_in = piped(&host, &from_archive, &archive)?;
-    said(&piped_in)?;
+    expect_success(&piped_in)?;
     ensure!(piped_in.stdout == first.stdout, "{piped_in:?}");
     let alone = piped(&host, &["build", "-"], b"FROM busybox:1\nRUN test ! -e /src\n")?;
-    said(&alone)?;
-    fs::remove_dir_all(folder)?;
-    until("the containers to be gone", PATIENCE, || nothing_runs(&host))?;
+    expect_success(&alone)?;
+    fs::remove_dir_all(dir)?;
+    until("the containers to be gone", WAIT_TIMEOUT, || {
+        expect_no_containers(&host)
+    })?;
     host.finish()
 }
 
 #[test]
-fn what_is_wrong_is_named_by_file_and_line() -> Result<()> {
+fn errors_name_file_and_line() -> Result<()> {
     let host = Host::with_busybox("wrong")?;
-    let (folder, path) = context(&host, "", &[])?;
-    let file = folder.join("Dockerfile").display().to_string();
+    let (dir, path) = context(&host, "", &[])?;
+    let file = dir.join("Dockerfile").display().to_string();
     for (dockerfile, expect) in [
         (
             "FROM busybox:1\nRUN echo out; echo why >&2; exit 4",
@@ -156,88 +158,92 @@ fn what_is_wrong_is_named_by_file_and_line() -> Result<()> {
         ("FROM busybox:1 AS one\nFROM tow", &[":2: tow is no stage above"]),
     ] {
         fs::write(&file, dockerfile)?;
-        let said = host.shoal_fails(1, &["build", "-t", "made:2", &path])?;
+        let stderr = host.shoal_fails(1, &["build", "-t", "made:2", &path])?;
         for part in expect {
-            ensure!(said.contains(part), "{part} is not in {said}");
+            ensure!(stderr.contains(part), "{part} is not in {stderr}");
         }
-        ensure!(said.contains(&file), "{said}");
+        ensure!(stderr.contains(&file), "{stderr}");
     }
     host.shoal_fails(2, &["build", "/nosuch"])?;
-    // Who wants to see nothing sees what a step said that fails.
+    // A quiet build still prints the output of a failing step.
     fs::write(&file, "FROM busybox:1\nRUN echo hidden\nRUN echo why; false")?;
     let quiet = host.shoal_fails(1, &["build", "-q", &path])?;
     ensure!(quiet.starts_with("why\n"), "{quiet}");
-    let said = host.shoal_fails(1, &["build", "--platform", "linux/s390x", &path])?;
+    let stderr = host.shoal_fails(1, &["build", "--platform", "linux/s390x", &path])?;
     ensure!(
-        said.contains("linux/s390x cannot be built on this node"),
-        "{said}"
+        stderr.contains("linux/s390x cannot be built on this node"),
+        "{stderr}"
     );
     ensure!(
         !host.shoal(&["image", "ls"])?.contains("made"),
-        "a build that failed named an image"
+        "a failed build tagged an image"
     );
-    nothing_runs(&host)?;
+    expect_no_containers(&host)?;
     host.finish()
 }
 
 #[test]
-fn steps_reach_out_and_not_what_the_host_keeps_to_itself() -> Result<()> {
+fn steps_have_egress_but_no_host_loopback() -> Result<()> {
     let host = Host::with_busybox("reach")?;
     let outside = Outside::new(&host)?;
     outside.serve(8000)?;
-    host.net()?.tell_who_asks(9000)?;
+    host.net()?.serve_client_address(9000)?;
     let out = format!("wget -q -O - http://{OUTSIDE_V4}:8000/");
     let own = "wget -q -O - http://127.0.0.1:9000/";
     let steps = format!(
         "FROM busybox:1\nRUN test \"$({out})\" = {HOST_V4} && grep $(hostname) /etc/hosts\nRUN ! {own}\n\
          RUN --network=none ! {out}\nRUN --network=host {own}\n"
     );
-    let (folder, path) = context(&host, &steps, &[])?;
-    until("the host to have its way out", PATIENCE, || {
+    let (dir, path) = context(&host, &steps, &[])?;
+    until("egress to work", WAIT_TIMEOUT, || {
         let built = host.shoal_output(&["build", &path])?;
-        said(&built).map(drop)
+        expect_success(&built).map(drop)
     })?;
-    fs::write(folder.join("Dockerfile"), format!("FROM busybox:1\nRUN {own}\n"))?;
-    said(&host.shoal_output(&["build", "--network", "host", &path])?)?;
+    fs::write(dir.join("Dockerfile"), format!("FROM busybox:1\nRUN {own}\n"))?;
+    expect_success(&host.shoal_output(&["build", "--network", "host", &path])?)?;
     host.shoal_fails(1, &["build", &path])?;
     host.finish()
 }
 
-/// A build whose step has begun and does not end.
-fn endless(host: &Host) -> Result<Child> {
+/// Starts a build and returns once its never-ending step is running.
+fn start_endless_build(host: &Host) -> Result<Child> {
     let steps = "FROM busybox:1\nRUN echo begun && sleep 1000\n";
     let (_, path) = context(host, steps, &[])?;
     let mut command = host.shoal_command(&["build", &path]);
     let mut build = command.stderr(Stdio::piped()).stdout(Stdio::null()).spawn()?;
-    let said = BufReader::new(build.stderr.take().context("no output")?).lines();
-    let begun = said.map_while(Result::ok).any(|line| line == "begun");
-    ensure!(begun, "the step did not begin");
+    let stderr = BufReader::new(build.stderr.take().context("no output")?).lines();
+    let started = stderr.map_while(Result::ok).any(|line| line == "begun");
+    ensure!(started, "the step did not start");
     Ok(build)
 }
 
 #[test]
 fn an_interrupted_build_leaves_nothing() -> Result<()> {
     let mut host = Host::with_busybox("stop")?;
-    let mut build = endless(&host)?;
-    // Programs that a shell runs in the background ignore Ctrl-C's own signal, and so would those of a test there.
+    let mut build = start_endless_build(&host)?;
+    // Use SIGTERM: a shell makes background jobs ignore SIGINT, which this test would inherit.
     host.run("kill", &build.id().to_string())?;
     ensure!(!build.wait()?.success(), "an interrupted build succeeded");
-    until("the step to be gone", PATIENCE, || nothing_runs(&host))?;
+    until("the step to be gone", WAIT_TIMEOUT, || {
+        expect_no_containers(&host)
+    })?;
 
-    // Nor does one whose daemon dies.
-    let mut build = endless(&host)?;
+    // A build whose daemon dies leaves nothing either.
+    let mut build = start_endless_build(&host)?;
     host.kill_daemon()?;
     ensure!(!build.wait()?.success(), "a build without a daemon succeeded");
     host.start_daemon()?;
-    until("the step to be gone", PATIENCE, || nothing_runs(&host))?;
+    until("the step to be gone", WAIT_TIMEOUT, || {
+        expect_no_containers(&host)
+    })?;
     host.finish()
 }
 
 #[test]
-fn git_ends_with_its_build_and_with_the_daemon() -> Result<()> {
+fn git_clone_stops_with_build_or_daemon() -> Result<()> {
     let mut host = Host::with_busybox("git")?;
     let (sender, connections) = std::sync::mpsc::channel();
-    // A server that never answers.
+    // A server that never responds.
     host.net()?
         .listen("127.0.0.1:8000", move |stream| drop(sender.send(stream)))?;
     let (_, path) = context(
@@ -250,13 +256,13 @@ fn git_ends_with_its_build_and_with_the_daemon() -> Result<()> {
             .shoal_command(&["build", &path])
             .stderr(Stdio::null())
             .spawn()?;
-        let mut connection = connections.recv_timeout(PATIENCE)?;
+        let mut connection = connections.recv_timeout(WAIT_TIMEOUT)?;
         match daemon_dies {
             true => host.kill_daemon()?,
             false => build.kill()?,
         }
         ensure!(!build.wait()?.success(), "an interrupted build succeeded");
-        connection.set_read_timeout(Some(PATIENCE))?;
+        connection.set_read_timeout(Some(WAIT_TIMEOUT))?;
         std::io::copy(&mut connection, &mut std::io::sink()).context("git still waits for the server")?;
     }
     host.start_daemon()?;
@@ -272,11 +278,12 @@ RUN chmod 750 /etc
 RUN cd /t && head -c 34000000 /dev/zero > large && chown 7:8 large && chmod 4711 large
 ";
 
-/// A node moves a step's files into the layer, and all other nodes unpack its archive: both must give the same files.
+/// The building node moves a step's files into the layer, while other nodes unpack its archive. Both must
+/// yield the same files.
 #[test]
 fn a_build_is_reproducible_and_its_archive_has_the_same_files() -> Result<()> {
     let host = Host::with_busybox("same")?;
-    let (folder, path) = context(&host, ALL_KINDS, &[("file", "x")])?;
+    let (dir, path) = context(&host, ALL_KINDS, &[("file", "x")])?;
     let build = [
         "build",
         "-q",
@@ -289,8 +296,11 @@ fn a_build_is_reproducible_and_its_archive_has_the_same_files() -> Result<()> {
     ];
     let first = host.shoal(&build)?;
     let tomorrow = std::time::SystemTime::now() + std::time::Duration::from_secs(86_400);
-    fs::File::open(folder.join("file"))?.set_modified(tomorrow)?;
-    ensure!(host.shoal(&build)? == first, "the same build gave another image");
+    fs::File::open(dir.join("file"))?.set_modified(tomorrow)?;
+    ensure!(
+        host.shoal(&build)? == first,
+        "the same build yielded a different image"
+    );
     let layers = &host.inspect("image", "made:1")?["RootFS"]["Layers"];
     ensure!(
         layers.as_array().map(Vec::len) == Some(6),
@@ -304,7 +314,7 @@ fn a_build_is_reproducible_and_its_archive_has_the_same_files() -> Result<()> {
         built.starts_with("750\nb\nc\n") && !built.contains("gone") && !built.contains("old"),
         "{built}"
     );
-    let archive = host.folder().join("made.tar").display().to_string();
+    let archive = host.dir().join("made.tar").display().to_string();
     host.shoal(&["image", "save", "-o", &archive, "made:1"])?;
     let other = Host::with_cluster("other")?;
     other.write_file(&archive, fs::read(&archive)?)?;
@@ -322,7 +332,7 @@ fn pruning_the_cache_leaves_the_images() -> Result<()> {
     let unnamed = host.shoal(&["build", "-q", &path])?;
     host.shoal(&["builder", "prune", "-af"])?;
     host.inspect("image", unnamed.trim())?;
-    let again = said(&host.shoal_output(&["build", &path])?)?;
+    let again = expect_success(&host.shoal_output(&["build", &path])?)?;
     ensure!(
         again.contains("RUN touch /made\n"),
         "the step is still cached: {again}"
@@ -344,18 +354,18 @@ const STACK: &str = "services:
 ";
 
 #[test]
-fn a_stack_builds_its_images_and_an_unchanged_one_stays() -> Result<()> {
+fn stack_deploy_builds_images_and_keeps_unchanged_services() -> Result<()> {
     let host = Host::with_busybox("stack")?;
     let dockerfile = "FROM busybox:1\nARG WORD\nCOPY file /file\nRUN echo $WORD >> /file\n";
-    let (folder, _) = context(&host, dockerfile, &[("file", "a\n")])?;
-    let file = host.folder().join("compose.yaml");
+    let (dir, _) = context(&host, dockerfile, &[("file", "a\n")])?;
+    let file = host.dir().join("compose.yaml");
     fs::write(&file, STACK)?;
     let file = file.display().to_string();
     let deploy = ["stack", "deploy", "-d", "-c", &file, "app"];
     let planned = host.shoal_output(&["stack", "deploy", "--plan", "-c", &file, "app"])?;
-    let told = said(&planned)?;
+    let progress = expect_success(&planned)?;
     for part in ["app-web for service web", "127.0.0.1:9/named:1 for service named"] {
-        ensure!(told.contains(&format!("Building {part}")), "{told}");
+        ensure!(progress.contains(&format!("Building {part}")), "{progress}");
     }
     let plan = String::from_utf8_lossy(&planned.stdout);
     ensure!(plan.contains("Would create service app_web"), "{plan}");
@@ -370,14 +380,14 @@ fn a_stack_builds_its_images_and_an_unchanged_one_stays() -> Result<()> {
     ensure!(again.contains("Keeping service app_named"), "{again}");
     ensure!(task()? == before, "the task was replaced");
 
-    fs::write(folder.join("file"), "b\n")?;
+    fs::write(dir.join("file"), "b\n")?;
     let changed = host.shoal(&deploy)?;
     ensure!(changed.contains("Updating service app_web"), "{changed}");
-    until("the new file", PATIENCE, || match content()?.as_str() {
+    until("the new file", WAIT_TIMEOUT, || match content()?.as_str() {
         "b\none\n" => Ok(()),
         other => bail!("{other}"),
     })?;
-    fs::write(folder.join("Dockerfile"), "FROM busybox:1\nRUN false\n")?;
+    fs::write(dir.join("Dockerfile"), "FROM busybox:1\nRUN false\n")?;
     let failed = host.shoal_fails(1, &deploy)?;
     ensure!(
         failed.contains("Dockerfile:2: The command '/bin/sh -c false' returned a non-zero code: 1"),

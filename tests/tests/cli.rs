@@ -1,8 +1,8 @@
-//! What an operator types: a client elsewhere, commands left running, removals that are waited for, an
-//! installation below a prefix.
+//! CLI tests for operators: remote contexts, detached commands, waiting for removal, installation under a
+//! prefix, and pruning.
 
 use anyhow::{Context, Result, ensure};
-use shoal_tests::{Host, HostOptions, PATIENCE, Registry, SLEEP, dist, hello_image, install, until};
+use shoal_tests::{Host, HostOptions, Registry, SLEEP, WAIT_TIMEOUT, dist, hello_image, install, until};
 use std::{
     fs,
     io::Write,
@@ -11,21 +11,21 @@ use std::{
     process::{Command, Stdio},
 };
 
-/// A shell in the host that finds the programs, with no daemon named.
-fn at_home(host: &Host, script: &str) -> Result<std::process::Output> {
+/// Runs a shell script on the host, with the binaries in `PATH` and without `SHOAL_HOST`.
+fn run_script(host: &Host, script: &str) -> Result<std::process::Output> {
     let path = std::env::var("PATH")?;
     host.command("sh")
         .args(["-c", script])
         .env_remove("SHOAL_HOST")
         .env("PATH", format!("{}:{path}", dist().join("dev").display()))
         .env("SHOAL_STATE_DIR", host.state_dir())
-        .env("XDG_CONFIG_HOME", host.folder().join("config"))
+        .env("XDG_CONFIG_HOME", host.dir().join("config"))
         .output()
         .context("cannot run sh")
 }
 
 #[test]
-fn a_client_elsewhere_gets_in_by_its_certificate() -> Result<()> {
+fn remote_client_authenticates_with_certificate() -> Result<()> {
     let host = Host::with_cluster("remote")?;
     host.import_busybox("busybox:1")?;
     host.shoal(&[
@@ -39,24 +39,24 @@ fn a_client_elsewhere_gets_in_by_its_certificate() -> Result<()> {
         "sleep",
         "1000",
     ])?;
-    let file = host.folder().join("me.context");
+    let file = host.dir().join("me.context");
     let shown = file.display().to_string();
     host.shoal(&["cluster", "client-cert", "--name", "me", "--output", &shown])?;
     let mode = fs::metadata(&file)?.permissions().mode() & 0o777;
-    ensure!(mode == 0o600, "the key may be read by others: {mode:o}");
-    // It is never written over.
+    ensure!(mode == 0o600, "the key is readable by others: {mode:o}");
+    // An existing file is never overwritten.
     host.shoal_fails(1, &["cluster", "client-cert", "--output", &shown])?;
 
-    let client = |words: &str| -> Result<(Option<i32>, String)> {
-        let output = at_home(&host, &format!("shoal {words}"))?;
-        let said = [output.stdout, output.stderr].concat();
-        Ok((output.status.code(), String::from_utf8(said)?))
+    let client = |args: &str| -> Result<(Option<i32>, String)> {
+        let output = run_script(&host, &format!("shoal {args}"))?;
+        let text_output = [output.stdout, output.stderr].concat();
+        Ok((output.status.code(), String::from_utf8(text_output)?))
     };
-    let expect = |words: &str, code: i32, text: &str| -> Result<()> {
-        let (found, said) = client(words)?;
+    let expect = |args: &str, code: i32, text: &str| -> Result<()> {
+        let (found, text_output) = client(args)?;
         ensure!(
-            found == Some(code) && said.contains(text),
-            "{words}: {found:?}: {said}"
+            found == Some(code) && text_output.contains(text),
+            "{args}: {found:?}: {text_output}"
         );
         Ok(())
     };
@@ -69,16 +69,16 @@ fn a_client_elsewhere_gets_in_by_its_certificate() -> Result<()> {
     expect("context use prod", 0, "prod")?;
     expect("node ls", 0, "remote")?;
     expect("context use default", 0, "default")?;
-    let (_, said) = client("context ls")?;
-    ensure!(!said.contains('*'), "{said}");
+    let (_, text_output) = client("context ls")?;
+    ensure!(!text_output.contains('*'), "{text_output}");
     expect("context use prod", 0, "prod")?;
     expect(
         "--context prod exec web.1 sh -c 'echo inside; exit 7'",
         7,
         "inside",
     )?;
-    // The line's context wins over the environment's daemon.
-    let output = at_home(
+    // `--context` takes precedence over `SHOAL_HOST`.
+    let output = run_script(
         &host,
         "SHOAL_HOST=unix:///nowhere shoal --context prod node ls -q",
     )?;
@@ -87,14 +87,14 @@ fn a_client_elsewhere_gets_in_by_its_certificate() -> Result<()> {
         "{}",
         String::from_utf8_lossy(&output.stderr)
     );
-    refuses_a_stranger(&host, &shown)?;
+    expect_foreign_certificate_rejected(&host, &shown)?;
     expect("context rm prod", 0, "prod")?;
     expect("context ls -q", 0, "")?;
     host.finish()
 }
 
-/// A certificate of another cluster is turned away, whatever address it comes to.
-fn refuses_a_stranger(host: &Host, ours: &str) -> Result<()> {
+/// Asserts that a certificate of another cluster is rejected.
+fn expect_foreign_certificate_rejected(host: &Host, ours: &str) -> Result<()> {
     let other = Host::with_cluster("stranger")?;
     let theirs = other.shoal(&["cluster", "client-cert"])?;
     other.finish()?;
@@ -107,19 +107,22 @@ fn refuses_a_stranger(host: &Host, ours: &str) -> Result<()> {
         .lines()
         .map(|line| if line.starts_with("host") { address } else { line })
         .collect();
-    let path = host.folder().join("forged");
+    let path = host.dir().join("forged");
     fs::write(&path, forged.join("\n"))?;
     let script = format!(
         "shoal context import forged {} && shoal --context forged node ls; code=$?; shoal context rm forged; exit $code",
         path.display()
     );
-    let output = at_home(host, &script)?;
-    ensure!(output.status.code() == Some(1), "a stranger got in: {output:?}");
+    let output = run_script(host, &script)?;
+    ensure!(
+        output.status.code() == Some(1),
+        "a foreign certificate was accepted: {output:?}"
+    );
     Ok(())
 }
 
 #[test]
-fn a_detached_command_runs_on_and_an_unknown_user_is_named() -> Result<()> {
+fn detached_exec_runs_and_unknown_user_is_reported() -> Result<()> {
     let host = Host::with_cluster("detached")?;
     host.import_busybox("busybox:1")?;
     host.shoal(&[
@@ -134,27 +137,27 @@ fn a_detached_command_runs_on_and_an_unknown_user_is_named() -> Result<()> {
         "1000",
     ])?;
     let script = "dd if=/dev/zero bs=64k count=64 2>/dev/null; sleep 1; echo yes > /done";
-    let said = host.shoal(&["exec", "-d", "web.1", "sh", "-c", script])?;
-    ensure!(said.is_empty(), "{said}");
+    let printed = host.shoal(&["exec", "-d", "web.1", "sh", "-c", script])?;
+    ensure!(printed.is_empty(), "{printed}");
     host.shoal_fails(1, &["exec", "web.1", "test", "-e", "/done"])?;
-    until("the command to end", PATIENCE, || {
+    until("the command to finish", WAIT_TIMEOUT, || {
         host.shoal(&["exec", "web.1", "cat", "/done"]).map(drop)
     })?;
     host.shoal_fails(127, &["exec", "-d", "web.1", "nosuch"])?;
-    let said = host.shoal_fails(126, &["exec", "-u", "nobody-here", "web.1", "id"])?;
+    let printed = host.shoal_fails(126, &["exec", "-u", "nobody-here", "web.1", "id"])?;
     ensure!(
-        said.contains("nobody-here") && !said.contains("manager went away"),
-        "{said}"
+        printed.contains("nobody-here") && !printed.contains("manager went away"),
+        "{printed}"
     );
     host.finish()
 }
 
 #[test]
-fn removals_are_waited_for_when_asked() -> Result<()> {
+fn removal_waits_without_detach() -> Result<()> {
     let host = Host::with_cluster("gone")?;
     host.import_busybox("busybox:1")?;
-    // Deaf to its stop signal: it is there until its grace has passed.
-    let deaf = ["busybox:1", "sleep", "1000"];
+    // It ignores the stop signal, so it runs until the grace period ends.
+    let ignores_sigterm = ["busybox:1", "sleep", "1000"];
     let create = [
         "service",
         "create",
@@ -167,24 +170,30 @@ fn removals_are_waited_for_when_asked() -> Result<()> {
         "--replicas",
         "2",
     ];
-    host.shoal(&[&create[..], &["--name", "web"], &deaf].concat())?;
+    host.shoal(&[&create[..], &["--name", "web"], &ignores_sigterm].concat())?;
     host.shoal(&["service", "rm", "--detach=false", "web"])?;
-    ensure!(host.shoal(&["ps", "-q"])?.is_empty(), "containers run on");
+    ensure!(
+        host.shoal(&["ps", "-q"])?.is_empty(),
+        "containers are still running"
+    );
     host.shoal_fails(1, &["service", "rm", "--detach=false", "web"])?;
 
-    let file = host.folder().join("compose.yaml");
+    let file = host.dir().join("compose.yaml");
     fs::write(
         &file,
         "services: {web: {image: busybox:1, command: sleep 1000, network_mode: none, stop_grace_period: 1s}}\n",
     )?;
     host.shoal(&["stack", "deploy", "-c", &file.display().to_string(), "app"])?;
     host.shoal(&["stack", "rm", "--detach=false", "app"])?;
-    ensure!(host.shoal(&["ps", "-q"])?.is_empty(), "containers run on");
+    ensure!(
+        host.shoal(&["ps", "-q"])?.is_empty(),
+        "containers are still running"
+    );
     host.finish()
 }
 
 #[test]
-fn a_program_that_is_not_there_is_tried_again_and_again() -> Result<()> {
+fn missing_executable_is_retried() -> Result<()> {
     let host = Host::with_cluster("nosuch")?;
     host.import_busybox("busybox:1")?;
     let create = [
@@ -201,7 +210,7 @@ fn a_program_that_is_not_there_is_tried_again_and_again() -> Result<()> {
         host.shoal(&[&create[..], &["--name", name, "busybox:1", "/nosuch"]].concat())?;
     }
     for name in names {
-        until("three rejected tasks", PATIENCE, || {
+        until("three rejected tasks", WAIT_TIMEOUT, || {
             let tasks = host.tasks(name)?;
             let rejected = tasks.iter().filter(|task| {
                 task["CurrentState"]
@@ -214,7 +223,7 @@ fn a_program_that_is_not_there_is_tried_again_and_again() -> Result<()> {
     }
     let script = format!("shoal service rm {}", names.join(" "));
     ensure!(
-        at_home(
+        run_script(
             &host,
             &format!(
                 "SHOAL_HOST=unix://{}/shoal.sock {script}",
@@ -228,10 +237,10 @@ fn a_program_that_is_not_there_is_tried_again_and_again() -> Result<()> {
 }
 
 #[test]
-fn installed_below_a_prefix_the_programs_find_each_other() -> Result<()> {
+fn binaries_find_each_other_under_a_prefix() -> Result<()> {
     let host = Host::new("installed", HostOptions::default())?;
-    let prefix = host.folder().join("usr");
-    for (program, folder) in [
+    let prefix = host.dir().join("usr");
+    for (program, dir) in [
         ("shoal", "bin"),
         ("shoald", "bin"),
         ("shoal-shim", "libexec/shoal"),
@@ -239,22 +248,19 @@ fn installed_below_a_prefix_the_programs_find_each_other() -> Result<()> {
         ("shoal-net", "libexec/shoal"),
         ("shoal-docker", "libexec/shoal"),
     ] {
-        fs::create_dir_all(prefix.join(folder))?;
-        install(
-            &dist().join("dev").join(program),
-            &prefix.join(folder).join(program),
-        )?;
+        fs::create_dir_all(prefix.join(dir))?;
+        install(&dist().join("dev").join(program), &prefix.join(dir).join(program))?;
     }
-    let run = |program: &Path, words: &[&str]| -> Result<()> {
+    let run = |program: &Path, args: &[&str]| -> Result<()> {
         let mut command: Command = host.command(program);
         let output = command
-            .args(words)
+            .args(args)
             .env_remove("SHOAL_HOST")
             .env("SHOAL_STATE_DIR", host.state_dir())
             .output()?;
         ensure!(
             output.status.success(),
-            "{words:?}: {}",
+            "{args:?}: {}",
             String::from_utf8_lossy(&output.stderr)
         );
         Ok(())
@@ -287,51 +293,51 @@ fn installed_below_a_prefix_the_programs_find_each_other() -> Result<()> {
 }
 
 #[test]
-fn a_daemon_on_its_way_out_is_followed_by_another() -> Result<()> {
+fn dev_up_waits_for_exiting_daemon() -> Result<()> {
     let host = Host::new("leaving", HostOptions::default())?;
-    // What goes by the daemon's name, and stays until it is told to go.
-    let program = host.folder().join("shoald");
+    // A stand-in process named like the daemon, which runs until it is killed.
+    let program = host.dir().join("shoald");
     install(Path::new("/bin/sleep"), &program)?;
     let mut leaving = host.command(&program).arg("1000").spawn()?;
     let comm = format!("/proc/{}/comm", leaving.id());
-    until("it to have its name", PATIENCE, || {
+    until("the process to be named shoald", WAIT_TIMEOUT, || {
         ensure!(fs::read_to_string(&comm)?.trim() == "shoald");
         Ok(())
     })?;
-    let run_dir = host.outside(&host.run_dir());
+    let run_dir = host.external_path(&host.run_dir());
     fs::create_dir_all(&run_dir)?;
     fs::write(run_dir.join("shoald.pid"), leaving.id().to_string())?;
     let socket = UnixListener::bind(run_dir.join("shoal.sock"))?;
     socket.set_nonblocking(true)?;
-    let shoal = |words: &[&str]| {
+    let shoal = |args: &[&str]| {
         let mut command = host.command(dist().join("dev/shoal"));
-        command.args(words).env_remove("SHOAL_HOST");
+        command.args(args).env_remove("SHOAL_HOST");
         command.env("SHOAL_STATE_DIR", host.state_dir());
         command.env("SHOAL_RUN_DIR", host.run_dir());
         command
     };
     let up = shoal(&["dev", "up", "--detach"]).stderr(Stdio::piped()).spawn()?;
-    // From its first question on it waits for that one.
-    let asked = until("it to be asked whether it serves", PATIENCE, || {
+    // After its first connection, `dev up` is waiting for the old daemon.
+    let probed = until("`dev up` to probe the socket", WAIT_TIMEOUT, || {
         Ok(socket.accept().map(drop)?)
     });
     drop(socket);
     leaving.kill()?;
     leaving.wait()?;
     let output = up.wait_with_output()?;
-    asked?;
-    let said = String::from_utf8_lossy(&output.stderr);
-    ensure!(output.status.success(), "{said}");
-    ensure!(said.contains("The cluster is up"), "{said}");
+    probed?;
+    let printed = String::from_utf8_lossy(&output.stderr);
+    ensure!(output.status.success(), "{printed}");
+    ensure!(printed.contains("The cluster is up"), "{printed}");
     let down = shoal(&["dev", "down", "--purge"]).output()?;
     ensure!(down.status.success(), "{}", String::from_utf8_lossy(&down.stderr));
     host.finish_bare()
 }
 
 #[test]
-fn secrets_and_configs_are_kept_updated_and_removed() -> Result<()> {
+fn secret_and_config_lifecycle() -> Result<()> {
     let host = Host::with_busybox("keep")?;
-    let file = host.folder().join("token");
+    let file = host.dir().join("token");
     let path = file.display().to_string();
     fs::write(&file, "one")?;
     let id = host.shoal(&["secret", "create", "-l", "team=a", "token", &path])?;
@@ -342,7 +348,7 @@ fn secrets_and_configs_are_kept_updated_and_removed() -> Result<()> {
         .env("TOKEN", "two")
         .output()?;
     ensure!(spare.status.success(), "{spare:?}");
-    let shown = |words: &[&str]| host.shoal(&[words, &["--format", "{{json .Spec}}"]].concat());
+    let shown = |args: &[&str]| host.shoal(&[args, &["--format", "{{json .Spec}}"]].concat());
     ensure!(
         shown(&["config", "inspect", "app.yaml"])?.contains("\"Data\":\"b25l\""),
         "the config's content is not shown"
@@ -360,14 +366,14 @@ fn secrets_and_configs_are_kept_updated_and_removed() -> Result<()> {
     ];
     host.create("web", &flags, &SLEEP)?;
     fs::write(&file, "three")?;
-    for (noun, name) in [("secret", "token"), ("config", "app.yaml")] {
-        let update = host.shoal_output(&[noun, "update", name, &path])?;
-        let said = String::from_utf8(update.stderr)?;
-        ensure!(update.status.success() && said.contains("web"), "{said}");
-        let used = host.shoal_fails(1, &[noun, "rm", name])?;
+    for (kind, name) in [("secret", "token"), ("config", "app.yaml")] {
+        let update = host.shoal_output(&[kind, "update", name, &path])?;
+        let printed = String::from_utf8(update.stderr)?;
+        ensure!(update.status.success() && printed.contains("web"), "{printed}");
+        let used = host.shoal_fails(1, &[kind, "rm", name])?;
         ensure!(used.contains("web"), "{used}");
-        host.shoal(&[noun, "prune", "-f"])?;
-        let left = host.shoal(&[noun, "ls", "--format", "{{.Name}} {{.Version}}"])?;
+        host.shoal(&[kind, "prune", "-f"])?;
+        let left = host.shoal(&[kind, "ls", "--format", "{{.Name}} {{.Version}}"])?;
         ensure!(left == format!("{name} 2\n"), "{left}");
     }
     host.shoal(&[
@@ -387,7 +393,7 @@ fn secrets_and_configs_are_kept_updated_and_removed() -> Result<()> {
 
 const HELLO: &str = "127.0.0.1:5000/hello:1";
 
-/// A host whose disk counts as full when half of it is.
+/// Creates a host whose image garbage collection starts at 50 % disk usage.
 fn with_a_small_disk() -> Result<Host> {
     let flags = ["--image-gc-high-threshold", "50", "--image-gc-min-age", "0"];
     let mut host = Host::new(
@@ -404,9 +410,9 @@ fn with_a_small_disk() -> Result<Host> {
 }
 
 #[test]
-fn what_was_saved_runs_elsewhere_and_what_is_used_is_never_tidied_away() -> Result<()> {
+fn saved_images_load_elsewhere_and_prune_keeps_used_ones() -> Result<()> {
     let host = with_a_small_disk()?;
-    saves_for_others(&host)?;
+    check_image_save(&host)?;
     host.create("web", &[], &SLEEP)?;
     host.shoal(&[
         "run",
@@ -423,10 +429,10 @@ fn what_was_saved_runs_elsewhere_and_what_is_used_is_never_tidied_away() -> Resu
 
     let pruned = host.shoal(&["image", "prune", "-f"])?;
     ensure!(pruned == "Total reclaimed space: 0B\n", "{pruned}");
-    let asked = answered(&host, &["system", "prune", "-a"], "no\n")?;
+    let prompt = run_with_answer(&host, &["system", "prune", "-a"], "no\n")?;
     ensure!(
-        asked.contains("with what they wrote") && asked.ends_with("[y/N] "),
-        "{asked}"
+        prompt.contains("with what they wrote") && prompt.ends_with("[y/N] "),
+        "{prompt}"
     );
     let images = || {
         host.shoal(&[
@@ -437,7 +443,7 @@ fn what_was_saved_runs_elsewhere_and_what_is_used_is_never_tidied_away() -> Resu
         ])
     };
     ensure!(images()?.starts_with("Images 2 1\n"), "{}", images()?);
-    let pruned = answered(&host, &["system", "prune", "-a"], "y\n")?;
+    let pruned = run_with_answer(&host, &["system", "prune", "-a"], "y\n")?;
     for expect in [
         "Deleted Containers:\n",
         &format!("untagged: {HELLO}\n"),
@@ -454,25 +460,25 @@ fn what_was_saved_runs_elsewhere_and_what_is_used_is_never_tidied_away() -> Resu
 
     host.shoal(&["image", "pull", "-q", HELLO])?;
     drop(registry);
-    makes_room(&host)?;
+    check_image_gc(&host)?;
     host.wait_running("web", 1)?;
     host.finish()
 }
 
-/// What a command says that reads this answer.
-fn answered(host: &Host, words: &[&str], answer: &str) -> Result<String> {
-    let mut command = host.shoal_command(words);
+/// Runs `shoal` with `answer` on stdin and returns its stdout.
+fn run_with_answer(host: &Host, args: &[&str], answer: &str) -> Result<String> {
+    let mut command = host.shoal_command(args);
     let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
     let mut input = child.stdin.take().context("no input")?;
     input.write_all(answer.as_bytes())?;
     let output = child.wait_with_output()?;
-    ensure!(output.status.success(), "{words:?}: {}", output.status);
+    ensure!(output.status.success(), "{args:?}: {}", output.status);
     Ok(String::from_utf8(output.stdout)?)
 }
 
-fn saves_for_others(host: &Host) -> Result<()> {
+fn check_image_save(host: &Host) -> Result<()> {
     host.shoal(&["image", "tag", "busybox:1", "r.example/box:2"])?;
-    let path = host.folder().join("saved.tar");
+    let path = host.dir().join("saved.tar");
     let path = path.display().to_string();
     host.shoal(&["image", "save", "-o", &path, "busybox:1", "r.example/box"])?;
     let stdout = host
@@ -484,14 +490,14 @@ fn saves_for_others(host: &Host) -> Result<()> {
         let inspected = host.run("skopeo", &format!("inspect {archive}"))?;
         ensure!(inspected.contains("sha256:"), "{archive}: {inspected}");
     }
-    let there = Host::with_cluster("there")?;
-    there.write_file(&path, stdout)?;
-    let loaded = there.shoal(&["image", "load", "-q", "-i", &path])?;
+    let other = Host::with_cluster("there")?;
+    other.write_file(&path, stdout)?;
+    let loaded = other.shoal(&["image", "load", "-q", "-i", &path])?;
     ensure!(
         loaded.contains("busybox:1") && loaded.contains("r.example/box:2"),
         "{loaded}"
     );
-    let said = there.shoal(&[
+    let printed = other.shoal(&[
         "run",
         "--rm",
         "--network",
@@ -500,23 +506,27 @@ fn saves_for_others(host: &Host) -> Result<()> {
         "echo",
         "here",
     ])?;
-    ensure!(said == "here\n", "{said}");
-    let history = there.shoal(&["image", "history", "-q", "--no-trunc", "busybox:1"])?;
+    ensure!(printed == "here\n", "{printed}");
+    let history = other.shoal(&["image", "history", "-q", "--no-trunc", "busybox:1"])?;
     let id = host.shoal(&["image", "inspect", "-f", "{{.Id}}", "busybox:1"])?;
     ensure!(history.starts_with(&id), "{history}");
-    there.finish()
+    other.finish()
 }
 
-/// More than half of the disk is taken: what a registry has goes, and the rest is said.
-fn makes_room(host: &Host) -> Result<()> {
+/// Fills more than half of the disk. Images available from a registry are collected, and the node reports the
+/// remaining shortage.
+fn check_image_gc(host: &Host) -> Result<()> {
     let filler = host.state_dir().with_file_name("filler");
     host.run("fallocate", &format!("-l 140m {}", filler.display()))?;
-    until("the unused image to go", PATIENCE, || {
-        let there = host.shoal(&["image", "ls"])?;
-        ensure!(!there.contains("hello") && there.contains("busybox"), "{there}");
+    until("the unused image to be collected", WAIT_TIMEOUT, || {
+        let images = host.shoal(&["image", "ls"])?;
+        ensure!(
+            !images.contains("hello") && images.contains("busybox"),
+            "{images}"
+        );
         Ok(())
     })?;
-    until("the node to say that its disk is full", PATIENCE, || {
+    until("the node to report a full disk", WAIT_TIMEOUT, || {
         let node = host.shoal(&[
             "node",
             "inspect",

@@ -1,5 +1,5 @@
-//! Containers that users make one by one, as they know them from Docker: made, started, stopped, started again with what they
-//! wrote, and removed with it.
+//! Lifecycle of standalone containers, as in Docker: create, start, stop, restart with the same writable
+//! layer, and remove.
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
@@ -11,7 +11,7 @@ use shoal_api::{
         local_client::LocalClient,
     },
 };
-use shoal_tests::{Host, PATIENCE, SLEEP, json_lines, text, until};
+use shoal_tests::{Host, SLEEP, WAIT_TIMEOUT, json_lines, text, until};
 use std::{fs, path::PathBuf};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{
@@ -19,18 +19,18 @@ use tonic::{
     transport::{Channel, Endpoint},
 };
 
-/// What containers wrote, the layers of the node.
+/// Returns the writable layers on the node.
 fn layers(host: &Host) -> Result<Vec<PathBuf>> {
     let entries = fs::read_dir(host.state_dir().join("runtime/containers"))?;
     entries.map(|entry| Ok(entry?.path())).collect()
 }
 
-/// `run` or `create` of busybox without a network.
-fn words<'a>(verb: &[&'a str], command: &[&'a str]) -> Vec<&'a str> {
-    [verb, &["--network", "none", "busybox:1"], command].concat()
+/// Returns the arguments to `run` or `create` busybox without a network.
+fn busybox_args<'a>(subcommand: &[&'a str], command: &[&'a str]) -> Vec<&'a str> {
+    [subcommand, &["--network", "none", "busybox:1"], command].concat()
 }
 
-/// The row of `ps -a`, if there is one.
+/// Returns the container's row of `ps -a`, if any.
 fn row(host: &Host, name: &str) -> Result<Option<Value>> {
     let listed = host.shoal(&["ps", "-a", "--no-trunc", "--format", "json"])?;
     Ok(json_lines(&listed)?
@@ -43,17 +43,17 @@ fn status(host: &Host, name: &str) -> Result<String> {
     Ok(text(&row, "Status"))
 }
 
-fn wait_status(host: &Host, name: &str, begins: &str) -> Result<()> {
-    until(&format!("{name} to be {begins}"), PATIENCE, || {
+fn wait_status(host: &Host, name: &str, prefix: &str) -> Result<()> {
+    until(&format!("{name} to be {prefix}"), WAIT_TIMEOUT, || {
         let found = status(host, name)?;
-        ensure!(found.starts_with(begins), "{found}");
+        ensure!(found.starts_with(prefix), "{found}");
         Ok(())
     })
     .with_context(|| host.daemon_log())
 }
 
 fn wait_no_layers(host: &Host) -> Result<()> {
-    until("the files to be removed", PATIENCE, || {
+    until("the files to be removed", WAIT_TIMEOUT, || {
         let left = layers(host)?;
         ensure!(left.is_empty(), "{left:?}");
         Ok(())
@@ -64,9 +64,9 @@ fn wait_no_layers(host: &Host) -> Result<()> {
 const COUNT: [&str; 3] = ["sh", "-c", "echo run >> /count; wc -l < /count; exit 3"];
 
 #[test]
-fn a_container_keeps_what_it_wrote_from_start_to_start() -> Result<()> {
+fn writable_layer_survives_restarts() -> Result<()> {
     let host = Host::with_busybox("kept")?;
-    let id = host.shoal(&words(&["create", "--name", "box"], &COUNT))?;
+    let id = host.shoal(&busybox_args(&["create", "--name", "box"], &COUNT))?;
     ensure!(id.trim().len() == 64, "{id}");
     ensure!(status(&host, "box")? == "Created");
     ensure!(host.shoal(&["ps", "-q"])?.is_empty());
@@ -74,19 +74,22 @@ fn a_container_keeps_what_it_wrote_from_start_to_start() -> Result<()> {
         host.shoal(&["start", "box"])?;
         ensure!(host.shoal(&["wait", "box"])? == "3\n");
         wait_status(&host, "box", "Exited (3)")?;
-        let said = host.shoal(&["service", "logs", "--raw", "box"])?;
-        ensure!(said.lines().last() == Some(run.to_string().as_str()), "{said}");
+        let printed = host.shoal(&["service", "logs", "--raw", "box"])?;
+        ensure!(
+            printed.lines().last() == Some(run.to_string().as_str()),
+            "{printed}"
+        );
     }
-    // Its files can be had while it is stopped.
+    // Its files are accessible while it is stopped.
     ensure!(
         host.shoal(&["diff", "box"])?.contains("/count"),
         "{}",
         host.shoal(&["diff", "box"])?
     );
-    let copy = host.folder().join("count");
+    let copy = host.dir().join("count");
     host.shoal(&["cp", "box:/count", &copy.display().to_string()])?;
     ensure!(fs::read_to_string(copy)? == "run\nrun\nrun\n");
-    // What it says while the caller listens is all that it says.
+    // `start -a` prints only the output of this run.
     let output = host.shoal_output(&["start", "-a", "box"])?;
     ensure!(
         output.status.code() == Some(3) && output.stdout == b"4\n",
@@ -105,9 +108,12 @@ fn a_container_keeps_what_it_wrote_from_start_to_start() -> Result<()> {
 fn stopping_and_starting_is_quick_and_in_order() -> Result<()> {
     let host = Host::with_busybox("quick")?;
     let script = "trap 'echo bye >> /log; exit 5' TERM; echo up >> /log; while :; do sleep 0.05; done";
-    host.shoal(&words(&["run", "-d", "--name", "box"], &["sh", "-c", script]))?;
+    host.shoal(&busybox_args(
+        &["run", "-d", "--name", "box"],
+        &["sh", "-c", script],
+    ))?;
     for _ in 0..3 {
-        until("it to listen", PATIENCE, || {
+        until("the trap to be installed", WAIT_TIMEOUT, || {
             host.shoal(&["exec", "box", "grep", "up", "/log"])
         })?;
         host.shoal(&["stop", "box"])?;
@@ -123,36 +129,39 @@ fn stopping_and_starting_is_quick_and_in_order() -> Result<()> {
     host.shoal(&["restart", "-t", "0", "box"])?;
     host.shoal(&["stop", "--signal", "KILL", "box"])?;
     ensure!(status(&host, "box")?.starts_with("Exited (137)"));
-    // Stopped is stopped: saying it again changes nothing, and nothing starts it.
+    // Stopping a stopped container changes nothing.
     host.shoal(&["stop", "box"])?;
     host.shoal(&["start", "box"])?;
-    let said = host.shoal(&["exec", "box", "sh", "-c", "grep -c up /log"])?;
-    ensure!(said == "7\n" || said == "6\n", "{said}");
-    let said = host.shoal_fails(1, &["rm", "box"])?;
-    ensure!(said.contains("running") && said.contains("--force"), "{said}");
+    let printed = host.shoal(&["exec", "box", "sh", "-c", "grep -c up /log"])?;
+    ensure!(printed == "7\n" || printed == "6\n", "{printed}");
+    let printed = host.shoal_fails(1, &["rm", "box"])?;
+    ensure!(
+        printed.contains("running") && printed.contains("--force"),
+        "{printed}"
+    );
     host.shoal(&["rm", "-f", "box"])?;
     wait_no_layers(&host)?;
     host.finish()
 }
 
 #[test]
-fn services_and_containers_of_one_name_do_not_disturb_each_other() -> Result<()> {
+fn service_and_container_may_share_a_name() -> Result<()> {
     let host = Host::with_busybox("names")?;
     host.create("web", &[], &SLEEP)?;
-    host.shoal(&words(&["create", "--name", "web"], &SLEEP))?;
+    host.shoal(&busybox_args(&["create", "--name", "web"], &SLEEP))?;
     host.shoal(&["start", "web"])?;
-    let said = host.shoal_fails(1, &words(&["create", "--name", "web"], &SLEEP))?;
-    ensure!(said.contains("in use by container"), "{said}");
+    let printed = host.shoal_fails(1, &busybox_args(&["create", "--name", "web"], &SLEEP))?;
+    ensure!(printed.contains("in use by container"), "{printed}");
     host.shoal(&["service", "rm", "web"])?;
     ensure!(status(&host, "web")?.starts_with("Up"));
-    let said = host.shoal_fails(1, &["service", "rm", "web"])?;
-    ensure!(said.contains("shoal rm web"), "{said}");
-    let said = host.shoal_fails(1, &["service", "scale", "web=3"])?;
-    ensure!(said.contains("is a container"), "{said}");
+    let printed = host.shoal_fails(1, &["service", "rm", "web"])?;
+    ensure!(printed.contains("shoal rm web"), "{printed}");
+    let printed = host.shoal_fails(1, &["service", "scale", "web=3"])?;
+    ensure!(printed.contains("is a container"), "{printed}");
     ensure!(host.shoal(&["service", "ls", "-q"])?.is_empty());
     host.shoal(&["rm", "-f", "web"])?;
-    // What `run` makes has always been a service to scripts.
-    let id = host.shoal(&words(&["run", "-d", "--name", "old"], &SLEEP))?;
+    // Scripts may treat a container created by `run` as a service.
+    let id = host.shoal(&busybox_args(&["run", "-d", "--name", "old"], &SLEEP))?;
     ensure!(host.shoal(&["service", "ls", "--format", "{{.Name}}"])? == "old\n");
     ensure!(host.shoal(&["service", "ps", "-q", id.trim()])?.lines().count() == 1);
     host.shoal(&["service", "rm", "old"])?;
@@ -162,11 +171,11 @@ fn services_and_containers_of_one_name_do_not_disturb_each_other() -> Result<()>
 }
 
 #[test]
-fn restart_policies_hold_over_a_reboot_and_files_too() -> Result<()> {
+fn restart_policies_and_files_survive_reboot() -> Result<()> {
     let mut host = Host::with_busybox("policy")?;
     let script = ["sh", "-c", "echo run >> /count; exec sleep 100000"];
     for (name, policy) in [("stays", "always"), ("ends", "no"), ("halted", "unless-stopped")] {
-        host.shoal(&words(
+        host.shoal(&busybox_args(
             &["run", "-d", "--name", name, "--restart", policy],
             &script,
         ))?;
@@ -174,7 +183,7 @@ fn restart_policies_hold_over_a_reboot_and_files_too() -> Result<()> {
     host.shoal(&["stop", "-t", "0", "halted"])?;
     let pid = |host: &Host| -> Result<String> { Ok(text(&row(host, "stays")?.context("gone")?, "Pid")) };
     let before = pid(&host)?;
-    // The daemon alone: containers go on.
+    // Restarting only the daemon leaves containers running.
     host.kill_daemon()?;
     host.start_daemon()?;
     ensure!(pid(&host)? == before && status(&host, "stays")?.starts_with("Up"));
@@ -197,17 +206,17 @@ fn restart_policies_hold_over_a_reboot_and_files_too() -> Result<()> {
 }
 
 #[test]
-fn a_policy_counts_its_restarts_and_stops_where_it_says() -> Result<()> {
+fn on_failure_policy_stops_at_max_attempts() -> Result<()> {
     let host = Host::with_busybox("counted")?;
-    host.shoal(&words(
+    host.shoal(&busybox_args(
         &["run", "-d", "--restart", "on-failure:2", "--name", "box"],
         &COUNT,
     ))?;
-    until("it to end for good", PATIENCE, || {
-        let said = host.shoal(&["service", "logs", "--raw", "box"])?;
+    until("the last restart to finish", WAIT_TIMEOUT, || {
+        let printed = host.shoal(&["service", "logs", "--raw", "box"])?;
         ensure!(
-            said == "1\n2\n3\n",
-            "{said}{}",
+            printed == "1\n2\n3\n",
+            "{printed}{}",
             host.shoal(&["service", "ps", "--no-trunc", "box"])?
         );
         Ok(())
@@ -221,13 +230,13 @@ fn a_policy_counts_its_restarts_and_stops_where_it_says() -> Result<()> {
     host.finish()
 }
 
-/// What the container has mounted there, as its node says.
+/// Returns the container's mount at `target`, as reported by its node.
 fn mount_at(host: &Host, id: &str, target: &str) -> Result<v1::ContainerMount> {
     let request = v1::ContainerListRequest {
         all: false,
         mounts: true,
     };
-    let listed = talk(host, async |channel| {
+    let listed = with_channel(host, async |channel| {
         LocalClient::new(channel).container_list(request).await
     })?;
     let listed = listed.into_inner().containers.into_iter();
@@ -239,7 +248,7 @@ fn mount_at(host: &Host, id: &str, target: &str) -> Result<v1::ContainerMount> {
 }
 
 #[test]
-fn a_container_has_its_name_its_port_and_its_volume_in_a_network() -> Result<()> {
+fn container_has_dns_name_port_and_volume() -> Result<()> {
     let host = Host::with_busybox("served")?;
     host.shoal(&["network", "create", "front"])?;
     let script = "[ -f /www/index.html ] || hostname > /www/index.html; exec httpd -f -h /www";
@@ -257,7 +266,7 @@ fn a_container_has_its_name_its_port_and_its_volume_in_a_network() -> Result<()>
     ];
     let id = host.shoal(&[&run[..], &["busybox:1", "sh", "-c", script]].concat())?;
     let get = |from: &str| {
-        let ask = [
+        let args = [
             "run",
             "--rm",
             "--network",
@@ -267,24 +276,24 @@ fn a_container_has_its_name_its_port_and_its_volume_in_a_network() -> Result<()>
             "-qO-",
             from,
         ];
-        host.shoal(&ask)
+        host.shoal(&args)
     };
-    let page = until("its page", PATIENCE, || get("http://web/"))?;
+    let page = until("its page", WAIT_TIMEOUT, || get("http://web/"))?;
     ensure!(
         id.starts_with(page.trim()) && page.trim().len() == 12,
         "{page} {id}"
     );
     ensure!(host.shoal(&["port", "web"])? == "80/tcp -> 0.0.0.0:8080\n");
     ensure!(host.shoal(&["port", "web", "80"])? == "0.0.0.0:8080\n");
-    until("its port", PATIENCE, || host.net()?.get("127.0.0.1:8080"))?;
+    until("its port", WAIT_TIMEOUT, || host.net()?.get("127.0.0.1:8080"))?;
     let volume = mount_at(&host, id.trim(), "/www")?;
     ensure!(
         volume.kind == "volume" && volume.name.starts_with(id.trim()),
         "{volume:?}"
     );
-    // Its anonymous volume is there again, and goes with it.
+    // The anonymous volume survives a restart and is removed with the container.
     host.shoal(&["restart", "-t", "0", "web"])?;
-    ensure!(until("its page again", PATIENCE, || get("http://web/"))? == page);
+    ensure!(until("its page again", WAIT_TIMEOUT, || get("http://web/"))? == page);
     let taken = [
         "run",
         "-d",
@@ -295,10 +304,10 @@ fn a_container_has_its_name_its_port_and_its_volume_in_a_network() -> Result<()>
         "busybox:1",
         "true",
     ];
-    let said = host.shoal_fails(125, &taken)?;
-    ensure!(said.contains("8080"), "{said}");
+    let printed = host.shoal_fails(125, &taken)?;
+    ensure!(printed.contains("8080"), "{printed}");
     host.shoal(&["rm", "-f", "web"])?;
-    until("its volume to be removed", PATIENCE, || {
+    until("its volume to be removed", WAIT_TIMEOUT, || {
         let left = host.shoal(&["volume", "ls", "-q"])?;
         ensure!(left.is_empty(), "{left}");
         Ok(())
@@ -308,9 +317,9 @@ fn a_container_has_its_name_its_port_and_its_volume_in_a_network() -> Result<()>
 }
 
 #[test]
-fn what_cannot_be_done_is_said_with_what_to_do() -> Result<()> {
+fn errors_include_next_step() -> Result<()> {
     let host = Host::with_busybox("refused")?;
-    host.shoal(&words(&["run", "-d", "--name", "box"], &SLEEP))?;
+    host.shoal(&busybox_args(&["run", "-d", "--name", "box"], &SLEEP))?;
     for (line, expect) in [
         ("start nobody", "no container"),
         ("rm nobody", "no container"),
@@ -318,13 +327,13 @@ fn what_cannot_be_done_is_said_with_what_to_do() -> Result<()> {
         ("stop --signal NOISE box", "a signal such as"),
         ("port box 80", "publishes no port"),
     ] {
-        let said = host.shoal_fails(1, &line.split(' ').collect::<Vec<_>>())?;
-        ensure!(said.contains(expect), "{line}: {said}");
+        let printed = host.shoal_fails(1, &line.split(' ').collect::<Vec<_>>())?;
+        ensure!(printed.contains(expect), "{line}: {printed}");
     }
-    // One that could not be started stays, says why, and can be removed.
-    host.shoal(&words(&["create", "--name", "wrong"], &["nosuch"]))?;
-    let said = host.shoal_fails(127, &["start", "wrong"])?;
-    ensure!(said.contains("nosuch"), "{said}");
+    // A container that fails to start reports why, remains, and can be removed.
+    host.shoal(&busybox_args(&["create", "--name", "wrong"], &["nosuch"]))?;
+    let printed = host.shoal_fails(127, &["start", "wrong"])?;
+    ensure!(printed.contains("nosuch"), "{printed}");
     ensure!(status(&host, "wrong")? == "Created");
     host.shoal(&["rm", "wrong"])?;
     host.shoal(&["rm", "-f", "box"])?;
@@ -332,15 +341,18 @@ fn what_cannot_be_done_is_said_with_what_to_do() -> Result<()> {
 }
 
 #[test]
-fn limits_of_a_container_that_runs_are_changed_without_ending_it() -> Result<()> {
+fn update_changes_limits_without_restart() -> Result<()> {
     let host = Host::with_busybox("limits")?;
-    host.shoal(&words(&["run", "-d", "--name", "box", "-m", "64m"], &SLEEP))?;
+    host.shoal(&busybox_args(
+        &["run", "-d", "--name", "box", "-m", "64m"],
+        &SLEEP,
+    ))?;
     let pid = |host: &Host| -> Result<String> { Ok(text(&row(host, "box")?.context("gone")?, "Pid")) };
     let before = pid(&host)?;
     host.shoal(&["update", "-m", "96m", "--pids-limit", "33", "-c", "512", "box"])?;
-    let own = host.run("cat", &format!("/proc/{before}/cgroup"))?;
-    let place = |controller: &str| {
-        let line = own.lines().find(|line| {
+    let cgroups = host.run("cat", &format!("/proc/{before}/cgroup"))?;
+    let cgroup_path = |controller: &str| {
+        let line = cgroups.lines().find(|line| {
             let fields = line.split(':').nth(1).unwrap_or_default();
             fields.split(',').any(|name| name == controller) || fields.is_empty()
         });
@@ -349,8 +361,8 @@ fn limits_of_a_container_that_runs_are_changed_without_ending_it() -> Result<()>
             .to_owned()
     };
     let read = |files: [String; 2]| files.iter().find_map(|file| fs::read_to_string(file).ok());
-    until("the limits to be in force", PATIENCE, || {
-        let (memory, pids) = (place("memory"), place("pids"));
+    until("the limits to be applied", WAIT_TIMEOUT, || {
+        let (memory, pids) = (cgroup_path("memory"), cgroup_path("pids"));
         let memory = read([
             format!("/sys/fs/cgroup/memory{memory}/memory.limit_in_bytes"),
             format!("/sys/fs/cgroup{memory}/memory.max"),
@@ -370,16 +382,16 @@ fn limits_of_a_container_that_runs_are_changed_without_ending_it() -> Result<()>
     host.finish()
 }
 
-/// What one client does with the manager of a host.
-fn talk<T>(host: &Host, talk: impl AsyncFnOnce(Channel) -> Result<T, Status>) -> Result<T> {
-    let socket = host.outside(&host.run_dir()).join("shoal.sock");
+/// Runs `client` with a gRPC channel to the host's daemon.
+fn with_channel<T>(host: &Host, client: impl AsyncFnOnce(Channel) -> Result<T, Status>) -> Result<T> {
+    let socket = host.external_path(&host.run_dir()).join("shoal.sock");
     let endpoint = Endpoint::from_shared(format!("unix:{}", socket.display()))?;
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;
     runtime.block_on(async {
-        let answer = talk(endpoint.connect().await?).await;
-        answer.map_err(|status| anyhow::anyhow!("{}", details_of(&status).message))
+        let result = client(endpoint.connect().await?).await;
+        result.map_err(|status| anyhow::anyhow!("{}", details_of(&status).message))
     })
 }
 
@@ -389,11 +401,11 @@ fn input(request: exec_request::Request) -> ExecRequest {
     }
 }
 
-/// What the client of a container hears: its output, its exit code, and the code that waiting for it gives.
-type Heard = (String, Option<i32>, Option<i32>);
+/// A container's output, the exit code from the attach stream, and the exit code from waiting.
+type AttachResult = (String, Option<i32>, Option<i32>);
 
 /// Attaches, waits and starts, in this order, with `abc` as input.
-async fn attach_and_start(channel: Channel, id: &str) -> Result<Heard, Status> {
+async fn attach_and_start(channel: Channel, id: &str) -> Result<AttachResult, Status> {
     let container = ContainerReference {
         node: String::new(),
         container: id.to_owned(),
@@ -414,7 +426,7 @@ async fn attach_and_start(channel: Channel, id: &str) -> Result<Heard, Status> {
         exec_request::Request::StdinClose(StdinClose {}),
     ] {
         let sent = sender.send(input(request)).await;
-        sent.map_err(|_closed| Status::internal("nobody reads"))?;
+        sent.map_err(|_closed| Status::internal("the receiver is closed"))?;
     }
     let requests = ReceiverStream::new(receiver);
     let mut output = ExecClient::new(channel.clone())
@@ -433,31 +445,31 @@ async fn attach_and_start(channel: Channel, id: &str) -> Result<Heard, Status> {
         awaits_client: true,
     };
     containers.start_container(start).await?;
-    let (mut said, mut code) = (Vec::new(), None);
+    let (mut printed, mut code) = (Vec::new(), None);
     while let Some(message) = output.message().await? {
         match message.response {
-            Some(exec_response::Response::Stdout(bytes)) => said.extend(bytes),
+            Some(exec_response::Response::Stdout(bytes)) => printed.extend(bytes),
             Some(exec_response::Response::Exit(exit)) => code = Some(exit.code),
             _ => {}
         }
     }
     let waited = exit.message().await?.and_then(|ended| ended.exit_code);
-    Ok((String::from_utf8_lossy(&said).into_owned(), code, waited))
+    Ok((String::from_utf8_lossy(&printed).into_owned(), code, waited))
 }
 
-/// As `docker run -i --rm` does it: create, attach, wait, start.
+/// Follows the sequence of `docker run -i --rm`: create, attach, wait, start.
 #[test]
-fn who_attaches_before_the_start_misses_nothing() -> Result<()> {
+fn attach_before_start_misses_no_output() -> Result<()> {
     let host = Host::with_busybox("attached")?;
     let script = ["sh", "-c", "echo first; cat; exit 4"];
     for _ in 0..3 {
-        let id = host.shoal(&words(&["create", "--rm", "-i", "--name", "box"], &script))?;
-        let heard = talk(&host, async |channel| attach_and_start(channel, id.trim()).await)?;
+        let id = host.shoal(&busybox_args(&["create", "--rm", "-i", "--name", "box"], &script))?;
+        let result = with_channel(&host, async |channel| attach_and_start(channel, id.trim()).await)?;
         ensure!(
-            heard == ("first\nabc\n".to_owned(), Some(4), Some(4)),
-            "{heard:?}"
+            result == ("first\nabc\n".to_owned(), Some(4), Some(4)),
+            "{result:?}"
         );
-        until("it to be removed", PATIENCE, || {
+        until("the container to be removed", WAIT_TIMEOUT, || {
             ensure!(row(&host, "box")?.is_none());
             Ok(())
         })?;

@@ -1,72 +1,74 @@
-//! SIGKILL at every numbered step of start, exec, update, end and removal, in every program of a node.
+//! SIGKILL at every crash point of start, exec, update, exit and removal, in every program of a node.
 //!
-//! Beside two containers that count, one service lives on; each point is armed in turn, and the operation that reaches
-//! it is done by a user. Whoever died, the operation comes out as it was asked or can be asked again, exit codes are
-//! right, logs are whole, and the two that count have noticed nothing.
+//! One subject service runs next to two bystander containers that count. Each point is armed in turn and
+//! reached by a user operation. Whichever process dies, the operation completes or can be retried, exit codes
+//! are correct, logs are complete, and the bystanders are unaffected.
 
 use anyhow::{Context, Result, bail, ensure};
 use serde_json::Value;
-use shoal_tests::{Host, HostOptions, Netns, PATIENCE, json_lines, text, until};
+use shoal_tests::{Host, HostOptions, Netns, WAIT_TIMEOUT, json_lines, text, until};
 use std::{
     collections::{BTreeMap, BTreeSet},
     fs,
     process::Output,
 };
 
-/// Counts, so that a lost line shows, or one said twice.
-/// `read` pauses without starting a program, at a pipe that stays empty.
+/// Prints numbered lines, so that a lost or repeated one is detected. `read -t` on an empty pipe pauses
+/// without spawning a process.
 const COUNT: &str = "i=0; sleep 100000 | while true; do echo line $i; i=$((i+1)); read -t 0.05; done";
-/// Ends with a code of its own when asked to.
+/// Exits with code 7 on SIGTERM.
 const SUBJECT: &str = "trap 'echo bye; exit 7' TERM; echo ready; sleep 100000 & wait";
-/// Nobody else on the machine sleeps this long.
+/// A distinctive duration that identifies this process on the machine.
 const EXEC: [&str; 2] = ["sleep", "43218"];
 
-/// What a user does.
+/// An operation that reaches crash points.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Act {
-    /// A further service.
+enum Action {
+    /// Creates another service.
     Create,
-    /// The service gets another environment: its task is stopped and replaced.
+    /// Changes the service's environment, which replaces its task.
     Update,
     Exec,
-    /// Nobody: its program ends by itself, with code 7.
-    End,
+    /// The task's process exits with code 7, without a request to the cluster.
+    Exit,
     Remove,
-    /// A container of the user's own, whose streams are a terminal's.
+    /// Runs a standalone container with attached streams.
     Run,
-    /// `shoald` is started anew.
+    /// Restarts `shoald`.
     Restart,
 }
 
-/// The acts that reach a point.
-fn acts(point: &str) -> Result<&'static [Act]> {
+/// Returns the operations that reach a point.
+fn actions(point: &str) -> Result<&'static [Action]> {
     let step = point.rsplit_once('.').map_or(point, |(step, _)| step);
     Ok(match step {
-        "shoald.create" | "shim.create" | "spawn.create" => &[Act::Create, Act::Update],
-        "shoald.start" | "shim.start" | "spawn.start" => &[Act::Update, Act::Create],
-        "shoald.exec" | "shim.exec" | "spawn.exec" => &[Act::Exec],
-        "shoald.attach" | "shim.attach" => &[Act::Run],
-        "shim.exit" | "worker.end" | "worker.remove" => &[Act::End],
-        "shoald.remove" | "worker.stop" => &[Act::Remove, Act::Update],
-        "worker.leave" | "worker.forget" => &[Act::Remove],
-        "worker.open" => &[Act::Restart],
+        "shoald.create" | "shim.create" | "spawn.create" => &[Action::Create, Action::Update],
+        "shoald.start" | "shim.start" | "spawn.start" => &[Action::Update, Action::Create],
+        "shoald.exec" | "shim.exec" | "spawn.exec" => &[Action::Exec],
+        "shoald.attach" | "shim.attach" => &[Action::Run],
+        "shim.exit" | "worker.end" | "worker.remove" => &[Action::Exit],
+        "shoald.remove" | "worker.stop" => &[Action::Remove, Action::Update],
+        "worker.leave" | "worker.forget" => &[Action::Remove],
+        "worker.open" => &[Action::Restart],
         "worker.assign" | "worker.disk" | "worker.take" | "worker.fetch" | "worker.create"
-        | "worker.attach" | "worker.ports" | "worker.start" | "worker.report" => &[Act::Create, Act::Update],
-        "worker.detach" => &[Act::End, Act::Update],
-        "worker.tables" => &[Act::Create, Act::Update, Act::Remove],
-        "manager.write" => &[Act::Create, Act::Remove, Act::Update],
-        "manager.assign" | "manager.report" => &[Act::Create, Act::Update, Act::Remove],
-        _ => bail!("{point}: no act is known that reaches it"),
+        | "worker.attach" | "worker.ports" | "worker.start" | "worker.report" => {
+            &[Action::Create, Action::Update]
+        }
+        "worker.detach" => &[Action::Exit, Action::Update],
+        "worker.tables" => &[Action::Create, Action::Update, Action::Remove],
+        "manager.write" => &[Action::Create, Action::Remove, Action::Update],
+        "manager.assign" | "manager.report" => &[Action::Create, Action::Update, Action::Remove],
+        _ => bail!("{point}: no known action reaches it"),
     })
 }
 
-/// Who dies of a point.
+/// Returns whether the point is in the daemon, not in a helper process.
 fn kills_daemon(point: &str) -> bool {
     !point.starts_with("shim.") && !point.starts_with("spawn.")
 }
 
-/// One host that goes through many points.
-struct Life {
+/// One host that is taken through many crash points.
+struct Harness {
     host: Host,
     bystanders: Vec<Bystander>,
     service: String,
@@ -78,12 +80,12 @@ struct Life {
 struct Bystander {
     task: String,
     pid: String,
-    /// In clock ticks since boot, as the kernel has it.
+    /// Process start time, in clock ticks since boot.
     started: String,
     created: String,
 }
 
-impl Life {
+impl Harness {
     fn new(name: &str) -> Result<Self> {
         let mut host = Host::new(name, HostOptions::default())?;
         host.start_daemon()?;
@@ -95,21 +97,21 @@ impl Life {
             &["--network", "blue", "--replicas", "2"],
             &["sh", "-c", COUNT],
         )?;
-        let mut life = Self {
+        let mut harness = Self {
             host,
             bystanders: Vec::new(),
             service: String::new(),
             created: 0,
             updated: 0,
         };
-        life.host.wait_running("count", 2)?;
-        life.bystanders = life.look()?;
-        life.fresh_subject()?;
-        Ok(life)
+        harness.host.wait_running("count", 2)?;
+        harness.bystanders = harness.observe_bystanders()?;
+        harness.fresh_subject()?;
+        Ok(harness)
     }
 
-    /// The two that must notice nothing.
-    fn look(&self) -> Result<Vec<Bystander>> {
+    /// Returns the current state of the two bystanders.
+    fn observe_bystanders(&self) -> Result<Vec<Bystander>> {
         let mut found = Vec::new();
         for row in self.containers()? {
             if row["Service"] != "count" {
@@ -156,7 +158,7 @@ impl Life {
         format!("s{}", self.created)
     }
 
-    /// A service to act on, and its task ready for it.
+    /// Creates a new subject service and waits until its task is ready.
     fn fresh_subject(&mut self) -> Result<()> {
         self.service = self.next_name();
         let output = self.create(&self.service)?;
@@ -164,10 +166,10 @@ impl Life {
         self.ready(&self.service).map(drop)
     }
 
-    /// The one running task of a service, once its program listens.
+    /// Returns the service's only running task, once its signal handler is installed.
     fn ready(&self, service: &str) -> Result<String> {
         let task = text(&self.host.wait_running(service, 1)?[0], "ID");
-        until("the program to be ready", PATIENCE, || {
+        until("the program to be ready", WAIT_TIMEOUT, || {
             let log = self.host.shoal(&["logs", &task])?;
             ensure!(log == "ready\n", "{log:?}");
             Ok(())
@@ -175,18 +177,18 @@ impl Life {
         Ok(task)
     }
 
-    /// Until there are these containers and no other, the run directories included.
+    /// Waits until only these services and the bystanders have containers and run directories.
     fn settle(&self, services: &[&str]) -> Result<()> {
-        let wanted: BTreeSet<&str> = services.iter().copied().chain(["count"]).collect();
-        until("only the wanted containers to be there", PATIENCE, || {
+        let expected: BTreeSet<&str> = services.iter().copied().chain(["count"]).collect();
+        until("only the expected containers to remain", WAIT_TIMEOUT, || {
             let rows = self.containers()?;
             let found: BTreeSet<_> = rows.iter().filter_map(|row| row["Service"].as_str()).collect();
-            ensure!(found == wanted && rows.len() == services.len() + 2, "{rows:#?}");
-            let folder = self.host.outside(&self.host.run_dir().join("containers"));
-            let folders = fs::read_dir(folder)?.count();
+            ensure!(found == expected && rows.len() == services.len() + 2, "{rows:#?}");
+            let dir = self.host.external_path(&self.host.run_dir().join("containers"));
+            let dir_count = fs::read_dir(dir)?.count();
             ensure!(
-                folders == rows.len(),
-                "{folders} run directories, {} containers",
+                dir_count == rows.len(),
+                "{dir_count} run directories, {} containers",
                 rows.len()
             );
             Ok(())
@@ -199,67 +201,67 @@ impl Life {
         Ok(names.lines().any(|name| name == service))
     }
 
-    /// Arms a point, acts, and sees to it that all is well.
-    fn through(&mut self, point: &str, act: Act) -> Result<()> {
+    /// Arms a point, performs the action, and checks the outcome.
+    fn test_point(&mut self, point: &str, action: Action) -> Result<()> {
         self.settle(&[&self.service.clone()])?;
         let task = self.ready(&self.service)?;
         let before = self.history(&self.service)?;
         self.host.arm(point)?;
-        match act {
-            Act::Create => self.create_at(point)?,
-            Act::Update => self.update_at(point, &task)?,
-            Act::Exec => self.exec_at(point, &task)?,
-            Act::End => self.end_at(point, &task)?,
-            Act::Remove => self.remove_at(point)?,
-            Act::Run => self.run_at(point)?,
-            Act::Restart => self.restart_at(point, &task)?,
+        match action {
+            Action::Create => self.create_at(point)?,
+            Action::Update => self.update_at(point, &task)?,
+            Action::Exec => self.exec_at(point, &task)?,
+            Action::Exit => self.exit_at(point, &task)?,
+            Action::Remove => self.remove_at(point)?,
+            Action::Run => self.run_at(point)?,
+            Action::Restart => self.restart_at(point, &task)?,
         }
-        if kills_daemon(point) && act != Act::Remove {
-            self.nothing_failed(&before)?;
+        if kills_daemon(point) && action != Action::Remove {
+            self.expect_no_failures(&before)?;
         }
-        let now = self.look()?;
+        let now = self.observe_bystanders()?;
         ensure!(
             now == self.bystanders,
             "disturbed: {now:?}, before {:?}",
             self.bystanders
         );
-        ensure!(self.host.daemon_lives()?, "{}", self.host.daemon_log());
-        self.found_by_name()
+        ensure!(self.host.is_daemon_running()?, "{}", self.host.daemon_log());
+        self.check_dns()
     }
 
-    /// The subject's names lead to the one task that it has, and nowhere else.
-    fn found_by_name(&self) -> Result<()> {
+    /// Checks that the subject's name resolves to exactly its one task.
+    fn check_dns(&self) -> Result<()> {
         let task = self.ready(&self.service)?;
-        let mut own = self.host.task_net(&task)?.addresses()?;
-        own.sort();
-        let asker = Netns::of(&self.bystanders[0].pid)?;
-        until("the name to lead to the task", PATIENCE, || {
-            let found = asker.lookup(&format!("tasks.{}", self.service))?;
-            ensure!(found == own, "{found:?}, expected {own:?}");
+        let mut addresses = self.host.task_net(&task)?.addresses()?;
+        addresses.sort();
+        let client = Netns::from_pid(&self.bystanders[0].pid)?;
+        until("the name to resolve to the task", WAIT_TIMEOUT, || {
+            let found = client.lookup(&format!("tasks.{}", self.service))?;
+            ensure!(found == addresses, "{found:?}, expected {addresses:?}");
             Ok(())
         })
     }
 
-    /// Somebody has died at the point; a daemon that did is started anew.
-    fn struck(&mut self, point: &str) -> Result<()> {
-        self.host.wait_struck(point)?;
+    /// Waits for the crash, and restarts the daemon if it died.
+    fn recover_from_crash(&mut self, point: &str) -> Result<()> {
+        self.host.wait_crashed(point)?;
         if kills_daemon(point) {
             self.host.wait_daemon_killed()?;
             self.host.start_daemon()?;
         }
-        ensure!(self.host.daemon_lives()?, "{}", self.host.daemon_log());
+        ensure!(self.host.is_daemon_running()?, "{}", self.host.daemon_log());
         Ok(())
     }
 
-    /// State and error by task.
+    /// Returns state and error by task id.
     fn history(&self, service: &str) -> Result<BTreeMap<String, (String, String)>> {
         let rows = self.host.tasks(service)?;
         let row = |row: &Value| (text(row, "ID"), (text(row, "CurrentState"), text(row, "Error")));
         Ok(rows.iter().map(row).collect())
     }
 
-    /// The daemon's death is no reason for any task to fail, but for the one that ended by itself.
-    fn nothing_failed(&self, before: &BTreeMap<String, (String, String)>) -> Result<()> {
+    /// Checks that the daemon's crash failed no task. Only the deliberate exit is allowed.
+    fn expect_no_failures(&self, before: &BTreeMap<String, (String, String)>) -> Result<()> {
         for (task, (state, error)) in self.history(&self.service)? {
             ensure!(
                 before
@@ -276,20 +278,23 @@ impl Life {
     fn create_at(&mut self, point: &str) -> Result<()> {
         let name = self.next_name();
         let output = self.create(&name)?;
-        self.struck(point)?;
-        let there = self.listed(&name)?;
+        self.recover_from_crash(point)?;
+        let exists = self.listed(&name)?;
         ensure!(
-            there || !output.status.success(),
+            exists || !output.status.success(),
             "an acknowledged service is lost: {output:?}"
         );
-        if !there {
+        if !exists {
             let again = self.create(&name)?;
             ensure!(again.status.success(), "{again:?}");
         }
         let task = self.ready(&name)?;
         let history = self.history(&name)?;
         if kills_daemon(point) {
-            ensure!(history.len() == 1, "the daemon's death cost a task: {history:#?}");
+            ensure!(
+                history.len() == 1,
+                "the daemon's crash replaced a task: {history:#?}"
+            );
         } else {
             ensure!(history.len() == 2, "{history:#?}");
             let failed = history
@@ -304,8 +309,8 @@ impl Life {
                     "its shim was killed"
                 ]
                 .iter()
-                .any(|what| failed.1.1.contains(what)),
-                "what was under way is not named: {failed:?}"
+                .any(|step| failed.1.1.contains(step)),
+                "the error does not name the interrupted step: {failed:?}"
             );
         }
         self.settle(&[&self.service, &name])?;
@@ -318,7 +323,7 @@ impl Life {
         self.updated += 1;
         let image = format!("busybox:{}", 1 + self.updated % 2);
         let service = self.service.clone();
-        let words = [
+        let args = [
             "service",
             "update",
             "-q",
@@ -329,29 +334,29 @@ impl Life {
             &image,
             &service,
         ];
-        let output = self.host.shoal_output(&words)?;
-        self.struck(point)?;
+        let output = self.host.shoal_output(&args)?;
+        self.recover_from_crash(point)?;
         let inspected = self.host.shoal(&["service", "inspect", &self.service])?;
-        let taken = inspected.contains(&variable);
+        let applied = inspected.contains(&variable);
         ensure!(
-            taken || !output.status.success(),
+            applied || !output.status.success(),
             "an acknowledged update is lost: {inspected}"
         );
-        if !taken {
-            self.host.shoal(&words)?;
+        if !applied {
+            self.host.shoal(&args)?;
         }
         self.host.wait_replaced(&self.service, old)?;
         let new = self.ready(&self.service)?;
-        let said = self.host.shoal(&["exec", &new, "sh", "-c", "echo AT=$AT"])?;
-        ensure!(said.trim() == variable, "{said}");
+        let printed = self.host.shoal(&["exec", &new, "sh", "-c", "echo AT=$AT"])?;
+        ensure!(printed.trim() == variable, "{printed}");
         let running = self.host.wait_running(&self.service, 1)?;
         ensure!(running[0]["Image"] == image.as_str(), "{running:#?}");
-        self.ended_whole(old, "")?;
+        self.expect_clean_exit(old, "")?;
         self.settle(&[&self.service.clone()])
     }
 
-    /// A task that has ended, with this error and all that it had to say.
-    fn ended_whole(&self, task: &str, error: &str) -> Result<()> {
+    /// Checks that a task ended with this error and that its log is complete.
+    fn expect_clean_exit(&self, task: &str, error: &str) -> Result<()> {
         let history = self.history(&self.service)?;
         let ended = history.get(task).context("it is not in the history")?;
         ensure!(
@@ -366,7 +371,7 @@ impl Life {
     fn exec_at(&mut self, point: &str, task: &str) -> Result<()> {
         let output = self.host.shoal_output(&["exec", task, EXEC[0], EXEC[1]])?;
         ensure!(!output.status.success(), "{output:?}");
-        self.struck(point)?;
+        self.recover_from_crash(point)?;
         if point.starts_with("shim.") {
             self.host.wait_replaced(&self.service, task)?;
             let history = self.history(&self.service)?;
@@ -376,14 +381,14 @@ impl Life {
         let task = self.ready(&self.service)?;
         let again = self.host.shoal_output(&["exec", &task, "sh", "-c", "exit 9"])?;
         ensure!(again.status.code() == Some(9), "{again:?}");
-        until("the exec to be gone", PATIENCE, || {
+        until("the exec to be gone", WAIT_TIMEOUT, || {
             let runs = processes()?.iter().any(|line| line.contains(&EXEC.join("\0")));
-            ensure!(!runs, "it runs on");
+            ensure!(!runs, "the exec is still running");
             Ok(())
         })
     }
 
-    /// Whoever waits for the container hears that it failed, and nothing of it stays.
+    /// Checks that `run` reports the failure and leaves nothing behind.
     fn run_at(&mut self, point: &str) -> Result<()> {
         let run = [
             "run",
@@ -396,7 +401,7 @@ impl Life {
             "echo here; exit 9",
         ];
         let output = self.host.shoal_output(&run)?;
-        self.struck(point)?;
+        self.recover_from_crash(point)?;
         ensure!(!output.status.success(), "{output:?}");
         self.settle(&[&self.service.clone()])?;
         let again = self.host.shoal_output(&run)?;
@@ -407,13 +412,13 @@ impl Life {
         self.settle(&[&self.service.clone()])
     }
 
-    fn end_at(&mut self, point: &str, task: &str) -> Result<()> {
+    fn exit_at(&mut self, point: &str, task: &str) -> Result<()> {
         self.host.signal("-TERM", &self.host.task_pid(task)?)?;
-        self.struck(point)?;
+        self.recover_from_crash(point)?;
         self.host.wait_replaced(&self.service, task)?;
         self.ready(&self.service)?;
         match point {
-            // Nobody but the shim can have read the last of its pipes, so only the code is asked for.
+            // Only the shim could have read the remaining output, so check only the exit code.
             "shim.exit.1-ended" | "shim.exit.2-noted" => {
                 let history = self.history(&self.service)?;
                 let ended = history.get(task).context("it is not in the history")?;
@@ -426,19 +431,19 @@ impl Life {
                 ensure!(ended.1.contains(error), "{ended:?}");
                 Ok(())
             }
-            _ => self.ended_whole(task, "exited with code 7"),
+            _ => self.expect_clean_exit(task, "exited with code 7"),
         }
     }
 
     fn remove_at(&mut self, point: &str) -> Result<()> {
         let output = self.host.shoal_output(&["service", "rm", &self.service])?;
-        self.struck(point)?;
-        let there = self.listed(&self.service)?;
+        self.recover_from_crash(point)?;
+        let exists = self.listed(&self.service)?;
         ensure!(
-            !there || !output.status.success(),
+            !exists || !output.status.success(),
             "an acknowledged removal is lost: {output:?}"
         );
-        if there {
+        if exists {
             self.host.shoal(&["service", "rm", &self.service])?;
         }
         self.settle(&[])?;
@@ -448,13 +453,13 @@ impl Life {
     fn restart_at(&mut self, point: &str, task: &str) -> Result<()> {
         self.host.kill_daemon()?;
         self.host.spawn_daemon()?;
-        self.struck(point)?;
+        self.recover_from_crash(point)?;
         let running = self.ready(&self.service)?;
         ensure!(running == task, "another task runs");
         Ok(())
     }
 
-    /// Everything that the two said, in order, none lost and none twice; then down with all.
+    /// Checks that the bystanders' logs have no lost or repeated lines, then shuts down.
     fn finish(self) -> Result<()> {
         for bystander in &self.bystanders {
             let log = self.host.shoal(&["logs", &bystander.task])?;
@@ -470,45 +475,47 @@ impl Life {
             self.history("count")?
                 .values()
                 .all(|(state, _)| state.starts_with("Running")),
-            "a task that counts was replaced"
+            "a bystander was replaced"
         );
         self.host.finish()
     }
 }
 
-/// From Linux 6.15 on the daemon can ask how a process ended that another has reaped.
+/// Returns whether the kernel (6.15 or later) reports the exit status of a process that another process
+/// reaped.
 fn kernel_keeps_exits() -> Result<bool> {
     let release = fs::read_to_string("/proc/sys/kernel/osrelease")?;
     let mut numbers = release.split('.').map_while(|part| part.parse::<u32>().ok());
     Ok((numbers.next(), numbers.next()) >= (Some(6), Some(15)))
 }
 
-/// The command lines of all processes.
+/// Returns the command lines of all processes.
 fn processes() -> Result<Vec<String>> {
     let entries = fs::read_dir("/proc")?.flatten();
-    // A process may end while it is looked at.
+    // A process may exit during the scan.
     let lines = entries.filter_map(|entry| fs::read(entry.path().join("cmdline")).ok());
     Ok(lines
         .map(|line| String::from_utf8_lossy(&line).into_owned())
         .collect())
 }
 
-/// Goes through every point of a group on one host.
-fn go_through(name: &str, group: impl Fn(&str) -> bool) -> Result<()> {
-    let mut life = Life::new(name)?;
-    let points = life.host.crash_points()?;
+/// Tests every crash point of a group on one host.
+fn test_points(name: &str, group: impl Fn(&str) -> bool) -> Result<()> {
+    let mut harness = Harness::new(name)?;
+    let points = harness.host.crash_points()?;
     let ours: Vec<_> = points.iter().filter(|point| group(point)).collect();
     ensure!(!ours.is_empty(), "no point of this group in {points:?}");
     for point in ours {
-        for act in acts(point)? {
-            life.through(point, *act)
-                .with_context(|| format!("{point}, {act:?}"))?;
+        for action in actions(point)? {
+            harness
+                .test_point(point, *action)
+                .with_context(|| format!("{point}, {action:?}"))?;
         }
     }
-    life.finish()
+    harness.finish()
 }
 
-/// The groups, each a test of its own: together they have every point exactly once.
+/// One test per group. Every point belongs to exactly one group.
 const GROUPS: [(&str, &[&str]); 4] = [
     ("crash-helpers", &["shim.", "spawn."]),
     ("crash-shoald", &["shoald."]),
@@ -521,13 +528,13 @@ fn group(name: &str) -> Result<()> {
         .iter()
         .find(|(group, _)| *group == name)
         .context("no such group")?;
-    go_through(name, |point| {
+    test_points(name, |point| {
         prefixes.iter().any(|prefix| point.starts_with(prefix))
     })
 }
 
 #[test]
-fn every_point_is_in_one_group_and_has_an_act() -> Result<()> {
+fn every_point_has_one_group_and_an_action() -> Result<()> {
     let host = Host::new("crash-table", HostOptions::default())?;
     let points = host.crash_points()?;
     ensure!(
@@ -535,7 +542,7 @@ fn every_point_is_in_one_group_and_has_an_act() -> Result<()> {
         "{points:?}"
     );
     for point in &points {
-        ensure!(!acts(point)?.is_empty(), "{point} has no act");
+        ensure!(!actions(point)?.is_empty(), "{point} has no action");
         let groups = GROUPS
             .iter()
             .filter(|(_, prefixes)| prefixes.iter().any(|prefix| point.starts_with(prefix)))

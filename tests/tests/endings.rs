@@ -1,7 +1,7 @@
-//! How tasks end, in the words that `service ps` has for it.
+//! How `service ps` reports the ways in which a task can end.
 
 use anyhow::{Context, Result, ensure};
-use shoal_tests::{Host, PATIENCE, SLEEP, text, until};
+use shoal_tests::{Host, SLEEP, WAIT_TIMEOUT, text, until};
 use std::{
     fs,
     path::Path,
@@ -11,7 +11,7 @@ use std::{
 const ONCE: [&str; 3] = ["-d", "--restart-condition", "none"];
 const AGAIN: [&str; 2] = ["--restart-delay", "0s"];
 
-/// The exit code that the cluster has of a task.
+/// Returns the exit code that the cluster recorded for a task.
 fn exit_code(host: &Host, task: &str) -> Result<String> {
     let format = "{{.Status.ContainerStatus.ExitCode}}";
     Ok(host
@@ -21,10 +21,11 @@ fn exit_code(host: &Host, task: &str) -> Result<String> {
 }
 
 #[test]
-fn exit_codes_signals_and_want_of_memory_are_named() -> Result<()> {
+fn exit_codes_signals_and_oom_are_reported() -> Result<()> {
     let host = Host::with_busybox("ends")?;
-    // Several programs, of which the kernel kills the one that eats; the first process goes on and says so.
-    let eats = "x=$(head -c 100000000 /dev/zero | tr '\\0' a); echo ${#x}";
+    // The kernel kills the child that allocates the memory. The main process survives and exits with its
+    // status.
+    let allocates = "x=$(head -c 100000000 /dev/zero | tr '\\0' a); echo ${#x}";
     for (name, flags, script, state, code, error) in [
         ("well", [].as_slice(), "exit 0", "Complete", "0", [].as_slice()),
         ("code", &[], "exit 7", "Failed", "7", &["exited with code 7"]),
@@ -39,31 +40,31 @@ fn exit_codes_signals_and_want_of_memory_are_named() -> Result<()> {
         (
             "memory",
             &["--limit-memory", "12m"],
-            eats,
+            allocates,
             "Failed",
             "137",
             &["out of memory", "12MiB", "137", "raise the memory limit"],
         ),
     ] {
         let flags: Vec<_> = ONCE.iter().chain(flags).copied().collect();
-        // A process of its own below the container's first, which the kernel does not protect from its signals.
+        // Run it in a child process, because pid 1 is protected from its own signals.
         let script = format!("sh -c '{}'; exit $?", script.replace('\'', "'\\''"));
         host.create(name, &flags, &["sh", "-c", &script])?;
         let ended = host.wait_ended(name, state)?;
-        let said = text(&ended, "Error");
-        ensure!(said.is_empty() == error.is_empty(), "{ended:#?}");
+        let reported = text(&ended, "Error");
+        ensure!(reported.is_empty() == error.is_empty(), "{ended:#?}");
         let shown = if name == "signal" {
             &["exited with code 139"]
         } else {
             error
         };
         for part in shown {
-            ensure!(said.contains(part), "{part:?} is not in {said:?}");
+            ensure!(reported.contains(part), "{part:?} is not in {reported:?}");
         }
         ensure!(exit_code(&host, &text(&ended, "ID"))? == code, "{ended:#?}");
     }
     let name = "{{.Actor.Attributes.name}}";
-    let words = [
+    let args = [
         "events",
         "--since",
         "1h",
@@ -74,13 +75,13 @@ fn exit_codes_signals_and_want_of_memory_are_named() -> Result<()> {
         "--format",
         name,
     ];
-    let said = host.shoal(&words)?;
-    ensure!(said == "memory.1\n", "{said:?}");
+    let reported = host.shoal(&args)?;
+    ensure!(reported == "memory.1\n", "{reported:?}");
     host.finish()
 }
 
-/// The shim of a task's container.
-fn shim_of(host: &Host, task: &str) -> Result<String> {
+/// Returns the pid of the shim of a task's container.
+fn shim_pid(host: &Host, task: &str) -> Result<String> {
     let pid = host.task_pid(task)?;
     let status = fs::read_to_string(Path::new("/proc").join(&pid).join("status"))?;
     let parent = status.lines().find_map(|line| line.strip_prefix("PPid:"));
@@ -91,21 +92,21 @@ fn shim_of(host: &Host, task: &str) -> Result<String> {
 }
 
 #[test]
-fn a_shim_that_is_killed_is_named_and_costs_its_own_task_only() -> Result<()> {
+fn killed_shim_fails_only_its_own_task() -> Result<()> {
     let mut host = Host::with_busybox("lost")?;
     host.create("other", &[], &SLEEP)?;
     let other = host.wait_running("other", 1)?;
     let pid = host.task_pid(&text(&other[0], "ID"))?;
     host.create("a", &AGAIN, &SLEEP)?;
-    // Once with the daemon there, once while it is away.
-    for away in [false, true] {
+    // Once with the daemon running, and once with it down.
+    for daemon_down in [false, true] {
         let task = text(&host.wait_running("a", 1)?[0], "ID");
-        let shim = shim_of(&host, &task)?;
-        if away {
+        let shim = shim_pid(&host, &task)?;
+        if daemon_down {
             host.kill_daemon()?;
         }
         host.signal("-KILL", &shim)?;
-        if away {
+        if daemon_down {
             host.start_daemon()?;
         }
         host.wait_replaced("a", &task)?;
@@ -127,26 +128,26 @@ fn a_shim_that_is_killed_is_named_and_costs_its_own_task_only() -> Result<()> {
 }
 
 #[test]
-fn what_ends_while_the_daemon_is_away_says_how_and_when() -> Result<()> {
+fn exit_while_daemon_is_down_has_code_and_time() -> Result<()> {
     let mut host = Host::with_busybox("away")?;
     let script = "trap 'echo bye; exit 7' TERM; echo ready; while true; do sleep 0.05; done";
     host.create("a", &["--restart-condition", "none"], &["sh", "-c", script])?;
     let task = text(&host.wait_running("a", 1)?[0], "ID");
-    until("the program to listen", PATIENCE, || {
+    until("the trap to be installed", WAIT_TIMEOUT, || {
         ensure!(host.shoal(&["logs", &task])? == "ready\n", "not yet");
         Ok(())
     })?;
-    let (pid, shim) = (host.task_pid(&task)?, shim_of(&host, &task)?);
+    let (pid, shim) = (host.task_pid(&task)?, shim_pid(&host, &task)?);
     host.kill_daemon()?;
     host.signal("-TERM", &pid)?;
-    until("the shim to end", PATIENCE, || {
-        ensure!(!Path::new("/proc").join(&shim).exists(), "it lives");
+    until("the shim to exit", WAIT_TIMEOUT, || {
+        ensure!(!Path::new("/proc").join(&shim).exists(), "still running");
         Ok(())
     })?;
-    let over = SystemTime::now().duration_since(UNIX_EPOCH)?.as_millis();
-    until("the clock to be well past it", PATIENCE, || {
+    let exited_by = SystemTime::now().duration_since(UNIX_EPOCH)?.as_millis();
+    until("300 ms to pass", WAIT_TIMEOUT, || {
         ensure!(
-            SystemTime::now().duration_since(UNIX_EPOCH)?.as_millis() > over + 300,
+            SystemTime::now().duration_since(UNIX_EPOCH)?.as_millis() > exited_by + 300,
             "not yet"
         );
         Ok(())
@@ -157,14 +158,14 @@ fn what_ends_while_the_daemon_is_away_says_how_and_when() -> Result<()> {
     ensure!(exit_code(&host, &task)? == "7", "{ended:#?}");
     ensure!(
         host.shoal(&["logs", &task])? == "ready\nbye\n",
-        "the log is not whole"
+        "the log is incomplete"
     );
     let at = host.shoal(&["inspect", "--format", "{{.Status.Timestamp}}", &task])?;
     let at = host.command("date").args(["-d", at.trim(), "+%s%3N"]).output()?;
     let at: u128 = String::from_utf8(at.stdout)?.trim().parse()?;
     ensure!(
-        at <= over + 50,
-        "it had ended at {over} and is said to have at {at}"
+        at <= exited_by + 50,
+        "it had exited by {exited_by}, but the reported time is {at}"
     );
     host.finish()
 }

@@ -1,8 +1,7 @@
-//! The main job through every layer: a compose file becomes running containers, and a killed daemon
-//! takes them up again.
+//! End-to-end tests: a Compose file becomes running containers, and a restarted daemon adopts them.
 
 use anyhow::{Context, Result, bail, ensure};
-use shoal_tests::{Host, PATIENCE, dist, hello_image, json_lines, until};
+use shoal_tests::{Host, WAIT_TIMEOUT, dist, hello_image, json_lines, until};
 use std::{collections::BTreeMap, fs, process::Stdio};
 
 const COMPOSE: &str = concat!(
@@ -39,14 +38,14 @@ fn a_compose_file_becomes_running_containers() -> Result<()> {
 
     host.shoal(&["service", "scale", "hello_worker=5"])?;
     host.wait_running("hello_worker", 5)?;
-    until("every worker to have fetched", PATIENCE, || {
+    until("every worker to have fetched", WAIT_TIMEOUT, || {
         let logs = host.shoal(&["service", "logs", "hello_worker"])?;
-        let speakers: std::collections::BTreeSet<_> = logs
+        let sources: std::collections::BTreeSet<_> = logs
             .lines()
             .filter(|line| line.contains("fetched: hello from"))
             .filter_map(|line| line.split_whitespace().next())
             .collect();
-        ensure!(speakers.len() == 5, "{speakers:?}");
+        ensure!(sources.len() == 5, "{sources:?}");
         Ok(())
     })?;
 
@@ -62,7 +61,7 @@ fn a_compose_file_becomes_running_containers() -> Result<()> {
     ensure!(about.starts_with("host "), "{about}");
 
     host.shoal(&["stack", "rm", "hello"])?;
-    until("the containers to go", PATIENCE, || {
+    until("the containers to go", WAIT_TIMEOUT, || {
         let left = host.shoal(&["ps", "-q"])?;
         if left.trim().is_empty() {
             Ok(())
@@ -74,7 +73,7 @@ fn a_compose_file_becomes_running_containers() -> Result<()> {
 }
 
 #[test]
-fn a_killed_daemon_takes_up_what_it_left() -> Result<()> {
+fn restarted_daemon_adopts_containers() -> Result<()> {
     let mut host = Host::with_busybox("killed")?;
     host.create(
         "count",
@@ -89,14 +88,14 @@ fn a_killed_daemon_takes_up_what_it_left() -> Result<()> {
     for pid in before.values() {
         ensure!(
             fs::metadata(format!("/proc/{pid}")).is_ok(),
-            "process {pid} went with the daemon"
+            "process {pid} died with the daemon"
         );
     }
     host.start_daemon()?;
     host.wait_running("count", 3)?;
     ensure!(before == processes(&host)?, "containers were replaced");
 
-    // What was said while nobody listened is in the logs, in order and without a gap.
+    // Output written while the daemon was down is in the log, in order and without gaps.
     let task = host.tasks("count")?[0]["ID"]
         .as_str()
         .context("no id")?
@@ -110,7 +109,7 @@ fn a_killed_daemon_takes_up_what_it_left() -> Result<()> {
     host.finish()
 }
 
-/// Task to process id, of every container.
+/// Returns the pid of every container, by id.
 fn processes(host: &Host) -> Result<BTreeMap<String, String>> {
     let rows = json_lines(&host.shoal(&["ps", "--no-trunc", "--format", "json"])?)?;
     rows.iter()
@@ -126,13 +125,13 @@ fn logs_follow_until_the_reader_goes() -> Result<()> {
     let host = Host::with_busybox("follow")?;
     host.create("talk", &[], &["sh", "-c", "while sleep 0.1; do echo word; done"])?;
     host.wait_running("talk", 1)?;
-    let log = host.folder().join("followed");
+    let log = host.dir().join("followed");
     let mut follow = host
         .shoal_command(&["service", "logs", "-f", "talk"])
         .stdout(fs::File::create(&log)?)
         .stderr(Stdio::null())
         .spawn()?;
-    let seen = until("twenty lines", PATIENCE, || {
+    let seen = until("twenty lines", WAIT_TIMEOUT, || {
         let lines = fs::read_to_string(&log)?.lines().count();
         ensure!(lines >= 20, "{lines} lines");
         Ok(())

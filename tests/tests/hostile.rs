@@ -1,12 +1,12 @@
-//! What a hostile image or container tries against its node: nothing of the host is reached, filled or kept.
+//! A hostile image or container cannot access, fill or hold on to resources of its node.
 //!
 //! The containers run as root with the default confinement.
 
 use anyhow::{Context, Result, ensure};
-use shoal_tests::{Host, PATIENCE, busybox_root, until};
+use shoal_tests::{Host, WAIT_TIMEOUT, busybox_root, until};
 use std::{fs, process::Stdio};
 
-/// A running service of one task; gives the task.
+/// Creates a service with one task and returns the task id.
 fn run(host: &Host, name: &str, image: &str, script: &str) -> Result<String> {
     host.shoal(&[
         "service",
@@ -30,8 +30,8 @@ fn run(host: &Host, name: &str, image: &str, script: &str) -> Result<String> {
     Ok(tasks.lines().next().context("no task")?.to_owned())
 }
 
-/// Kilobytes of the host's /run that are taken.
-fn run_taken(host: &Host) -> Result<u64> {
+/// Returns the used space of the host's /run, in KiB.
+fn run_dir_usage(host: &Host) -> Result<u64> {
     let output = host
         .command("df")
         .args(["-k", "--output=used", "/run"])
@@ -48,18 +48,18 @@ fn a_container_cannot_fill_the_run_directory() -> Result<()> {
     let host = Host::with_cluster("fill-run")?;
     host.import_busybox("busybox:1")?;
     let task = run(&host, "a", "busybox:1", "sleep 1000000")?;
-    let before = run_taken(&host)?;
+    let before = run_dir_usage(&host)?;
     for file in ["/etc/hosts", "/etc/hostname", "/etc/resolv.conf"] {
         let fill = format!("dd if=/dev/zero of={file} bs=1M count=8");
         host.shoal(&["exec", &task, "sh", "-c", &fill])?;
     }
-    let after = run_taken(&host)?;
+    let after = run_dir_usage(&host)?;
     ensure!(after < before + 1024, "/run: {before} KiB became {after}");
     host.finish()
 }
 
 #[test]
-fn an_exit_is_known_although_run_is_full() -> Result<()> {
+fn exit_is_recorded_when_run_is_full() -> Result<()> {
     let host = Host::with_cluster("full-run")?;
     host.import_busybox("busybox:1")?;
     let script = "while [ ! -e /go ]; do sleep 0.1; done; exit 42";
@@ -70,7 +70,7 @@ fn an_exit_is_known_although_run_is_full() -> Result<()> {
         .status()?;
     ensure!(shrunk.success(), "mount: {shrunk}");
     for size in ["64k", "1"] {
-        // It ends with an error when nothing is left, which is the point.
+        // `dd` is expected to fail once the file system is full.
         host.command("dd")
             .args([
                 "if=/dev/zero",
@@ -81,7 +81,7 @@ fn an_exit_is_known_although_run_is_full() -> Result<()> {
             .status()?;
     }
     host.shoal(&["exec", &task, "touch", "/go"])?;
-    until("the exit", PATIENCE, || {
+    until("the exit", WAIT_TIMEOUT, || {
         let tasks = host.tasks("a")?;
         let error = tasks
             .first()
@@ -100,29 +100,29 @@ fn an_exit_is_known_although_run_is_full() -> Result<()> {
 }
 
 #[test]
-fn programs_hold_their_three_streams_and_nothing_of_ours() -> Result<()> {
+fn containers_inherit_only_standard_streams() -> Result<()> {
     let host = Host::with_cluster("descriptors")?;
     host.import_busybox("busybox:1")?;
     let task = run(&host, "a", "busybox:1", "sleep 1000000")?;
     let first = host.shoal(&["exec", &task, "ls", "/proc/1/fd"])?;
     ensure!(first.split_whitespace().eq(["0", "1", "2"]), "{first:?}");
-    // The shell's own, listed by its child.
-    let own = host.shoal(&["exec", &task, "sh", "-c", "ls /proc/$$/fd; true"])?;
-    ensure!(own.split_whitespace().eq(["0", "1", "2"]), "{own:?}");
-    let words = host.shoal(&["exec", &task, "cat", "/proc/1/environ"])?;
-    let mut names: Vec<_> = words
+    // The shell's descriptors, listed by its child.
+    let shell_fds = host.shoal(&["exec", &task, "sh", "-c", "ls /proc/$$/fd; true"])?;
+    ensure!(shell_fds.split_whitespace().eq(["0", "1", "2"]), "{shell_fds:?}");
+    let environ = host.shoal(&["exec", &task, "cat", "/proc/1/environ"])?;
+    let mut names: Vec<_> = environ
         .split('\0')
         .filter_map(|word| word.split_once('='))
         .map(|(name, _)| name)
         .collect();
     names.sort_unstable();
-    // The last two are the shell's.
+    // The shell sets the last two.
     ensure!(names == ["HOME", "HOSTNAME", "PATH", "PWD", "SHLVL"], "{names:?}");
     host.finish()
 }
 
 #[test]
-fn an_image_whose_proc_is_a_link_is_refused_by_name() -> Result<()> {
+fn image_with_proc_symlink_is_rejected() -> Result<()> {
     let host = Host::with_cluster("proc-link")?;
     let root = busybox_root()?;
     let mut archive = tar::Archive::new(&root[..]);
@@ -140,7 +140,7 @@ fn an_image_whose_proc_is_a_link_is_refused_by_name() -> Result<()> {
     link.set_size(0);
     link.set_mode(0o777);
     hostile.append_link(&mut link, "proc", "/tmp")?;
-    let path = host.folder().join("hostile.tar");
+    let path = host.dir().join("hostile.tar");
     fs::write(&path, hostile.into_inner()?)?;
     host.shoal(&["image", "import", &path.display().to_string(), "hostile:1"])?;
     host.shoal(&[
@@ -156,7 +156,7 @@ fn an_image_whose_proc_is_a_link_is_refused_by_name() -> Result<()> {
         "hostile:1",
         "true",
     ])?;
-    until("the reason", PATIENCE, || {
+    until("the reason", WAIT_TIMEOUT, || {
         let tasks = host.tasks("a")?;
         let error = tasks
             .first()

@@ -1,7 +1,7 @@
-//! What a client that goes leaves behind: of a `run --rm`, and of a cluster in the foreground.
+//! Cleanup when a client goes away: for `run --rm`, and for a cluster in the foreground.
 
 use anyhow::{Context, Result, ensure};
-use shoal_tests::{Host, HostOptions, PATIENCE, SLEEP, dist, install, script, until};
+use shoal_tests::{Host, HostOptions, SLEEP, WAIT_TIMEOUT, dist, install, script, until};
 use std::{
     fs,
     io::{BufRead, BufReader, Read},
@@ -15,17 +15,17 @@ fn services(host: &Host) -> Result<Vec<String>> {
 }
 
 fn wait_for_services(host: &Host, expect: &[&str]) -> Result<()> {
-    until(&format!("the services to be {expect:?}"), PATIENCE, || {
-        let there = services(host)?;
-        ensure!(there == expect, "{there:?}");
+    until(&format!("the services to be {expect:?}"), WAIT_TIMEOUT, || {
+        let listed = services(host)?;
+        ensure!(listed == expect, "{listed:?}");
         Ok(())
     })
 }
 
 const RUN: [&str; 4] = ["run", "--rm", "--network", "none"];
 
-/// A run of this name whose program is there: it has said so.
-fn started(host: &Host, name: &str) -> Result<(Child, BufReader<ChildStdout>)> {
+/// Starts `run` with this name and returns once the program has printed its first line.
+fn start_run(host: &Host, name: &str) -> Result<(Child, BufReader<ChildStdout>)> {
     let mut command = host.shoal_command(&RUN);
     command.args([
         "--name",
@@ -37,16 +37,16 @@ fn started(host: &Host, name: &str) -> Result<(Child, BufReader<ChildStdout>)> {
     ]);
     let mut client = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
     let mut line = String::new();
-    let mut heard = BufReader::new(client.stdout.take().context("no output")?);
-    heard.read_line(&mut line)?;
+    let mut reader = BufReader::new(client.stdout.take().context("no output")?);
+    reader.read_line(&mut line)?;
     ensure!(line == "up\n", "{line:?}");
-    Ok((client, heard))
+    Ok((client, reader))
 }
 
 #[test]
-fn a_closed_terminal_ends_a_run_that_waits_unless_that_was_to_outlive_it() -> Result<()> {
+fn sighup_ends_waiting_run_unless_ignored() -> Result<()> {
     let host = Host::with_busybox("hangup")?;
-    // As `nohup` leaves it, SIGHUP is for nobody.
+    // With SIGHUP ignored, as under `nohup`, the client keeps waiting.
     for (setting, code) in [("--default-signal=HUP", 129), ("--ignore-signal=HUP", 143)] {
         let mut command = host.command("env");
         command.arg(setting).arg(dist().join("dev/shoal")).args(RUN);
@@ -59,10 +59,10 @@ fn a_closed_terminal_ends_a_run_that_waits_unless_that_was_to_outlive_it() -> Re
         ]);
         command.args(SLEEP).stdin(Stdio::null());
         let mut client = command.stderr(Stdio::piped()).spawn()?;
-        // It listens by the time that it says so.
+        // The signal handlers are installed by the time it prints this.
         let mut line = String::new();
-        let mut heard = BufReader::new(client.stderr.take().context("no standard error")?);
-        heard.read_line(&mut line)?;
+        let mut reader = BufReader::new(client.stderr.take().context("no standard error")?);
+        reader.read_line(&mut line)?;
         ensure!(line.starts_with("Waiting: "), "{line:?}");
         let pid = client.id().to_string();
         host.signal("-HUP", &pid)?;
@@ -77,18 +77,18 @@ fn a_closed_terminal_ends_a_run_that_waits_unless_that_was_to_outlive_it() -> Re
 }
 
 #[test]
-fn a_client_that_is_killed_leaves_the_removal_to_the_managers() -> Result<()> {
+fn managers_remove_container_of_killed_client() -> Result<()> {
     let host = Host::with_busybox("killed")?;
-    let (mut client, heard) = started(&host, "box")?;
+    let (mut client, reader) = start_run(&host, "box")?;
     let labelled = ["service", "inspect", "--format", "{{.Spec.Labels}}", "box"];
-    until("the managers to know", PATIENCE, || {
+    until("the managers to know", WAIT_TIMEOUT, || {
         let labels = host.shoal(&labelled)?;
         ensure!(labels.contains("shoal.remove-at-end"), "{labels}");
         Ok(())
     })?;
     client.kill()?;
     client.wait()?;
-    drop(heard);
+    drop(reader);
     let task = host.wait_running("box", 1)?;
     let pid = host.task_pid(&shoal_tests::text(&task[0], "ID"))?;
     host.signal("-KILL", &pid)?;
@@ -97,23 +97,23 @@ fn a_client_that_is_killed_leaves_the_removal_to_the_managers() -> Result<()> {
 }
 
 #[test]
-fn a_session_that_breaks_off_says_so_and_what_is_left() -> Result<()> {
+fn broken_session_reports_leftover_container() -> Result<()> {
     let mut host = Host::with_busybox("broken")?;
-    let (client, heard) = started(&host, "box")?;
+    let (client, reader) = start_run(&host, "box")?;
     host.kill_daemon()?;
     let output = client.wait_with_output()?;
-    drop(heard);
-    let said = String::from_utf8_lossy(&output.stderr);
+    drop(reader);
+    let printed = String::from_utf8_lossy(&output.stderr);
     ensure!(output.status.code() == Some(1), "{output:?}");
     for part in ["broke", "box is left", "`shoal rm --force box`"] {
-        ensure!(said.contains(part), "{part:?} is not in {said}");
+        ensure!(printed.contains(part), "{part:?} is not in {printed}");
     }
     host.start_daemon()?;
     host.wait_running("box", 1)?;
     host.finish()
 }
 
-/// `dev up` in the foreground, of the programs in a folder; it hears SIGHUP whatever the tests do.
+/// Returns a foreground `dev up` command for the binaries in `programs`, with SIGHUP reset to its default.
 fn up_in_foreground(host: &Host, programs: &Path) -> Command {
     let mut command = host.command("env");
     command
@@ -129,54 +129,54 @@ fn up_in_foreground(host: &Host, programs: &Path) -> Command {
 }
 
 #[test]
-fn a_daemon_in_the_foreground_does_not_outlive_a_start_that_is_broken_off() -> Result<()> {
+fn interrupted_dev_up_stops_its_daemon() -> Result<()> {
     let host = Host::new("unborn", HostOptions::default())?;
-    // A daemon that never serves, and says what it was asked for.
-    let programs = host.folder().join("programs");
+    // A fake daemon that never becomes ready and logs its arguments.
+    let programs = host.dir().join("programs");
     fs::create_dir(&programs)?;
     install(&dist().join("dev/shoal"), &programs.join("shoal"))?;
-    let asked = host.folder().join("asked");
+    let calls = host.dir().join("asked");
     let daemon = programs.join("shoald");
     let text = format!(
         "#!/bin/sh\necho \"$$ $1 $2\" >> {}\n[ \"$2\" = down ] && exit\ntrap 'kill $!; exit' TERM\nsleep 1000 &\nwait\n",
-        asked.display()
+        calls.display()
     );
     script(&text, &daemon)?;
-    fs::create_dir_all(host.outside(&host.run_dir()))?;
+    fs::create_dir_all(host.external_path(&host.run_dir()))?;
     let mut up = up_in_foreground(&host, &programs).spawn()?;
-    let first = until("the daemon to be started", PATIENCE, || {
-        let asked = fs::read_to_string(&asked)?;
-        let line = asked.lines().next().context("nothing was asked")?;
+    let first = until("the daemon to be started", WAIT_TIMEOUT, || {
+        let calls = fs::read_to_string(&calls)?;
+        let line = calls.lines().next().context("the daemon was not called")?;
         Ok(line.to_owned())
     })?;
-    let (pid, word) = first.split_once(' ').context("no process")?;
-    ensure!(word == "--dev --state-dir", "{first}");
+    let (pid, args) = first.split_once(' ').context("no process")?;
+    ensure!(args == "--dev --state-dir", "{first}");
     host.signal("-INT", &up.id().to_string())?;
     let ended = up.wait()?;
     ensure!(ended.code() == Some(130), "{ended:?}");
     ensure!(!Path::new("/proc").join(pid).exists(), "{pid} is still there");
-    let asked = fs::read_to_string(&asked)?;
-    ensure!(asked.trim_end().ends_with(" down"), "{asked}");
+    let calls = fs::read_to_string(&calls)?;
+    ensure!(calls.trim_end().ends_with(" down"), "{calls}");
     host.finish_bare()
 }
 
 #[test]
-fn a_cluster_in_the_foreground_ends_with_its_terminal() -> Result<()> {
+fn foreground_cluster_stops_on_signal() -> Result<()> {
     let host = Host::new("foreground", HostOptions::default())?;
     for signal in ["-HUP", "-TERM", "-INT"] {
         let mut up = up_in_foreground(&host, &dist().join("dev")).spawn()?;
-        let mut heard = BufReader::new(up.stderr.take().context("no standard error")?);
-        let mut said = String::new();
-        while !said.contains("Interrupt (Ctrl-C) ends it") {
-            ensure!(heard.read_line(&mut said)? > 0, "{said}");
+        let mut reader = BufReader::new(up.stderr.take().context("no standard error")?);
+        let mut printed = String::new();
+        while !printed.contains("Interrupt (Ctrl-C) ends it") {
+            ensure!(reader.read_line(&mut printed)? > 0, "{printed}");
         }
         host.signal(signal, &up.id().to_string())?;
-        heard.read_to_string(&mut said)?;
+        reader.read_to_string(&mut printed)?;
         let ended = up.wait()?;
-        ensure!(ended.success(), "{signal}: {ended:?} {said}");
-        ensure!(said.contains("The cluster is down"), "{signal}: {said}");
+        ensure!(ended.success(), "{signal}: {ended:?} {printed}");
+        ensure!(printed.contains("The cluster is down"), "{signal}: {printed}");
         ensure!(
-            !host.outside(&host.run_dir()).join("shoal.sock").exists(),
+            !host.external_path(&host.run_dir()).join("shoal.sock").exists(),
             "{signal}"
         );
     }

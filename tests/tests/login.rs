@@ -1,16 +1,16 @@
-//! A registry that gives its images to its users only, and who gets them with which login.
+//! Private registries: which credentials are used for pulls and pushes.
 
 use anyhow::{Context, Result, ensure};
-use shoal_tests::{Host, PATIENCE, Registry, text, until};
+use shoal_tests::{Host, Registry, WAIT_TIMEOUT, text, until};
 use std::{io::Write, path::Path, process::Stdio};
 
 const SERVER: &str = "127.0.0.1:5000";
 const IMAGE: &str = "127.0.0.1:5000/hello:1";
 
-/// What `shoal` says, with the logins of this host's folder alone; `input` is its standard input.
-fn shoal(host: &Host, words: &[&str], input: &str) -> Result<(bool, String)> {
-    let mut command = host.shoal_command(words);
-    command.env("DOCKER_CONFIG", host.folder().join("docker"));
+/// Runs `shoal` with `input` on stdin and only this host's credentials. Returns success and output.
+fn shoal(host: &Host, args: &[&str], input: &str) -> Result<(bool, String)> {
+    let mut command = host.shoal_command(args);
+    command.env("DOCKER_CONFIG", host.dir().join("docker"));
     command
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
@@ -22,29 +22,29 @@ fn shoal(host: &Host, words: &[&str], input: &str) -> Result<(bool, String)> {
         .context("no input")?
         .write_all(input.as_bytes())?;
     let output = child.wait_with_output()?;
-    let said = [output.stdout, output.stderr].concat();
-    Ok((output.status.success(), String::from_utf8(said)?))
+    let printed = [output.stdout, output.stderr].concat();
+    Ok((output.status.success(), String::from_utf8(printed)?))
 }
 
-fn succeeds(host: &Host, words: &[&str], input: &str) -> Result<String> {
-    let (done, said) = shoal(host, words, input)?;
-    ensure!(done, "{words:?}: {said}");
-    Ok(said)
+fn succeeds(host: &Host, args: &[&str], input: &str) -> Result<String> {
+    let (success, printed) = shoal(host, args, input)?;
+    ensure!(success, "{args:?}: {printed}");
+    Ok(printed)
 }
 
-fn fails(host: &Host, words: &[&str], input: &str, expect: &str) -> Result<()> {
-    let (done, said) = shoal(host, words, input)?;
+fn fails(host: &Host, args: &[&str], input: &str, expect: &str) -> Result<()> {
+    let (success, printed) = shoal(host, args, input)?;
     ensure!(
-        !done && said.contains(expect),
-        "{words:?}: expected {expect:?}: {said}"
+        !success && printed.contains(expect),
+        "{args:?}: expected {expect:?}: {printed}"
     );
     Ok(())
 }
 
-/// The files below a folder that hold these bytes.
-fn files_with(folder: &Path, bytes: &[u8]) -> Result<Vec<String>> {
+/// Returns the files below a directory that contain these bytes.
+fn files_with(dir: &Path, bytes: &[u8]) -> Result<Vec<String>> {
     let mut found = Vec::new();
-    for entry in std::fs::read_dir(folder)? {
+    for entry in std::fs::read_dir(dir)? {
         let (path, kind) = entry.and_then(|entry| Ok((entry.path(), entry.file_type()?)))?;
         if kind.is_dir() {
             found.extend(files_with(&path, bytes)?);
@@ -59,14 +59,14 @@ fn files_with(folder: &Path, bytes: &[u8]) -> Result<Vec<String>> {
     Ok(found)
 }
 
-/// `service create` of a program that needs no network.
+/// Returns `service create` arguments for a program that needs no network.
 fn create<'a>(name: &'a str, more: &[&'a str]) -> Vec<&'a str> {
     let service = ["service", "create", "-q", "--update-monitor=1s", "--name", name];
     let options = ["--network", "none", "--stop-signal", "KILL"];
     [&service[..], &options, more].concat()
 }
 
-/// By its id: what a task pulled has no tag.
+/// Removes all images by id, since an image pulled by a task has no tag.
 fn remove_images(host: &Host) -> Result<()> {
     for id in host.shoal(&["image", "ls", "-q"])?.lines() {
         host.shoal(&["image", "rm", "-f", id])?;
@@ -97,7 +97,7 @@ fn an_image_that_run_pulls_keeps_its_tag() -> Result<()> {
 }
 
 #[test]
-fn who_is_logged_in_runs_private_images_and_the_password_shows_nowhere() -> Result<()> {
+fn login_allows_private_images_without_leaking_password() -> Result<()> {
     let host = Host::with_cluster("login")?;
     let registry = Registry::start_private(&host)?;
     let (user, password) = Registry::LOGIN;
@@ -108,54 +108,54 @@ fn who_is_logged_in_runs_private_images_and_the_password_shows_nowhere() -> Resu
     fails(&host, &login, "guessed\n", "does not accept")?;
     succeeds(&host, &login, &format!("{password}\n"))?;
 
-    // For one pull the login goes along, and the cluster does not keep it.
+    // A single pull sends the credentials along, and the cluster does not store them.
     succeeds(&host, &["image", "pull", IMAGE], "")?;
     remove_images(&host)?;
     succeeds(&host, &["run", "--rm", "--network", "none", IMAGE, "about"], "")?;
     remove_images(&host)?;
     fails(&host, &create("a", &[IMAGE, "stamp"]), "", "needs a login")?;
 
-    // For a service it is kept, and a task pulls with it.
+    // For a service they are stored, and its tasks pull with them.
     let with_login = ["--with-registry-auth", IMAGE, "stamp"];
     succeeds(&host, &create("a", &with_login), "")?;
     host.wait_running("a", 1)?;
     let shown = host.shoal(&["inspect", "a"])? + &host.daemon_log();
     ensure!(!shown.contains(password), "{shown}");
     let files = files_with(&host.state_dir(), password.as_bytes())?;
-    ensure!(files.is_empty(), "the password stands in {files:?}");
+    ensure!(files.is_empty(), "the password appears in {files:?}");
     host.shoal(&["service", "rm", "--detach=false", "a"])?;
     remove_images(&host)?;
 
-    an_expired_login_is_named(&host, user)?;
+    check_expired_login(&host, user)?;
     succeeds(&host, &["logout", SERVER], "")?;
     fails(&host, &["image", "pull", IMAGE], "", "needs a login")?;
     drop(registry);
     host.finish()
 }
 
-/// The image is resolved with a login that counts, and pulled later with one that counts no longer.
-fn an_expired_login_is_named(host: &Host, user: &str) -> Result<()> {
+/// Resolves the image with valid credentials, then pulls it with expired ones.
+fn check_expired_login(host: &Host, user: &str) -> Result<()> {
     let nowhere = ["--constraint", "node.labels.none==1", "-d"];
     let image = ["--with-registry-auth", IMAGE, "stamp"];
     succeeds(host, &create("b", &[&nowhere[..], &image].concat()), "")?;
     let expired =
         format!(r#"{{"auths": {{"{SERVER}": {{"username": "{user}", "password": "expired-one"}}}}}}"#);
-    std::fs::write(host.folder().join("docker/config.json"), expired)?;
+    std::fs::write(host.dir().join("docker/config.json"), expired)?;
     let somewhere = ["--constraint-rm", "node.labels.none==1"];
     let with_login = ["--with-registry-auth", "-d", "b"];
     let update = [&["service", "update"][..], &somewhere, &with_login].concat();
     succeeds(host, &update, "")?;
-    until("the task says whose login is refused", PATIENCE, || {
+    until("the task to report the rejected login", WAIT_TIMEOUT, || {
         let tasks = host.tasks("b")?;
-        let said = tasks.iter().map(|task| text(task, "Error")).collect::<String>();
-        ensure!(said.contains("refuses") && said.contains(user), "{tasks:?}");
-        ensure!(!said.contains("expired-one"), "{said}");
+        let printed = tasks.iter().map(|task| text(task, "Error")).collect::<String>();
+        ensure!(printed.contains("refuses") && printed.contains(user), "{tasks:?}");
+        ensure!(!printed.contains("expired-one"), "{printed}");
         Ok(())
     })
 }
 
 #[test]
-fn an_image_is_pushed_by_its_user_and_comes_back_the_same() -> Result<()> {
+fn pushed_image_round_trips() -> Result<()> {
     let host = Host::with_busybox("push")?;
     let registry = Registry::start_private(&host)?;
     let name = "127.0.0.1:5000/team/app:1";
@@ -176,7 +176,7 @@ fn an_image_is_pushed_by_its_user_and_comes_back_the_same() -> Result<()> {
     ensure!(again.matches("Already exists").count() == 2, "{again}");
     host.shoal(&["image", "rm", "-f", built.trim()])?;
     succeeds(&host, &["image", "pull", name], "")?;
-    ensure!(host.shoal(&id)? == built, "another image came back");
+    ensure!(host.shoal(&id)? == built, "the pulled image differs");
     fails(
         &host,
         &["image", "push", "127.0.0.1:5000/nosuch:1"],

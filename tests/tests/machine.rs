@@ -1,11 +1,11 @@
-//! A machine that lacks something: a full disk, a missing controller, a user without rights.
+//! Degraded machines: a full disk, a missing cgroup controller, an unprivileged user.
 
 use anyhow::{Result, bail, ensure};
-use shoal_tests::{Host, HostOptions, PATIENCE, dist, hello_image, install, until};
+use shoal_tests::{Host, HostOptions, WAIT_TIMEOUT, dist, hello_image, install, until};
 use std::{fs, os::unix::fs::PermissionsExt};
 
 #[test]
-fn a_full_disk_serves_reads_refuses_writes_and_heals_by_itself() -> Result<()> {
+fn full_disk_serves_reads_rejects_writes_and_recovers() -> Result<()> {
     let mut host = Host::new(
         "full",
         HostOptions {
@@ -41,8 +41,8 @@ fn a_full_disk_serves_reads_refuses_writes_and_heals_by_itself() -> Result<()> {
 
     host.fill_disk()?;
     let mut acknowledged = vec!["before".to_owned()];
-    // The store may still have room in pages that it holds: some writes can succeed, and then must last.
-    let refused = until("a write to be refused", PATIENCE, || {
+    // The store may have free space in allocated pages, so some writes can succeed. Those must be durable.
+    let error = until("a write to be rejected", WAIT_TIMEOUT, || {
         let name = format!("full{}", acknowledged.len());
         let output = create(&name)?;
         if output.status.success() {
@@ -51,14 +51,14 @@ fn a_full_disk_serves_reads_refuses_writes_and_heals_by_itself() -> Result<()> {
         }
         Ok(String::from_utf8(output.stderr)?)
     })?;
-    ensure!(refused.contains("disk") && refused.contains("full"), "{refused}");
+    ensure!(error.contains("disk") && error.contains("full"), "{error}");
     ensure!(
         host.shoal(&["service", "ls"])?.contains("before"),
         "reads are not served"
     );
 
     host.free_disk()?;
-    until("writes to be taken again", PATIENCE, || {
+    until("writes to be accepted again", WAIT_TIMEOUT, || {
         let output = create("after")?;
         ensure!(
             output.status.success(),
@@ -82,7 +82,7 @@ fn a_full_disk_serves_reads_refuses_writes_and_heals_by_itself() -> Result<()> {
 }
 
 #[test]
-fn a_limit_whose_controller_is_missing_is_refused_by_name() -> Result<()> {
+fn missing_cgroup_controller_is_reported() -> Result<()> {
     let mut host = Host::new("controller", HostOptions::default())?;
     let hidden = host.command("umount").arg("/sys/fs/cgroup/pids").status()?;
     ensure!(hidden.success(), "umount: {hidden}");
@@ -104,7 +104,7 @@ fn a_limit_whose_controller_is_missing_is_refused_by_name() -> Result<()> {
         "sleep",
         "1000",
     ])?;
-    until("the reason", PATIENCE, || {
+    until("the reason", WAIT_TIMEOUT, || {
         let tasks = host.tasks("a")?;
         let error = tasks
             .first()
@@ -116,7 +116,7 @@ fn a_limit_whose_controller_is_missing_is_refused_by_name() -> Result<()> {
         );
         Ok(())
     })?;
-    // What needs no such limit runs.
+    // A service without that limit still runs.
     host.shoal(&[
         "service",
         "create",
@@ -137,12 +137,12 @@ fn a_limit_whose_controller_is_missing_is_refused_by_name() -> Result<()> {
 }
 
 #[test]
-fn without_root_client_and_daemon_say_so() -> Result<()> {
+fn client_and_daemon_report_missing_privileges() -> Result<()> {
     let host = Host::with_cluster("nobody")?;
-    // The programs may lie where only root can read.
-    let folder = host.folder().join("programs");
-    fs::create_dir(&folder)?;
-    for path in [host.folder().to_owned(), folder.clone()] {
+    // Copy the binaries, which may be in a directory that only root can read.
+    let dir = host.dir().join("programs");
+    fs::create_dir(&dir)?;
+    for path in [host.dir().to_owned(), dir.clone()] {
         fs::set_permissions(path, fs::Permissions::from_mode(0o755))?;
     }
     for name in [
@@ -153,24 +153,24 @@ fn without_root_client_and_daemon_say_so() -> Result<()> {
         "shoal-shim",
         "shoal-spawn",
     ] {
-        install(&dist().join("dev").join(name), &folder.join(name))?;
+        install(&dist().join("dev").join(name), &dir.join(name))?;
     }
-    let nobody = |name: &str, words: &[&str]| {
+    let run_as_nobody = |name: &str, args: &[&str]| {
         let mut command = host.command("setpriv");
         command
             .args(["--reuid", "65534", "--regid", "65534", "--clear-groups", "--"])
-            .arg(folder.join(name))
-            .args(words);
+            .arg(dir.join(name))
+            .args(args);
         command.output()
     };
-    let client = nobody("shoal", &["node", "ls"])?;
+    let client = run_as_nobody("shoal", &["node", "ls"])?;
     let message = String::from_utf8(client.stderr)?;
     ensure!(client.status.code() == Some(1), "{}: {message}", client.status);
     ensure!(
         message.contains("may not use") && message.contains("group"),
         "{message}"
     );
-    let daemon = nobody(
+    let daemon = run_as_nobody(
         "shoald",
         &[
             "--dev",

@@ -1,11 +1,11 @@
-//! What helps a newcomer at the client: names on Tab, a pull that says how far it is, pools that are chosen.
+//! CLI conveniences: tab completion, pull progress, and custom address pools.
 
 use anyhow::{Context, Result, ensure};
-use shoal_tests::{Host, HostOptions, PATIENCE, Registry, SLEEP, Typist, dist, until};
+use shoal_tests::{Host, HostOptions, InteractiveShell, Registry, SLEEP, WAIT_TIMEOUT, dist, until};
 use std::collections::BTreeSet;
 
-/// Sources the script, completes the line as bash would on Tab, and prints the candidates one a line.
-const ASK: &str = r#"
+/// Sources the completion script, completes the line as bash does on Tab, and prints one candidate per line.
+const COMPLETE: &str = r#"
 source <(shoal completion bash)
 COMP_WORDS=("$@")
 COMP_CWORD=$(($# - 1))
@@ -17,7 +17,7 @@ function=$(complete -p shoal | sed 's/.*-F \([^ ]*\).*/\1/')
 printf '%s\n' "${COMPREPLY[@]}"
 "#;
 
-/// Where the programs are found by their names.
+/// Returns a `PATH` that includes the binaries.
 fn path() -> Result<String> {
     Ok(format!(
         "{}:{}",
@@ -27,13 +27,13 @@ fn path() -> Result<String> {
 }
 
 #[test]
-fn names_of_a_living_cluster_are_offered() -> Result<()> {
+fn completion_offers_names_from_cluster() -> Result<()> {
     let host = Host::with_busybox("tab")?;
     host.shoal(&["network", "create", "blue"])?;
     for name in ["web-one", "web-two", "other"] {
         host.create(name, &["--network", "blue"], &SLEEP)?;
     }
-    for (words, expected) in [
+    for (args, expected) in [
         (&["service", "rm", "we"][..], &["web-one", "web-two"][..]),
         (&["service", "logs", "o"], &["other"]),
         (&["exec", "web-o"], &["web-one.1"]),
@@ -41,16 +41,16 @@ fn names_of_a_living_cluster_are_offered() -> Result<()> {
         (&["service", "create", "--network", "b"], &["blue"]),
         (&["image", "rm", "busy"], &["busybox:1"]),
     ] {
-        // A machine that is busy may take longer than somebody who types waits.
-        until(&format!("names for {words:?}"), PATIENCE, || {
+        // Retry, because completion may time out on a busy machine.
+        until(&format!("names for {args:?}"), WAIT_TIMEOUT, || {
             let mut bash = host.command("bash");
-            bash.args(["-c", ASK, "bash", "shoal"])
-                .args(words)
+            bash.args(["-c", COMPLETE, "bash", "shoal"])
+                .args(args)
                 .env("PATH", path()?);
             let output = bash.output()?;
             ensure!(output.status.success(), "{output:?}");
-            let said = String::from_utf8(output.stdout)?;
-            let offered: Vec<_> = said.lines().filter(|line| !line.is_empty()).collect();
+            let printed = String::from_utf8(output.stdout)?;
+            let offered: Vec<_> = printed.lines().filter(|line| !line.is_empty()).collect();
             ensure!(offered == expected, "{offered:?}");
             Ok(())
         })?;
@@ -59,7 +59,7 @@ fn names_of_a_living_cluster_are_offered() -> Result<()> {
 }
 
 #[test]
-fn a_pull_says_how_far_it_is() -> Result<()> {
+fn pull_shows_progress() -> Result<()> {
     let options = HostOptions {
         daemon_args: Registry::daemon_args(),
         ..Default::default()
@@ -67,41 +67,41 @@ fn a_pull_says_how_far_it_is() -> Result<()> {
     let mut host = Host::new("pull", options)?;
     host.start_daemon()?;
     let registry = Registry::start(&host)?;
-    registry.slowly(&host)?;
-    let mut typist = Typist::new(&host, "/", &[("PATH", path()?)])?;
-    let (code, said) = typist.line("shoal image pull 127.0.0.1:5001/hello:1")?;
-    ensure!(code == 0 && said.contains(": Done"), "{code} {said}");
-    // Frames of one line that is drawn again and again, each with what is there and what is to come.
-    let amounts = said.split("Downloading").skip(1).map(|frame| {
+    registry.start_slow_proxy(&host)?;
+    let mut shell = InteractiveShell::new(&host, "/", &[("PATH", path()?)])?;
+    let (code, printed) = shell.line("shoal image pull 127.0.0.1:5001/hello:1")?;
+    ensure!(code == 0 && printed.contains(": Done"), "{code} {printed}");
+    // The progress line is redrawn repeatedly, each time with the current and total size.
+    let amounts = printed.split("Downloading").skip(1).map(|frame| {
         let (_, amount) = frame.split_once("] ").context("no bar")?;
         let end = amount.find(|sign: char| sign.is_control());
         Ok(amount[..end.unwrap_or(amount.len())].trim_end())
     });
-    let amounts: BTreeSet<_> = amounts.collect::<Result<_>>().with_context(|| said.clone())?;
+    let amounts: BTreeSet<_> = amounts.collect::<Result<_>>().with_context(|| printed.clone())?;
     let totals: BTreeSet<_> = amounts
         .iter()
         .filter_map(|amount| Some(amount.split_once('/')?.1))
         .collect();
     ensure!(
         amounts.len() >= 3 && totals.len() == 1,
-        "{amounts:?} of {totals:?}: {said:?}"
+        "{amounts:?} of {totals:?}: {printed:?}"
     );
-    drop(typist);
+    drop(shell);
     drop(registry);
     host.finish()
 }
 
 #[test]
-fn a_cluster_gives_addresses_of_the_pools_that_were_asked_for() -> Result<()> {
+fn cluster_allocates_from_configured_pools() -> Result<()> {
     let options = HostOptions {
         dev: false,
         ..Default::default()
     };
     let mut host = Host::new("pools", options)?;
     host.spawn_daemon()?;
-    until("the daemon to answer", PATIENCE, || {
-        let said = host.shoal_fails(1, &["cluster", "info"])?;
-        ensure!(said.contains("cluster init"), "{said}");
+    until("the daemon to respond", WAIT_TIMEOUT, || {
+        let printed = host.shoal_fails(1, &["cluster", "info"])?;
+        ensure!(printed.contains("cluster init"), "{printed}");
         Ok(())
     })
     .with_context(|| host.daemon_log())?;
@@ -117,9 +117,9 @@ fn a_cluster_gives_addresses_of_the_pools_that_were_asked_for() -> Result<()> {
         "--default-addr-pool-ipv6",
         "fd77:77:77::/48",
     ];
-    let said = host.shoal(&init)?;
-    ensure!(said.contains("10.77.0.0/16 in subnets of /24"), "{said}");
-    // They are fixed from now on.
+    let printed = host.shoal(&init)?;
+    ensure!(printed.contains("10.77.0.0/16 in subnets of /24"), "{printed}");
+    // The pools cannot be changed afterwards.
     host.shoal_fails(1, &init)?;
     host.import_busybox("busybox:1")?;
     host.shoal(&["network", "create", "blue"])?;
@@ -135,13 +135,13 @@ fn a_cluster_gives_addresses_of_the_pools_that_were_asked_for() -> Result<()> {
             && v6.starts_with("fd77:77:77:") && v6.ends_with("/64")),
         "{subnets:?}"
     );
-    let own = host.task_net(&host.running("a", 1)?[0])?.addresses()?;
+    let assigned = host.task_net(&host.running("a", 1)?[0])?.addresses()?;
     ensure!(
-        own.iter().all(|address| {
+        assigned.iter().all(|address| {
             let text = address.to_string();
             text.starts_with("10.77.") || text.starts_with("fd77:77:77:")
-        }) && own.len() == 2,
-        "{own:?}"
+        }) && assigned.len() == 2,
+        "{assigned:?}"
     );
     host.finish()
 }

@@ -1,8 +1,8 @@
-//! Options of services that reach beyond their containers: another service's processes and shared memory, files of other images,
-//! limits of disks, and hardware addresses.
+//! Service options that reach beyond the container: shared PID and IPC namespaces, image mounts, block I/O
+//! limits and MAC addresses.
 
 use anyhow::{Context, Result, ensure};
-use shoal_tests::{Host, PATIENCE, text, until};
+use shoal_tests::{Host, WAIT_TIMEOUT, text, until};
 use std::fs;
 
 const SHARING: &str = "
@@ -21,26 +21,26 @@ services:
     command: [sleep, '200000']
 ";
 
-/// A host on which this file is deployed as the stack `app`.
-fn deployed(name: &str, file: impl FnOnce(&Host) -> Result<String>) -> Result<Host> {
+/// Creates a host and deploys this file as the stack `app`.
+fn host_with_stack(name: &str, file: impl FnOnce(&Host) -> Result<String>) -> Result<Host> {
     let host = Host::with_busybox(name)?;
     host.import_busybox("site:1")?;
-    let path = host.folder().join("compose.yaml");
+    let path = host.dir().join("compose.yaml");
     fs::write(&path, file(&host)?)?;
     host.shoal(&["stack", "deploy", "-c", &path.display().to_string(), "app"])?;
     Ok(host)
 }
 
 #[test]
-fn a_service_sees_the_processes_and_shared_memory_of_another_and_follows_it() -> Result<()> {
-    let host = deployed("sharing", |_| Ok(SHARING.to_owned()))?;
+fn service_shares_pid_and_ipc_and_follows_replacement() -> Result<()> {
+    let host = host_with_stack("sharing", |_| Ok(SHARING.to_owned()))?;
     let script = "ps -o args | grep -c '^sleep [12]00000'; cat /dev/shm/word; readlink /proc/self/ns/ipc";
-    let look = |task: &str| host.shoal(&["exec", task, "sh", "-c", script]);
+    let probe = |task: &str| host.shoal(&["exec", task, "sh", "-c", script]);
     let id = |service: &str| -> Result<String> { Ok(text(&host.wait_running(service, 1)?[0], "ID")) };
     let (app, helper) = (id("app_app")?, id("app_helper")?);
     let both = |task: &str| {
-        until("both to share", PATIENCE, || {
-            let seen = look(task)?;
+        until("the namespaces to be shared", WAIT_TIMEOUT, || {
+            let seen = probe(task)?;
             ensure!(seen.starts_with("2\nfrom app\nipc:["), "{seen}");
             Ok(seen)
         })
@@ -48,37 +48,38 @@ fn a_service_sees_the_processes_and_shared_memory_of_another_and_follows_it() ->
     let seen = both(&helper)?;
     ensure!(seen == both(&app)?, "they have different namespaces");
 
-    // As a user looks into a container that has no tools.
-    let words = "run --rm --network container:app_app --pid container:app_app --ipc container:app_app busybox:1 sh -c";
-    let words: Vec<&str> = words.split(' ').chain([script]).collect();
-    ensure!(host.shoal(&words)? == seen, "the run has different namespaces");
-    let refused = host.shoal_fails(
+    // A debug container, as used for a target that has no tools.
+    let args = "run --rm --network container:app_app --pid container:app_app --ipc container:app_app busybox:1 sh -c";
+    let args: Vec<&str> = args.split(' ').chain([script]).collect();
+    ensure!(host.shoal(&args)? == seen, "the run has different namespaces");
+    let error = host.shoal_fails(
         125,
         &["run", "--rm", "--pid", "container:nobody", "busybox:1", "true"],
     )?;
-    ensure!(refused.contains("there is no service \"nobody\""), "{refused}");
+    ensure!(error.contains("there is no service \"nobody\""), "{error}");
 
-    // Its processes end with those of the other one, and it follows the new task.
+    // Its processes die with the other task's, and it joins the replacement task.
     host.shoal(&["service", "update", "-q", "--force", "app_app"])?;
     let next = host.wait_replaced("app_helper", &helper)?;
     both(&next)?;
     host.finish()
 }
 
-/// A file for a disk of this machine, which only gets a limit, and its numbers.
+/// Creates a device node for one of the machine's disks, used only to set a limit. Returns its path and
+/// `MAJOR:MINOR`.
 fn disk(host: &Host) -> Result<(String, String)> {
     let disk = fs::read_dir("/sys/block")?.next();
     let disk = disk.context("this test needs a machine with a disk")??.path();
     let numbers = fs::read_to_string(disk.join("dev"))?.trim().to_owned();
-    let place = host.folder().join("disk-file").display().to_string();
-    host.run("mknod", &format!("{place} b {}", numbers.replace(':', " ")))?;
-    Ok((place, numbers))
+    let path = host.dir().join("disk-file").display().to_string();
+    host.run("mknod", &format!("{path} b {}", numbers.replace(':', " ")))?;
+    Ok((path, numbers))
 }
 
 #[test]
-fn a_service_has_files_of_other_images_limits_of_disks_and_its_hardware_addresses() -> Result<()> {
+fn image_mounts_blkio_limits_and_mac_addresses() -> Result<()> {
     let mut numbers = String::new();
-    let host = deployed("options", |host| {
+    let host = host_with_stack("options", |host| {
         let disk = disk(host)?;
         numbers = disk.1;
         Ok(format!(
@@ -118,9 +119,9 @@ networks:
             "{seen}"
         );
     }
-    let words = "run --rm --mac-address 02:42:ac:11:00:04 --mount type=image,source=site:1,target=/site busybox:1 cat \
+    let args = "run --rm --mac-address 02:42:ac:11:00:04 --mount type=image,source=site:1,target=/site busybox:1 cat \
                  /sys/class/net/eth0/address /site/etc/passwd";
-    let said = host.shoal(&words.split_whitespace().collect::<Vec<_>>())?;
-    ensure!(said.starts_with("02:42:ac:11:00:04\nroot:"), "{said}");
+    let output = host.shoal(&args.split_whitespace().collect::<Vec<_>>())?;
+    ensure!(output.starts_with("02:42:ac:11:00:04\nroot:"), "{output}");
     host.finish()
 }

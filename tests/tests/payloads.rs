@@ -1,6 +1,6 @@
-//! Secrets and configs on the way to containers, and placeholders filled in for each task.
+//! Delivery of secrets and configs to containers, and per-task template expansion.
 //!
-//! The commands for them have tests of their own; here they are made by the managers' API, on the socket that `shoal` uses.
+//! The CLI commands have their own tests. These use the managers' API, on the same socket as `shoal`.
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
@@ -11,23 +11,23 @@ use shoal_api::{
 use shoal_core::model::{
     ContainerSpec, Labels, Mode, Mount, MountSource, PayloadKind, PayloadSpec, PayloadUse, ServiceSpec,
 };
-use shoal_tests::{Host, Lan, PATIENCE, SLEEP, cluster, finish, until};
+use shoal_tests::{Host, Lan, SLEEP, WAIT_TIMEOUT, cluster, finish, until};
 use std::{fs, path::Path};
 use tonic::transport::{Channel, Endpoint};
 
-/// In no program and no image.
+/// A value that occurs in no binary and no image.
 const SECRET: &str = "wombat-9f2c71d0-marmalade";
 
-/// One call to the manager of a host.
-fn ask<T>(host: &Host, call: impl AsyncFnOnce(Channel) -> Result<T, tonic::Status>) -> Result<T> {
-    let socket = host.outside(&host.run_dir()).join("shoal.sock");
+/// Makes one RPC to the host's manager.
+fn call_manager<T>(host: &Host, call: impl AsyncFnOnce(Channel) -> Result<T, tonic::Status>) -> Result<T> {
+    let socket = host.external_path(&host.run_dir()).join("shoal.sock");
     let endpoint = Endpoint::from_shared(format!("unix:{}", socket.display()))?;
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;
     runtime.block_on(async {
-        let answer = call(endpoint.connect().await?).await;
-        answer.map_err(|status| anyhow::anyhow!("{}", details_of(&status).message))
+        let result = call(endpoint.connect().await?).await;
+        result.map_err(|status| anyhow::anyhow!("{}", details_of(&status).message))
     })
 }
 
@@ -43,13 +43,13 @@ fn create(host: &Host, kind: PayloadKind, name: &str, content: &[u8]) -> Result<
         content: content.to_vec(),
         request_id: String::new(),
     };
-    let made = ask(host, async |channel| {
+    let response = call_manager(host, async |channel| {
         PayloadsClient::new(channel).create_payload(request).await
     })?;
-    Ok(made.into_inner().id)
+    Ok(response.into_inner().id)
 }
 
-fn used(kind: PayloadKind, source: &str, target: &str, mode: u32) -> PayloadUse {
+fn payload_use(kind: PayloadKind, source: &str, target: &str, mode: u32) -> PayloadUse {
     PayloadUse {
         kind,
         source: source.to_owned(),
@@ -60,8 +60,8 @@ fn used(kind: PayloadKind, source: &str, target: &str, mode: u32) -> PayloadUse 
     }
 }
 
-/// A service that sleeps, with one task on each node.
-fn serve(host: &Host, container: ContainerSpec) -> Result<()> {
+/// Creates a global service that sleeps.
+fn create_service(host: &Host, container: ContainerSpec) -> Result<()> {
     let mut spec = ServiceSpec {
         name: "a".to_owned(),
         labels: [("tier".to_owned(), "front".to_owned())].into(),
@@ -78,7 +78,7 @@ fn serve(host: &Host, container: ContainerSpec) -> Result<()> {
         spec: Some(spec.into()),
         ..v1::CreateServiceRequest::default()
     };
-    ask(host, async |channel| {
+    call_manager(host, async |channel| {
         ControlClient::new(channel).create_service(request).await
     })?;
     Ok(())
@@ -88,15 +88,15 @@ fn id(task: &Value) -> Result<&str> {
     task["ID"].as_str().context("no id")
 }
 
-/// Files below a folder that have the text in them.
-fn with_text(folder: &Path, text: &str, found: &mut Vec<String>) -> Result<()> {
-    for entry in fs::read_dir(folder)? {
+/// Collects the files below a directory that contain `text`.
+fn find_files_containing(dir: &Path, text: &str, found: &mut Vec<String>) -> Result<()> {
+    for entry in fs::read_dir(dir)? {
         let entry = entry?;
         let kind = entry.file_type()?;
         if kind.is_dir() {
-            with_text(&entry.path(), text, found)?;
+            find_files_containing(&entry.path(), text, found)?;
         } else if kind.is_file() {
-            // One that went meanwhile has nothing any more.
+            // The file may have been removed in the meantime.
             let bytes = fs::read(entry.path()).unwrap_or_default();
             if bytes.windows(text.len()).any(|part| part == text.as_bytes()) {
                 found.push(entry.path().display().to_string());
@@ -106,8 +106,8 @@ fn with_text(folder: &Path, text: &str, found: &mut Vec<String>) -> Result<()> {
     Ok(())
 }
 
-/// Provokes errors of templates that have the secret `key` as a value: one when a service is created, and one in the task
-/// of the service `failing` on the node `w`.
+/// Triggers template errors that involve the value of the secret `key`: one when a service is created, and
+/// one in the task of the service `failing` on node `w`.
 fn fail_templates(manager: &Host) -> Result<()> {
     const ERROR: &str = "the service has no secret with this target";
     let always = r#"template {{secret "key"}} {{secret (secret "key")}}"#;
@@ -125,22 +125,26 @@ fn fail_templates(manager: &Host) -> Result<()> {
             config,
         ]
     };
-    let refused = manager.try_create("refused", &flags("always"), &SLEEP)?;
-    let message = String::from_utf8([refused.stdout, refused.stderr].concat())?;
+    let rejected = manager.try_create("refused", &flags("always"), &SLEEP)?;
+    let message = String::from_utf8([rejected.stdout, rejected.stderr].concat())?;
     ensure!(
-        !refused.status.success() && message.contains(ERROR) && !message.contains(SECRET),
+        !rejected.status.success() && message.contains(ERROR) && !message.contains(SECRET),
         "{message}"
     );
     manager.create("failing", &flags("on-worker"), &SLEEP)?;
-    until("the task to report the error of its template", PATIENCE, || {
-        let tasks = manager.shoal(&["service", "ps", "--no-trunc", "failing"])?;
-        ensure!(tasks.contains(ERROR), "{tasks}");
-        Ok(())
-    })
+    until(
+        "the task to report the error of its template",
+        WAIT_TIMEOUT,
+        || {
+            let tasks = manager.shoal(&["service", "ps", "--no-trunc", "failing"])?;
+            ensure!(tasks.contains(ERROR), "{tasks}");
+            Ok(())
+        },
+    )
 }
 
 #[test]
-fn containers_have_their_files_and_no_node_has_them_on_disk() -> Result<()> {
+fn payloads_reach_containers_and_never_touch_disk() -> Result<()> {
     let lan = Lan::new()?;
     let hosts = cluster(&lan, &["m"], &["w"])?;
     let manager = &hosts[0];
@@ -163,14 +167,14 @@ fn containers_have_their_files_and_no_node_has_them_on_disk() -> Result<()> {
         .into(),
         mounts: vec![volume],
         payloads: vec![
-            used(PayloadKind::Secret, "key", "/run/secrets/key", 0o440),
-            used(PayloadKind::Secret, "key", "/run/secrets/again", 0o400),
-            used(PayloadKind::Config, "conf", "/etc/nginx/conf.d/x.conf", 0o444),
-            used(PayloadKind::Config, "conf", "/data/below/x.conf", 0o555),
+            payload_use(PayloadKind::Secret, "key", "/run/secrets/key", 0o440),
+            payload_use(PayloadKind::Secret, "key", "/run/secrets/again", 0o400),
+            payload_use(PayloadKind::Config, "conf", "/etc/nginx/conf.d/x.conf", 0o444),
+            payload_use(PayloadKind::Config, "conf", "/data/below/x.conf", 0o555),
         ],
         ..ContainerSpec::default()
     };
-    serve(manager, container)?;
+    create_service(manager, container)?;
     for task in manager.wait_running("a", 2)? {
         let node = task["Node"].as_str().context("no node")?;
         let script = "cat /run/secrets/key; echo; cat /etc/nginx/conf.d/x.conf; echo; cat /data/below/x.conf; echo; \
@@ -188,7 +192,7 @@ fn containers_have_their_files_and_no_node_has_them_on_disk() -> Result<()> {
     let volumes = hosts[1].shoal(&["volume", "ls", "-q"])?;
     ensure!(volumes.lines().any(|name| name == "data-w"), "{volumes}");
     fail_templates(manager)?;
-    for words in [
+    for args in [
         &["service", "inspect", "a", "failing"][..],
         &["service", "ps", "--no-trunc", "a", "failing"],
         &["service", "ps", "--no-trunc", "--format", "json", "a", "failing"],
@@ -196,53 +200,56 @@ fn containers_have_their_files_and_no_node_has_them_on_disk() -> Result<()> {
         &["events", "--since", "1h", "--until", "0s"],
         &["events", "--since", "1h", "--until", "0s", "--format", "json"],
     ] {
-        let output = manager.shoal_output(words)?;
+        let output = manager.shoal_output(args)?;
         let shown = String::from_utf8([output.stdout, output.stderr].concat())?;
         ensure!(
             shown.contains("failing") && !shown.contains(SECRET),
-            "{words:?}: {shown}"
+            "{args:?}: {shown}"
         );
     }
     let mut found = Vec::new();
     for host in &hosts {
-        with_text(host.folder(), SECRET, &mut found)?;
-        with_text(&host.outside(&host.run_dir()), SECRET, &mut found)?;
+        find_files_containing(host.dir(), SECRET, &mut found)?;
+        find_files_containing(&host.external_path(&host.run_dir()), SECRET, &mut found)?;
     }
     ensure!(found.is_empty(), "the secret is in {found:#?}");
     finish(hosts)
 }
 
 #[test]
-fn another_content_rolls_the_service_and_a_wrong_one_is_refused() -> Result<()> {
+fn new_content_updates_service_and_invalid_input_is_rejected() -> Result<()> {
     let host = Host::with_busybox("payloads")?;
     let reference = create(&host, PayloadKind::Config, "conf", b"one")?;
     let large = create(&host, PayloadKind::Config, "large", &[0; 1_024_001]);
-    let error = large.err().context("it was taken")?.to_string();
+    let error = large
+        .err()
+        .context("the oversized config was accepted")?
+        .to_string();
     ensure!(
         error == "expected at most 1000 KiB, found 1024001 bytes",
         "{error}"
     );
     let container = |target: &str| ContainerSpec {
-        payloads: vec![used(PayloadKind::Config, "conf", target, 0o444)],
+        payloads: vec![payload_use(PayloadKind::Config, "conf", target, 0o444)],
         env: [("A".to_owned(), format!("{{{{{target}}}}}"))].into(),
         ..ContainerSpec::default()
     };
-    let wrong = serve(&host, container(".Task.Number"))
+    let wrong = create_service(&host, container(".Task.Number"))
         .err()
-        .context("it was taken")?;
+        .context("the invalid template was accepted")?;
     ensure!(
         wrong
             .to_string()
             .starts_with("{{.Task.Number}}: there is no such placeholder"),
         "{wrong}"
     );
-    serve(&host, container("/conf"))?;
+    create_service(&host, container("/conf"))?;
     let before = host.wait_running("a", 1)?;
     let request = v1::GetPayloadRequest {
         kind: v1::PayloadKind::Config.into(),
         reference: reference.clone(),
     };
-    let updated = ask(&host, async |channel| {
+    let updated = call_manager(&host, async |channel| {
         let mut payloads = PayloadsClient::new(channel);
         let found = payloads.get_payload(request).await?.into_inner();
         let payload = found.payload.and_then(|summary| summary.payload);
@@ -258,9 +265,9 @@ fn another_content_rolls_the_service_and_a_wrong_one_is_refused() -> Result<()> 
     })?;
     ensure!(
         updated.into_inner().services == ["a"],
-        "the service is not rolled"
+        "the service was not updated"
     );
-    until("the new content to be there", PATIENCE, || {
+    until("the new content to be there", WAIT_TIMEOUT, || {
         let tasks = host.wait_running("a", 1)?;
         ensure!(tasks[0]["ID"] != before[0]["ID"], "{tasks:#?}");
         let found = host.shoal(&["exec", id(&tasks[0])?, "cat", "/conf"])?;
@@ -271,15 +278,15 @@ fn another_content_rolls_the_service_and_a_wrong_one_is_refused() -> Result<()> 
 }
 
 #[test]
-fn a_container_that_ends_while_no_manager_answers_keeps_its_secret() -> Result<()> {
+fn container_restarted_without_manager_keeps_secret() -> Result<()> {
     let lan = Lan::new()?;
     let mut hosts = cluster(&lan, &["m"], &["w"])?;
     create(&hosts[0], PayloadKind::Secret, "key", SECRET.as_bytes())?;
     let container = ContainerSpec {
-        payloads: vec![used(PayloadKind::Secret, "key", "/run/secrets/key", 0o400)],
+        payloads: vec![payload_use(PayloadKind::Secret, "key", "/run/secrets/key", 0o400)],
         ..ContainerSpec::default()
     };
-    serve(&hosts[0], container)?;
+    create_service(&hosts[0], container)?;
     hosts[0].wait_running("a", 2)?;
     hosts[0].kill_daemon()?;
     let worker = &hosts[1];
@@ -290,7 +297,7 @@ fn a_container_that_ends_while_no_manager_answers_keeps_its_secret() -> Result<(
     };
     let before = pid()?;
     worker.signal("-9", &before)?;
-    until("the task to run again", PATIENCE, || {
+    until("the task to run again", WAIT_TIMEOUT, || {
         let now = pid()?;
         ensure!(
             now != before && now.parse::<u32>().is_ok_and(|pid| pid > 1),

@@ -1,10 +1,12 @@
-//! The data directories of both releases open whole: services, tasks, networks, images, volumes and containers.
+//! State directories of both past releases load completely: services, tasks, networks, images, volumes and
+//! containers.
 //!
-//! `tests/data/version-1.tar.gz` is that of a one-node cluster of commit 390188e, and `version-11.tar.gz` of commit 78e668e8.
-//! The images' busybox is left out of the archives, as file and as blob; this machine's takes its place.
+//! `tests/data/version-1.tar.gz` is from a single-node cluster at commit 390188e, and `version-11.tar.gz`
+//! from commit 78e668e8. The archives omit the images' busybox, as file and as blob; this machine's is used
+//! instead.
 
 use anyhow::{Context, Result, ensure};
-use shoal_tests::{Host, HostOptions, PATIENCE, install, until};
+use shoal_tests::{Host, HostOptions, WAIT_TIMEOUT, install, until};
 use std::{fs, path::Path};
 
 fn unpack(host: &Host, archive: &str) -> Result<()> {
@@ -15,13 +17,13 @@ fn unpack(host: &Host, archive: &str) -> Result<()> {
     let status = tar.arg("-xzf").arg(archive).arg("-C").arg(&state).status()?;
     ensure!(status.success(), "tar: {status}");
     let layers = fs::read_dir(state.join("runtime/layers"))?.flatten();
-    let mut folders = layers.map(|layer| layer.path().join("bin"));
-    let bin = folders.find(|folder| folder.exists()).context("no layer")?;
+    let mut dirs = layers.map(|layer| layer.path().join("bin"));
+    let bin = dirs.find(|dir| dir.exists()).context("no layer")?;
     install(Path::new("/bin/busybox"), &bin.join("busybox"))
 }
 
 #[test]
-fn a_cluster_of_the_first_release_runs_again_after_its_certificate_has_expired() -> Result<()> {
+fn first_release_state_loads_with_expired_certificate() -> Result<()> {
     let options = HostOptions {
         clock: Some("+400d"),
         ..HostOptions::default()
@@ -30,26 +32,26 @@ fn a_cluster_of_the_first_release_runs_again_after_its_certificate_has_expired()
     unpack(&host, "version-1.tar.gz")?;
     host.start_daemon()?;
     for (service, replicas) in [("kept_web", 3), ("kept_store", 1), ("every", 1)] {
-        until("the stored tasks to be replaced", PATIENCE, || {
+        until("the stored tasks to be replaced", WAIT_TIMEOUT, || {
             for task in host.running(service, replicas)? {
                 host.shoal(&["exec", &task, "hostname"])?;
             }
             Ok(())
         })?;
     }
-    let page = until("the published port", PATIENCE, || {
+    let page = until("the published port", WAIT_TIMEOUT, || {
         host.net()?.get("127.0.0.1:18099")
     })?;
     ensure!(page.contains("hello"), "{page}");
     let page = host.shoal(&["exec", "kept_store.1", "wget", "-qO-", "http://site/"])?;
     ensure!(page == "hello\n", "by its alias: {page}");
-    until("the volume to have both starts", PATIENCE, || {
+    until("the volume to have both starts", WAIT_TIMEOUT, || {
         let log = host.shoal(&["exec", "kept_store.1", "cat", "/data/log"])?;
         ensure!(log == "started\nstarted\n", "{log}");
         Ok(())
     })?;
 
-    // The revision before the last update is there too, and new tasks can be made of the image.
+    // The previous revision is stored too, and new tasks can be created from the image.
     host.shoal(&["service", "rollback", "--detach", "--to=1", "every"])?;
     let spec = host.inspect("service", "every")?["Spec"].to_string();
     ensure!(spec.contains("A=1") && !spec.contains("B=2"), "{spec}");
@@ -58,12 +60,12 @@ fn a_cluster_of_the_first_release_runs_again_after_its_certificate_has_expired()
 }
 
 #[test]
-fn a_cluster_of_the_second_release_runs_again_with_its_secrets_history_and_containers() -> Result<()> {
+fn second_release_state_loads_with_secrets_history_and_containers() -> Result<()> {
     let mut host = Host::new("upgraded", HostOptions::default())?;
     unpack(&host, "version-11.tar.gz")?;
     host.start_daemon()?;
     let wait_for = |path: &str, expected: &str| {
-        until(&format!("{path} in all tasks"), PATIENCE, || {
+        until(&format!("{path} in all tasks"), WAIT_TIMEOUT, || {
             for task in host.running("kept_web", 3)? {
                 let found = host.shoal(&["exec", &task, "cat", path])?;
                 ensure!(found.starts_with(expected), "{found}");
@@ -73,7 +75,7 @@ fn a_cluster_of_the_second_release_runs_again_with_its_secrets_history_and_conta
     };
     wait_for("/run/secrets/token", "second")?;
     wait_for("/site", "slot ")?;
-    let page = until("the published port", PATIENCE, || {
+    let page = until("the published port", WAIT_TIMEOUT, || {
         host.net()?.get("127.0.0.1:18099")
     })?;
     ensure!(page == "hello", "{page}");

@@ -1,13 +1,13 @@
-//! What a user does with services every day, and what becomes of their tasks.
+//! Everyday service operations and their effect on tasks.
 
 use anyhow::{Context, Result, ensure};
-use shoal_tests::{Host, HostOptions, PATIENCE, Registry, SLEEP, json_lines, until};
+use shoal_tests::{Host, HostOptions, Registry, SLEEP, WAIT_TIMEOUT, json_lines, until};
 use std::io::{Read, Write};
 
-/// What `events` tells of the last hour.
+/// Returns the events of the last hour.
 fn events(host: &Host, flags: &[&str]) -> Result<Vec<serde_json::Value>> {
-    let words = ["events", "--since", "1h", "--until", "0s", "--format", "json"];
-    json_lines(&host.shoal(&[&words, flags].concat())?)
+    let args = ["events", "--since", "1h", "--until", "0s", "--format", "json"];
+    json_lines(&host.shoal(&[&args, flags].concat())?)
 }
 
 #[test]
@@ -60,7 +60,7 @@ fn an_update_replaces_one_task_at_a_time() -> Result<()> {
         let color = host.shoal(&["exec", id, "sh", "-c", "echo $COLOR"])?;
         ensure!(color.trim() == "blue", "{color}");
     }
-    // What does not concern tasks rolls nothing.
+    // A change outside the task spec replaces no task.
     host.shoal(&["service", "update", "-q", "--label-add", "team=one", "a"])?;
     let labelled = host.wait_running("a", 3)?;
     ensure!(
@@ -81,7 +81,7 @@ fn a_task_that_ends_is_restarted_by_its_policy() -> Result<()> {
         &["-d", "--restart-delay", "50ms", "--restart-max-attempts", "2"],
         &["sh", "-c", "exit 3"],
     )?;
-    until("the attempts to be used up", PATIENCE, || {
+    until("the attempts to be used up", WAIT_TIMEOUT, || {
         let tasks = host.tasks("brief")?;
         let failed = tasks.iter().filter(|task| {
             task["CurrentState"]
@@ -97,15 +97,15 @@ fn a_task_that_ends_is_restarted_by_its_policy() -> Result<()> {
         );
         Ok(())
     })?;
-    let said = events(&host, &["--filter", "service=brief", "--filter", "event=die"])?;
-    ensure!(said.len() == 3, "{said:#?}");
-    for event in &said {
-        let facts = &event["Actor"]["Attributes"];
-        let found = [&facts["name"], &facts["exitCode"], &facts["state"]];
+    let reported = events(&host, &["--filter", "service=brief", "--filter", "event=die"])?;
+    ensure!(reported.len() == 3, "{reported:#?}");
+    for event in &reported {
+        let attributes = &event["Actor"]["Attributes"];
+        let found = [&attributes["name"], &attributes["exitCode"], &attributes["state"]];
         ensure!(found == ["brief.1", "3", "failed"], "{event:#}");
     }
     host.create("once", &["-d", "--restart-condition", "none"], &["true"])?;
-    until("the task to complete", PATIENCE, || {
+    until("the task to complete", WAIT_TIMEOUT, || {
         let tasks = host.tasks("once")?;
         ensure!(tasks.len() == 1, "{tasks:#?}");
         ensure!(
@@ -122,7 +122,7 @@ fn a_task_that_ends_is_restarted_by_its_policy() -> Result<()> {
 #[test]
 fn a_job_completes_and_runs_again_when_asked_to() -> Result<()> {
     let host = Host::with_busybox("job")?;
-    let shared = host.folder().join("shared");
+    let shared = host.dir().join("shared");
     std::fs::create_dir(&shared)?;
     let bind = format!("type=bind,source={},target=/shared", shared.display());
     // Its second task fails once.
@@ -136,7 +136,7 @@ fn a_job_completes_and_runs_again_when_asked_to() -> Result<()> {
         "--mount",
         &bind,
     ];
-    // Returns once it has completed.
+    // Returns once the job has completed.
     host.create("work", &flags, &["sh", "-c", program])?;
     let runs = || std::fs::read_to_string(shared.join("runs"));
     ensure!(runs()? == "1\n2\n2\n3\n", "{}", runs()?);
@@ -172,9 +172,9 @@ fn a_container_that_is_killed_is_replaced() -> Result<()> {
             .success(),
         "cannot kill {pid}"
     );
-    until("another task to run", PATIENCE, || {
+    until("another task to run", WAIT_TIMEOUT, || {
         let running = host.wait_running("a", 1)?;
-        ensure!(running[0]["ID"] != first, "the first task runs on");
+        ensure!(running[0]["ID"] != first, "the first task is still running");
         Ok(())
     })?;
     let ended = host
@@ -190,9 +190,9 @@ fn a_container_that_is_killed_is_replaced() -> Result<()> {
 }
 
 #[test]
-fn what_cannot_be_placed_says_why() -> Result<()> {
+fn unschedulable_task_reports_reason() -> Result<()> {
     let host = Host::with_busybox("why")?;
-    for (name, flags, code, noun) in [
+    for (name, flags, code, detail) in [
         (
             "zone",
             ["--constraint", "node.labels.zone==moon"],
@@ -208,13 +208,13 @@ fn what_cannot_be_placed_says_why() -> Result<()> {
     ] {
         let flags: Vec<_> = ["-d"].into_iter().chain(flags).collect();
         host.create(name, &flags, &SLEEP)?;
-        until("the reason", PATIENCE, || {
+        until("the reason", WAIT_TIMEOUT, || {
             let why = host.shoal(&["service", "why", name])?;
-            ensure!(why.contains(code) && why.contains(noun), "{why}");
+            ensure!(why.contains(code) && why.contains(detail), "{why}");
             Ok(())
         })?;
     }
-    // The condition comes true: the task runs.
+    // Once the constraint is met, the task runs.
     let node = host.shoal(&["node", "ls", "-q"])?;
     host.shoal(&["node", "update", "--label-add", "zone=moon", node.trim()])?;
     host.wait_running("zone", 1)?;
@@ -222,7 +222,7 @@ fn what_cannot_be_placed_says_why() -> Result<()> {
 }
 
 #[test]
-fn two_services_that_want_one_port_cannot_both_have_it() -> Result<()> {
+fn host_port_conflict_blocks_second_service() -> Result<()> {
     let host = Host::with_busybox("ports")?;
     let publish = [
         "-d",
@@ -235,7 +235,7 @@ fn two_services_that_want_one_port_cannot_both_have_it() -> Result<()> {
         host.create(name, &publish, &SLEEP)?;
     }
     host.wait_running("a", 1)?;
-    until("the reason", PATIENCE, || {
+    until("the reason", WAIT_TIMEOUT, || {
         let why = host.shoal(&["service", "why", "b"])?;
         ensure!(why.contains("host-port-taken") && why.contains("7070"), "{why}");
         Ok(())
@@ -282,7 +282,7 @@ fn health_gates_running_and_an_unhealthy_task_is_replaced() -> Result<()> {
         ],
         &SLEEP,
     )?;
-    let task = until("the task to start", PATIENCE, || {
+    let task = until("the task to start", WAIT_TIMEOUT, || {
         let tasks = host.tasks("h")?;
         let starting = tasks.iter().find(|task| {
             task["CurrentState"]
@@ -294,12 +294,12 @@ fn health_gates_running_and_an_unhealthy_task_is_replaced() -> Result<()> {
             .map(str::to_owned)
             .with_context(|| format!("{tasks:#?}"))
     })?;
-    until("the container to be there", PATIENCE, || {
+    until("the container to be there", WAIT_TIMEOUT, || {
         host.shoal(&["exec", &task, "touch", "/tmp/well"]).map(drop)
     })?;
     host.wait_running("h", 1)?;
     host.shoal(&["exec", &task, "rm", "/tmp/well"])?;
-    until("the task to be given up", PATIENCE, || {
+    until("the unhealthy task to fail", WAIT_TIMEOUT, || {
         let tasks = host.tasks("h")?;
         let ended = tasks
             .iter()
@@ -315,8 +315,11 @@ fn health_gates_running_and_an_unhealthy_task_is_replaced() -> Result<()> {
         );
         Ok(())
     })?;
-    let said = events(&host, &["--filter", &format!("task={task}")])?;
-    let actions: Vec<&str> = said.iter().filter_map(|event| event["Action"].as_str()).collect();
+    let reported = events(&host, &["--filter", &format!("task={task}")])?;
+    let actions: Vec<&str> = reported
+        .iter()
+        .filter_map(|event| event["Action"].as_str())
+        .collect();
     let expect = [
         "create",
         "start",
@@ -324,7 +327,7 @@ fn health_gates_running_and_an_unhealthy_task_is_replaced() -> Result<()> {
         "health_status: unhealthy",
         "die",
     ];
-    ensure!(actions == expect, "{said:#?}");
+    ensure!(actions == expect, "{reported:#?}");
     host.finish()
 }
 
@@ -362,7 +365,7 @@ fn exec_carries_input_output_exit_code_and_user() -> Result<()> {
 #[test]
 fn volumes_are_made_shown_and_pruned() -> Result<()> {
     let host = Host::with_busybox("made")?;
-    let words = [
+    let args = [
         "volume",
         "create",
         "--label",
@@ -373,14 +376,14 @@ fn volumes_are_made_shown_and_pruned() -> Result<()> {
         "device=tmpfs",
         "data",
     ];
-    ensure!(host.shoal(&words)? == "data\n", "another name is printed");
+    ensure!(host.shoal(&args)? == "data\n", "another name is printed");
     host.shoal(&["volume", "create", "spare"])?;
     host.create("a", &["--mount", "source=data,target=/data"], &SLEEP)?;
     let format = "{{.Labels.team}} {{.Options.type}} {{len .Tasks}}";
     let shown = host.shoal(&["volume", "inspect", "--format", format, "data"])?;
     ensure!(shown == "a tmpfs 1\n", "{shown}");
     host.shoal_fails(1, &["volume", "inspect", "nosuch"])?;
-    // Named ones only if all are meant, and none that is used.
+    // Named volumes are pruned only with `-a`, and volumes in use never.
     for (flags, left) in [("-f", "data\nspare\n"), ("-af", "data\n")] {
         host.shoal(&["volume", "prune", flags])?;
         let found = host.shoal(&["volume", "ls", "-q"])?;
@@ -398,8 +401,8 @@ fn volumes_outlive_tasks_and_are_removed_by_name() -> Result<()> {
         .context("no id")?
         .to_owned();
     host.shoal(&["exec", &task, "sh", "-c", "echo kept > /data/file"])?;
-    let refused = host.shoal_fails(1, &["volume", "rm", "data"])?;
-    ensure!(refused.contains("in use"), "{refused}");
+    let rejected = host.shoal_fails(1, &["volume", "rm", "data"])?;
+    ensure!(rejected.contains("in use"), "{rejected}");
     host.shoal(&["service", "rm", "a"])?;
     host.create("b", &["--mount", "type=volume,source=data,target=/data"], &SLEEP)?;
     let task = host.wait_running("b", 1)?[0]["ID"]
@@ -411,7 +414,7 @@ fn volumes_outlive_tasks_and_are_removed_by_name() -> Result<()> {
         "the data is gone"
     );
     host.shoal(&["service", "rm", "b"])?;
-    until("the volume to be free", PATIENCE, || {
+    until("the volume to be free", WAIT_TIMEOUT, || {
         host.shoal(&["volume", "rm", "data"]).map(drop)
     })?;
     ensure!(
@@ -422,9 +425,9 @@ fn volumes_outlive_tasks_and_are_removed_by_name() -> Result<()> {
 }
 
 #[test]
-fn a_tag_that_has_moved_is_taken_when_it_is_named_again() -> Result<()> {
+fn moved_tag_is_resolved_only_with_image_flag() -> Result<()> {
     let host = Host::with_busybox("moved")?;
-    let archive = host.folder().join("busybox.tar").display().to_string();
+    let archive = host.dir().join("busybox.tar").display().to_string();
     let import = |version: &str| {
         let change = format!("ENV VERSION={version}");
         host.shoal(&["image", "import", "-c", &change, &archive, "app:latest"])
@@ -432,8 +435,8 @@ fn a_tag_that_has_moved_is_taken_when_it_is_named_again() -> Result<()> {
     let version = |service: &str| -> Result<String> {
         host.wait_running(service, 1)?;
         let script = ["sh", "-c", "echo $VERSION"];
-        let said = host.shoal(&[["exec", &format!("{service}.1")].as_slice(), &script].concat())?;
-        Ok(said.trim().to_owned())
+        let reported = host.shoal(&[["exec", &format!("{service}.1")].as_slice(), &script].concat())?;
+        Ok(reported.trim().to_owned())
     };
     import("one")?;
     let create = [
@@ -449,17 +452,20 @@ fn a_tag_that_has_moved_is_taken_when_it_is_named_again() -> Result<()> {
     host.shoal(&[&create, ["--name", "a", "app:latest"].as_slice(), &SLEEP].concat())?;
     import("two")?;
     host.shoal(&["service", "update", "-q", "--force", "a"])?;
-    ensure!(version("a")? == "one", "an update without --image moved it");
+    ensure!(
+        version("a")? == "one",
+        "an update without --image changed the image"
+    );
     host.shoal(&["service", "update", "-q", "--image", "app:latest", "a"])?;
     ensure!(version("a")? == "two", "the old image was kept");
     let unresolved = ["--name", "b", "--no-resolve-image", "app:latest"];
     host.shoal(&[&create, unresolved.as_slice(), &SLEEP].concat())?;
-    ensure!(version("b")? == "two", "not what has the name on the node");
+    ensure!(version("b")? == "two", "the node's current image was not used");
     host.finish()
 }
 
 #[test]
-fn an_image_comes_from_a_plain_registry_that_was_named() -> Result<()> {
+fn pulls_from_configured_insecure_registry() -> Result<()> {
     let options = HostOptions {
         daemon_args: Registry::daemon_args(),
         ..Default::default()
@@ -474,7 +480,7 @@ fn an_image_comes_from_a_plain_registry_that_was_named() -> Result<()> {
     );
     let missing = host.shoal_fails(1, &["image", "pull", "127.0.0.1:5000/none:1"])?;
     ensure!(missing.contains("127.0.0.1:5000/none:1"), "{missing}");
-    // A service pulls by itself.
+    // A service pulls the image itself.
     host.shoal(&["image", "rm", "127.0.0.1:5000/hello:1"])?;
     host.shoal(&[
         "service",
@@ -495,13 +501,13 @@ fn an_image_comes_from_a_plain_registry_that_was_named() -> Result<()> {
     host.finish()
 }
 
-/// The page of metrics as a Prometheus server reads it.
-fn metrics(host: &Host, at: &str) -> Result<prometheus_parse::Scrape> {
-    let mut stream = host.net()?.connect(at)?;
+/// Fetches and parses the metrics page, as Prometheus does.
+fn metrics(host: &Host, address: &str) -> Result<prometheus_parse::Scrape> {
+    let mut stream = host.net()?.connect(address)?;
     stream.write_all(b"GET /metrics HTTP/1.1\r\nHost: test\r\n\r\n")?;
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer)?;
-    let (head, body) = answer.split_once("\r\n\r\n").context("no answer")?;
+    let mut response = String::new();
+    stream.read_to_string(&mut response)?;
+    let (head, body) = response.split_once("\r\n\r\n").context("no answer")?;
     ensure!(
         head.starts_with("HTTP/1.1 200 ") && head.contains("version=0.0.4"),
         "{head}"
@@ -510,12 +516,12 @@ fn metrics(host: &Host, at: &str) -> Result<prometheus_parse::Scrape> {
     Ok(prometheus_parse::Scrape::parse(lines)?)
 }
 
-/// The value of a metric, by one label where it has several.
+/// Returns the value of a metric, optionally selected by one label.
 fn value(page: &prometheus_parse::Scrape, name: &str, label: Option<(&str, &str)>) -> Result<f64> {
-    let is_meant = |sample: &&prometheus_parse::Sample| {
+    let is_match = |sample: &&prometheus_parse::Sample| {
         sample.metric == name && label.is_none_or(|(key, value)| sample.labels.get(key) == Some(value))
     };
-    let sample = page.samples.iter().find(is_meant);
+    let sample = page.samples.iter().find(is_match);
     match sample.with_context(|| format!("no {name} {label:?}"))?.value {
         prometheus_parse::Value::Gauge(value)
         | prometheus_parse::Value::Counter(value)
@@ -525,10 +531,10 @@ fn value(page: &prometheus_parse::Scrape, name: &str, label: Option<(&str, &str)
 }
 
 #[test]
-fn metrics_say_what_the_command_line_says_and_logs_are_searched() -> Result<()> {
-    let at = "127.0.0.1:9323";
+fn metrics_match_cli_and_logs_can_be_filtered() -> Result<()> {
+    let address = "127.0.0.1:9323";
     let options = HostOptions {
-        daemon_args: vec!["--metrics-address".to_owned(), at.to_owned()],
+        daemon_args: vec!["--metrics-address".to_owned(), address.to_owned()],
         ..HostOptions::default()
     };
     let mut host = Host::new("metrics", options)?;
@@ -539,9 +545,9 @@ fn metrics_say_what_the_command_line_says_and_logs_are_searched() -> Result<()> 
     host.create("web", &flags, &["sh", "-c", script])?;
     let tasks = host.wait_running("web", 2)?;
 
-    let page = metrics(&host, at)?;
+    let page = metrics(&host, address)?;
     let lines =
-        |words: &[&str]| -> Result<f64> { Ok(f64::from(u32::try_from(host.shoal(words)?.lines().count())?)) };
+        |args: &[&str]| -> Result<f64> { Ok(f64::from(u32::try_from(host.shoal(args)?.lines().count())?)) };
     for (name, label, expect) in [
         ("shoal_tasks", Some(("state", "running")), 2.0),
         ("shoal_tasks", Some(("state", "failed")), 0.0),
@@ -586,19 +592,19 @@ fn metrics_say_what_the_command_line_says_and_logs_are_searched() -> Result<()> 
         |value: &prometheus_parse::Value| matches!(value, prometheus_parse::Value::Histogram(_));
     let mut syncs = page.samples.iter();
     let found = syncs.any(|s| s.metric == "shoal_raft_disk_sync_seconds" && is_histogram(&s.value));
-    ensure!(found, "no times of the disk");
-    logs_are_filtered(&host)?;
+    ensure!(found, "the disk sync histogram is missing");
+    check_log_filters(&host)?;
     host.finish()
 }
 
-fn logs_are_filtered(host: &Host) -> Result<()> {
+fn check_log_filters(host: &Host) -> Result<()> {
     let logs = |flags: &[&str]| host.shoal(&[&["service", "logs", "--raw"], flags, &["web"]].concat());
     ensure!(
         logs(&["--stdout", "--grep", "err.r$"])? == "one error\none error\n",
-        "other hits"
+        "unexpected matches"
     );
-    let said = logs(&["--stdout", "--grep", "error|fine", "--tail", "1", "--details"])?;
-    ensure!(said == "team=blue fine\nteam=blue fine\n", "{said}");
+    let reported = logs(&["--stdout", "--grep", "error|fine", "--tail", "1", "--details"])?;
+    ensure!(reported == "team=blue fine\nteam=blue fine\n", "{reported}");
     ensure!(logs(&["--until", "1h"])?.is_empty(), "lines after that time");
     ensure!(logs(&["--since", "0s"])?.is_empty(), "lines before that time");
     ensure!(!logs(&["--since", "1h"])?.is_empty(), "no lines of the last hour");
@@ -606,7 +612,7 @@ fn logs_are_filtered(host: &Host) -> Result<()> {
     Ok(())
 }
 
-/// In the form that drivers' tools write.
+/// A CDI spec, as generated by vendor tools.
 const CDI: &str = r#"
 cdiVersion: 0.6.0
 kind: vendor.com/gpu
@@ -618,8 +624,8 @@ devices:
       deviceNodes: [{path: /dev/vendor0, hostPath: /dev/null}]
 "#;
 
-/// Nothing lies over the system's own files then. `b` is a service that does not ask for it.
-fn system_paths_are_open_where_that_is_asked_for(host: &Host) -> Result<()> {
+/// Checks that `systempaths=unconfined` leaves /proc unmasked. `b` is a service without the option.
+fn check_unconfined_system_paths(host: &Host) -> Result<()> {
     host.create("open", &["--security-opt", "systempaths=unconfined"], &SLEEP)?;
     for (service, expect) in [("b", false), ("open", true)] {
         let task = host.running(service, 1)?.remove(0);
@@ -631,10 +637,10 @@ fn system_paths_are_open_where_that_is_asked_for(host: &Host) -> Result<()> {
 }
 
 #[test]
-fn a_custom_seccomp_profile_refuses_system_calls() -> Result<()> {
+fn custom_seccomp_profile_denies_syscalls() -> Result<()> {
     let host = Host::with_busybox("seccomp")?;
     let option = |name: &str, json: &str| -> Result<String> {
-        let path = host.folder().join(name);
+        let path = host.dir().join(name);
         std::fs::write(&path, json)?;
         Ok(format!("seccomp={}", path.display()))
     };
@@ -644,16 +650,16 @@ fn a_custom_seccomp_profile_refuses_system_calls() -> Result<()> {
         &format!(r#"{{"defaultAction": "SCMP_ACT_ALLOW", {rules}}}"#),
     )?;
     let mkdir = ["busybox", "mkdir", "/new"];
-    let is_refused = |words: &[&str]| -> Result<bool> {
-        let output = host.shoal_output(&[words, &mkdir].concat())?;
-        let said = String::from_utf8(output.stderr)?;
+    let is_denied = |args: &[&str]| -> Result<bool> {
+        let output = host.shoal_output(&[args, &mkdir].concat())?;
+        let reported = String::from_utf8(output.stderr)?;
         ensure!(
-            output.status.success() || said.contains("Operation not permitted"),
-            "{said}"
+            output.status.success() || reported.contains("Operation not permitted"),
+            "{reported}"
         );
         Ok(!output.status.success())
     };
-    ensure!(is_refused(&[
+    ensure!(is_denied(&[
         "run",
         "--rm",
         "--network=none",
@@ -662,26 +668,26 @@ fn a_custom_seccomp_profile_refuses_system_calls() -> Result<()> {
         "busybox:1"
     ])?);
     host.create("a", &["--security-opt", &good], &SLEEP)?;
-    ensure!(is_refused(&["exec", &host.running("a", 1)?[0]])?);
+    ensure!(is_denied(&["exec", &host.running("a", 1)?[0]])?);
     let shown = host.shoal(&["service", "inspect", "a"])?;
     ensure!(shown.contains("\"custom\""), "{shown}");
     host.shoal(&["service", "update", "-q", "--security-opt-rm", "seccomp", "a"])?;
-    ensure!(!is_refused(&["exec", &host.running("a", 1)?[0]])?);
+    ensure!(!is_denied(&["exec", &host.running("a", 1)?[0]])?);
 
     host.shoal(&["cluster", "update", "--allow-privileged=false"])?;
     for (option, expect) in [
         (option("bad.json", "{}")?, "defaultAction"),
         (good, "allow-privileged"),
     ] {
-        let refused = host.try_create("b", &["--security-opt", &option], &SLEEP)?;
-        let refused = String::from_utf8(refused.stderr)?;
-        ensure!(refused.contains(expect), "{refused}");
+        let rejected = host.try_create("b", &["--security-opt", &option], &SLEEP)?;
+        let rejected = String::from_utf8(rejected.stderr)?;
+        ensure!(rejected.contains(expect), "{rejected}");
     }
     host.finish()
 }
 
 #[test]
-fn devices_and_generic_resources_are_given_and_powers_forbidden() -> Result<()> {
+fn devices_generic_resources_and_privilege_policy() -> Result<()> {
     let options = HostOptions {
         daemon_args: vec!["--generic-resource=gpu=UUID1,gpu=UUID2,gpu=UUID3".to_owned()],
         ..HostOptions::default()
@@ -698,9 +704,9 @@ fn devices_and_generic_resources_are_given_and_powers_forbidden() -> Result<()> 
         .context("no id")?
         .to_owned();
     let script = "echo $VENDOR $DOCKER_RESOURCE_GPU; echo x > /dev/vendor0 && ls /dev/vendor0";
-    let said = host.shoal(&["exec", &task, "sh", "-c", script])?;
-    ensure!(said == "yes UUID1,UUID2\n/dev/vendor0\n", "{said}");
-    // What no node has is waited for, and named.
+    let reported = host.shoal(&["exec", &task, "sh", "-c", script])?;
+    ensure!(reported == "yes UUID1,UUID2\n/dev/vendor0\n", "{reported}");
+    // A task waits for a resource that no node has, and reports it.
     for (name, flags, reasons) in [
         (
             "b",
@@ -715,7 +721,7 @@ fn devices_and_generic_resources_are_given_and_powers_forbidden() -> Result<()> 
         ),
     ] {
         host.try_create(name, &[&["-d"], &flags[..]].concat(), &SLEEP)?;
-        until("the reason to be said", PATIENCE, || {
+        until("the reason to be reported", WAIT_TIMEOUT, || {
             let why = host.shoal(&["service", "why", name])?;
             ensure!(reasons.iter().all(|reason| why.contains(reason)), "{why}");
             Ok(())
@@ -723,7 +729,7 @@ fn devices_and_generic_resources_are_given_and_powers_forbidden() -> Result<()> 
     }
     host.shoal(&["service", "rm", "a"])?;
     host.wait_running("b", 1)?;
-    // A profile that the kernel does not have is said by the task.
+    // The task reports an AppArmor profile that the kernel lacks.
     let profile = [
         "-d",
         "--restart-condition",
@@ -739,12 +745,12 @@ fn devices_and_generic_resources_are_given_and_powers_forbidden() -> Result<()> 
             .is_some_and(|error| error.contains("none-such")),
         "{ended}"
     );
-    system_paths_are_open_where_that_is_asked_for(&host)?;
+    check_unconfined_system_paths(&host)?;
     host.create("old", &["--privileged"], &SLEEP)?;
     host.shoal(&["cluster", "update", "--allow-privileged=false"])?;
-    let refused = host.try_create("new", &["--privileged"], &SLEEP)?;
-    let refused = String::from_utf8(refused.stderr)?;
-    ensure!(refused.contains("allow-privileged"), "{refused}");
+    let rejected = host.try_create("new", &["--privileged"], &SLEEP)?;
+    let rejected = String::from_utf8(rejected.stderr)?;
+    ensure!(rejected.contains("allow-privileged"), "{rejected}");
     host.wait_running("old", 1)?;
     host.finish()
 }

@@ -1,10 +1,12 @@
-//! Two Shoals on one machine: neither touches what is the other's, whatever it is told.
+//! Two Shoal instances on one machine never touch each other's resources.
 //!
-//! The second one has its own state and run directory beside the host's, or the same paths on a host of its own; its
-//! clean-ups, its crashes and its mistaken directories must cost the first not one process.
+//! The second has its own state and run directories on the same host, or the same paths on another host. Its
+//! cleanups, crashes and misconfigured directories must not affect any process of the first.
 
 use anyhow::{Context, Result, ensure};
-use shoal_tests::{ECHO, Host, HostOptions, Netns, PATIENCE, busybox_root, dist, echo_over, tag_of, until};
+use shoal_tests::{
+    ECHO, Host, HostOptions, Netns, WAIT_TIMEOUT, busybox_root, dist, echo_over, read_tag, until,
+};
 use std::{
     collections::BTreeSet,
     fs::{self, File},
@@ -16,18 +18,18 @@ use std::{
 const CGROUPS: &str = "/sys/fs/cgroup";
 
 /// A second `shoald` in a host's namespaces.
-struct Second<'a> {
+struct SecondDaemon<'a> {
     host: &'a Host,
     state: PathBuf,
     run: PathBuf,
     daemon: Option<Child>,
 }
 
-impl<'a> Second<'a> {
+impl<'a> SecondDaemon<'a> {
     fn new(host: &'a Host) -> Self {
         Self {
             host,
-            state: host.folder().join("second"),
+            state: host.dir().join("second"),
             run: PathBuf::from("/run/second"),
             daemon: None,
         }
@@ -40,33 +42,33 @@ impl<'a> Second<'a> {
         command
     }
 
-    fn shoal(&self, words: &[&str]) -> Result<String> {
-        let mut command = self.host.shoal_command(words);
+    fn shoal(&self, args: &[&str]) -> Result<String> {
+        let mut command = self.host.shoal_command(args);
         command.env("SHOAL_HOST", format!("unix://{}/shoal.sock", self.run.display()));
-        succeeded(command.output()?).with_context(|| format!("{words:?}"))
+        expect_success(command.output()?).with_context(|| format!("{args:?}"))
     }
 
     fn start(&mut self) -> Result<()> {
-        let log = File::create(self.host.folder().join("second.log"))?;
+        let log = File::create(self.host.dir().join("second.log"))?;
         let mut command = self.shoald(&self.state, &self.run);
         self.daemon = Some(command.stdout(log.try_clone()?).stderr(log).spawn()?);
-        until("the second daemon to serve", PATIENCE, || {
+        until("the second daemon to serve", WAIT_TIMEOUT, || {
             self.shoal(&["node", "ls"]).map(drop)
         })
     }
 
     fn kill(&mut self) -> Result<()> {
-        let mut daemon = self.daemon.take().context("it does not run")?;
+        let mut daemon = self.daemon.take().context("the daemon is not running")?;
         daemon.kill()?;
         daemon.wait()?;
         Ok(())
     }
 
-    fn down(&mut self, further: &[&str]) -> Result<()> {
+    fn down(&mut self, extra: &[&str]) -> Result<()> {
         let (state, run) = (self.state.display().to_string(), self.run.display().to_string());
-        let mut words = vec!["dev", "down", "--state-dir", &state, "--run-dir", &run];
-        words.extend(further);
-        self.shoal(&words)?;
+        let mut args = vec!["dev", "down", "--state-dir", &state, "--run-dir", &run];
+        args.extend(extra);
+        self.shoal(&args)?;
         if let Some(mut daemon) = self.daemon.take() {
             daemon.wait()?;
         }
@@ -74,26 +76,26 @@ impl<'a> Second<'a> {
     }
 }
 
-impl Drop for Second<'_> {
+impl Drop for SecondDaemon<'_> {
     fn drop(&mut self) {
         if let Some(mut daemon) = self.daemon.take() {
             drop(daemon.kill());
             drop(daemon.wait());
         }
-        // A failed test: the containers too.
+        // After a failed test, stop its containers too.
         drop(self.shoald(&self.state, &self.run).arg("down").output());
     }
 }
 
-fn succeeded(output: Output) -> Result<String> {
-    let said = String::from_utf8_lossy(&output.stderr).into_owned();
-    ensure!(output.status.success(), "{}: {said}", output.status);
+fn expect_success(output: Output) -> Result<String> {
+    let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
+    ensure!(output.status.success(), "{}: {stderr}", output.status);
     Ok(String::from_utf8(output.stdout)?)
 }
 
-/// Two that say back what they hear, on a network and behind a port.
-fn echoes<'a>(name: &'a str, publish: &'a str) -> Vec<&'a str> {
-    let mut words = vec![
+/// Returns the arguments for a service of two echo servers, on a network and with a published port.
+fn echo_service_args<'a>(name: &'a str, publish: &'a str) -> Vec<&'a str> {
+    let mut args = vec![
         "service",
         "create",
         "-q",
@@ -112,11 +114,11 @@ fn echoes<'a>(name: &'a str, publish: &'a str) -> Vec<&'a str> {
         "type=volume,source=kept,target=/kept",
         "busybox:1",
     ];
-    words.extend(ECHO);
-    words
+    args.extend(ECHO);
+    args
 }
 
-/// Every container of the host with its first process and that process's start time.
+/// Returns each container's id, pid and process start time.
 fn containers(host: &Host) -> Result<BTreeSet<String>> {
     let listed = host.shoal(&["ps", "--no-trunc", "--format", "{{.ID}} {{.Pid}}"])?;
     listed
@@ -131,9 +133,9 @@ fn containers(host: &Host) -> Result<BTreeSet<String>> {
         .collect()
 }
 
-/// The cgroups that carry the tag of this state directory.
+/// Returns the cgroups with this state directory's tag.
 fn cgroups(state: &Path) -> BTreeSet<PathBuf> {
-    let Some(tag) = tag_of(state) else {
+    let Some(tag) = read_tag(state) else {
         return BTreeSet::new();
     };
     let name = format!("shoal-{tag}");
@@ -143,16 +145,16 @@ fn cgroups(state: &Path) -> BTreeSet<PathBuf> {
         .chain([PathBuf::from(CGROUPS)]);
     roots
         .map(|root| root.join(&name))
-        .filter(|place| place.exists())
-        .flat_map(|place| fs::read_dir(place).into_iter().flatten().flatten())
+        .filter(|dir| dir.exists())
+        .flat_map(|dir| fs::read_dir(dir).into_iter().flatten().flatten())
         .filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()))
         .map(|entry| entry.path())
         .collect()
 }
 
-/// The processes of the network, which are started with the tag.
+/// Returns the pids of the `shoal-net` processes with this state directory's tag.
 fn helpers(state: &Path) -> Result<BTreeSet<u32>> {
-    let tag = tag_of(state).context("no tag")?;
+    let tag = read_tag(state).context("no tag")?;
     let numbers = fs::read_dir("/proc")?.flatten();
     let numbers = numbers.filter_map(|process| process.file_name().to_str()?.parse().ok());
     let read = |pid: &u32, name: &str| fs::read_to_string(format!("/proc/{pid}/{name}")).unwrap_or_default();
@@ -163,27 +165,27 @@ fn helpers(state: &Path) -> Result<BTreeSet<u32>> {
     Ok(numbers.filter(is_ours).collect())
 }
 
-/// Somebody says back what is said to the published port.
-fn answers(host: &Netns, port: u16) -> Result<()> {
+/// Checks that an echo server responds on the published port.
+fn check_port(host: &Netns, port: u16) -> Result<()> {
     echo_over(&mut host.connect(&format!("127.0.0.1:{port}"))?, "port").with_context(|| port.to_string())
 }
 
-/// Containers, cgroups, and the processes of the network.
-type Whole = (BTreeSet<String>, BTreeSet<PathBuf>, BTreeSet<u32>);
+/// Containers, cgroups and `shoal-net` processes.
+type Snapshot = (BTreeSet<String>, BTreeSet<PathBuf>, BTreeSet<u32>);
 
-/// What must be the same before and after everything that the other one does.
-fn whole(host: &Host) -> Result<Whole> {
-    let state = host.outside(&host.state_dir());
+/// Checks the instance and returns the state that the other one must not change.
+fn snapshot(host: &Host) -> Result<Snapshot> {
+    let state = host.external_path(&host.state_dir());
     let (containers, cgroups, helpers) = (containers(host)?, cgroups(&state), helpers(&state)?);
     ensure!(containers.len() == 2, "{containers:?}");
     ensure!(
         !cgroups.is_empty() && helpers.len() == 1,
         "{cgroups:?} {helpers:?}"
     );
-    answers(&host.net()?, 7001)?;
+    check_port(&host.net()?, 7001)?;
     let pids = containers.iter().filter_map(|line| line.split(' ').nth(1));
     for pid in pids {
-        let net = Netns::of(pid)?;
+        let net = Netns::from_pid(pid)?;
         let found = net.lookup("tasks.a")?;
         ensure!(
             found.len() == 4 && net.addresses()?.iter().all(|own| found.contains(own)),
@@ -197,61 +199,63 @@ fn whole(host: &Host) -> Result<Whole> {
 }
 
 #[test]
-fn neither_touches_what_is_the_others() -> Result<()> {
+fn instances_do_not_affect_each_other() -> Result<()> {
     let host = Host::with_cluster("side-by-side")?;
     host.import_busybox("busybox:1")?;
     host.shoal(&["network", "create", "--ipv6", "blue"])?;
-    host.shoal(&echoes("a", "7001:7"))?;
-    until("its port", PATIENCE, || answers(&host.net()?, 7001))?;
-    let before = whole(&host)?;
-    let unharmed = |what: &str| -> Result<()> {
-        let now = whole(&host).with_context(|| what.to_owned())?;
-        ensure!(now == before, "{what}: {before:?} became {now:?}");
+    host.shoal(&echo_service_args("a", "7001:7"))?;
+    until("its port", WAIT_TIMEOUT, || check_port(&host.net()?, 7001))?;
+    let before = snapshot(&host)?;
+    let expect_unchanged = |step: &str| -> Result<()> {
+        let now = snapshot(&host).with_context(|| step.to_owned())?;
+        ensure!(now == before, "{step}: {before:?} became {now:?}");
         Ok(())
     };
 
-    let mut second = Second::new(&host);
+    let mut second = SecondDaemon::new(&host);
     second.start()?;
-    let archive = host.folder().join("second.tar");
+    let archive = host.dir().join("second.tar");
     fs::write(&archive, busybox_root()?)?;
-    // The same names as the first has: images, volumes and services are each one's own.
+    // Use the same names as the first instance: images, volumes and services are per instance.
     second.shoal(&["image", "import", &archive.display().to_string(), "busybox:1"])?;
     second.shoal(&["network", "create", "--ipv6", "blue"])?;
-    second.shoal(&echoes("a", "7002:7"))?;
-    until("the second's port", PATIENCE, || answers(&host.net()?, 7002))?;
+    second.shoal(&echo_service_args("a", "7002:7"))?;
+    until("the second's port", WAIT_TIMEOUT, || {
+        check_port(&host.net()?, 7002)
+    })?;
     ensure!(!cgroups(&second.state).is_empty(), "no cgroups of the second");
-    unharmed("a second cluster")?;
+    expect_unchanged("a second cluster")?;
 
     second.kill()?;
     second.start()?;
-    until("its tasks again", PATIENCE, || {
+    until("its tasks again", WAIT_TIMEOUT, || {
         let running = second.shoal(&["ps", "-q"])?;
         ensure!(running.lines().count() == 2, "{running}");
         Ok(())
     })?;
-    until("the second's port again", PATIENCE, || {
-        answers(&host.net()?, 7002)
+    until("the second's port again", WAIT_TIMEOUT, || {
+        check_port(&host.net()?, 7002)
     })?;
-    unharmed("the second's crash and its sweep at the start")?;
+    expect_unchanged("the second's crash and startup cleanup")?;
 
     second.shoal(&["service", "rm", "a"])?;
-    until("its containers to go", PATIENCE, || {
+    until("its containers to go", WAIT_TIMEOUT, || {
         let left = second.shoal(&["ps", "-q"])?;
         ensure!(left.trim().is_empty(), "{left}");
         Ok(())
     })?;
-    unharmed("the second's service removed")?;
-    second.shoal(&echoes("b", "7002:7"))?;
+    expect_unchanged("the second's service removed")?;
+    second.shoal(&echo_service_args("b", "7002:7"))?;
     second.down(&[])?;
     ensure!(cgroups(&second.state).is_empty(), "{:?}", cgroups(&second.state));
-    unharmed("the second's end")?;
+    expect_unchanged("the second's shutdown")?;
     second.start()?;
     second.down(&["--purge"])?;
     ensure!(
         !second.state.exists() && !second.run.exists(),
         "the second left data"
     );
-    unharmed("the second's purge")?;
+    expect_unchanged("the second's purge")?;
 
     let task = host.shoal(&["service", "ps", "-q", "--filter", "desired-state=running", "a"])?;
     let task = task.lines().next().context("no task")?;
@@ -261,42 +265,42 @@ fn neither_touches_what_is_the_others() -> Result<()> {
 }
 
 #[test]
-fn a_run_directory_named_by_mistake_is_refused() -> Result<()> {
+fn run_directory_of_another_instance_is_rejected() -> Result<()> {
     let mut host = Host::with_cluster("mistaken")?;
     host.import_busybox("busybox:1")?;
     host.shoal(&["network", "create", "--ipv6", "blue"])?;
-    host.shoal(&echoes("a", "7001:7"))?;
-    until("its port", PATIENCE, || answers(&host.net()?, 7001))?;
-    let before = whole(&host)?;
-    let mistaken = |host: &Host, daemon: &str| -> Result<()> {
-        let second = Second::new(host);
-        for errand in [None, Some("down")] {
+    host.shoal(&echo_service_args("a", "7001:7"))?;
+    until("its port", WAIT_TIMEOUT, || check_port(&host.net()?, 7001))?;
+    let before = snapshot(&host)?;
+    let expect_rejected = |host: &Host, daemon: &str| -> Result<()> {
+        let second = SecondDaemon::new(host);
+        for subcommand in [None, Some("down")] {
             let mut command = second.shoald(&second.state, &host.run_dir());
-            let output = command.args(errand).output()?;
-            let said = String::from_utf8_lossy(&output.stderr);
+            let output = command.args(subcommand).output()?;
+            let stderr = String::from_utf8_lossy(&output.stderr);
             ensure!(
                 !output.status.success(),
-                "{errand:?} with a {daemon} daemon: {said}"
+                "{subcommand:?} with a {daemon} daemon: {stderr}"
             );
             for part in [host.run_dir(), host.state_dir()] {
                 let part = part.display().to_string();
-                ensure!(said.contains(&part), "{part:?} is not in {said:?}");
+                ensure!(stderr.contains(&part), "{part:?} is not in {stderr:?}");
             }
-            ensure!(!second.state.exists(), "a refused start left a directory");
+            ensure!(!second.state.exists(), "a rejected start left a directory");
         }
         Ok(())
     };
-    mistaken(&host, "living")?;
-    ensure!(whole(&host)? == before, "the first lost something");
-    // Its containers live on without it, and are still not anybody's.
+    expect_rejected(&host, "living")?;
+    ensure!(snapshot(&host)? == before, "the first lost something");
+    // Without the daemon its containers keep running, and the directory is still protected.
     host.kill_daemon()?;
-    mistaken(&host, "dead")?;
+    expect_rejected(&host, "dead")?;
     host.start_daemon()?;
-    ensure!(whole(&host)? == before, "the first lost something");
+    ensure!(snapshot(&host)? == before, "the first lost something");
     host.finish()
 }
 
-/// What a host that is itself a namespace does to see its own links below `/sys`.
+/// Mounts a new sysfs, as a host that is itself a namespace does to see its own interfaces.
 const SYS_OVER_SYS: &str = "mkdir /run/groups && mount --rbind /sys/fs/cgroup /run/groups \
     && mount -t sysfs sysfs /sys && mount --rbind /run/groups /sys/fs/cgroup \
     && umount -l /run/groups && rmdir /run/groups";
@@ -310,31 +314,31 @@ fn hosts_with_the_same_paths_leave_each_other_alone() -> Result<()> {
         };
         Host::new(name, options)
     };
-    let start = |host: &mut Host| -> Result<Whole> {
+    let start = |host: &mut Host| -> Result<Snapshot> {
         host.start_daemon()?;
         host.import_busybox("busybox:1")?;
         host.shoal(&["network", "create", "--ipv6", "blue"])?;
-        host.shoal(&echoes("a", "7001:7"))?;
-        until("its port", PATIENCE, || answers(&host.net()?, 7001))?;
-        whole(host)
+        host.shoal(&echo_service_args("a", "7001:7"))?;
+        until("its port", WAIT_TIMEOUT, || check_port(&host.net()?, 7001))?;
+        snapshot(host)
     };
     let mut first = host("first")?;
     let before = start(&mut first)?;
-    let unharmed = |what: &str| -> Result<()> {
-        let now = whole(&first).with_context(|| what.to_owned())?;
-        ensure!(now == before, "{what}: {before:?} became {now:?}");
+    let expect_unchanged = |step: &str| -> Result<()> {
+        let now = snapshot(&first).with_context(|| step.to_owned())?;
+        ensure!(now == before, "{step}: {before:?} became {now:?}");
         Ok(())
     };
     let mut second = host("second")?;
     let mounted = second.command("sh").args(["-c", SYS_OVER_SYS]).output()?;
-    succeeded(mounted).context("/sys over /sys")?;
+    expect_success(mounted).context("/sys over /sys")?;
     let theirs = start(&mut second)?;
-    unharmed("a second host")?;
+    expect_unchanged("a second host")?;
     second.kill_daemon()?;
     second.start_daemon()?;
-    ensure!(whole(&second)? == theirs, "the second lost something");
-    unharmed("the second's crash and its sweep at the start")?;
+    ensure!(snapshot(&second)? == theirs, "the second lost something");
+    expect_unchanged("the second's crash and startup cleanup")?;
     second.finish()?;
-    unharmed("the second's end")?;
+    expect_unchanged("the second's shutdown")?;
     first.finish()
 }

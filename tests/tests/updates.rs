@@ -1,10 +1,11 @@
-//! The order in which a stack's services start, updates that go wrong, and those that change nothing.
+//! Dependency order in stacks, failed updates, and deploys that change nothing.
 
 use anyhow::{Context, Result, ensure};
-use shoal_tests::{Host, HostOptions, PATIENCE, SLEEP, json_lines, text, until};
+use shoal_tests::{Host, HostOptions, SLEEP, WAIT_TIMEOUT, json_lines, text, until};
 use std::fs;
 
-/// The database is healthy once the test has made `go`. Everybody writes down when it is their turn.
+/// The database becomes healthy once the test creates `go`. Each service logs its start, so the order can be
+/// checked.
 const STACK: &str = "
 x-all: &all
   image: busybox:1
@@ -31,9 +32,9 @@ services:
 #[test]
 fn a_stack_starts_and_ends_in_the_order_of_its_dependencies() -> Result<()> {
     let host = Host::with_busybox("order")?;
-    let shared = host.folder().join("shared");
+    let shared = host.dir().join("shared");
     fs::create_dir(&shared)?;
-    let file = host.folder().join("stack.yaml");
+    let file = host.dir().join("stack.yaml");
     fs::write(&file, STACK.replace("FOLDER", &shared.display().to_string()))?;
     let file = file.display().to_string();
     host.shoal(&["stack", "deploy", "-d", "-c", &file, "app"])?;
@@ -41,15 +42,15 @@ fn a_stack_starts_and_ends_in_the_order_of_its_dependencies() -> Result<()> {
         ("app_migrate", "waits for app_db to be healthy"),
         ("app_web", "waits for app_migrate to complete"),
     ] {
-        until("its task to be ready and held", PATIENCE, || {
+        until("its task to be ready and held", WAIT_TIMEOUT, || {
             let why = host.shoal(&["service", "why", service])?;
             ensure!(why.contains(expect), "{why}");
             Ok(())
         })?;
     }
-    ensure!(!shared.join("order").exists(), "somebody started too early");
+    ensure!(!shared.join("order").exists(), "a service started too early");
     fs::write(shared.join("go"), "")?;
-    // Waits for all of them, the one that ends included.
+    // Waits for all services, including the one that completes.
     host.shoal(&["stack", "deploy", "-c", &file, "app"])?;
     let order = fs::read_to_string(shared.join("order"))?;
     ensure!(order == "db\nbegun\nmigrated\nweb\n", "{order}");
@@ -85,7 +86,7 @@ fn an_update_that_never_becomes_healthy_is_rolled_back() -> Result<()> {
         "the old task was stopped though no new one was healthy"
     );
 
-    // One that succeeds, and back again because a user says so.
+    // A successful update, then a manual rollback.
     host.shoal(&[&update[..], &["--env-add=COLOR=blue", "web"]].concat())?;
     let color = || -> Result<String> {
         let task = text(&host.wait_running("web", 1)?[0], "ID");
@@ -102,7 +103,7 @@ fn an_update_that_never_becomes_healthy_is_rolled_back() -> Result<()> {
     host.finish()
 }
 
-/// Everything that a deploy compares.
+/// A stack that uses everything a deploy compares.
 const VARIED: &str = "
 x-all: &all
   image: busybox:1
@@ -134,32 +135,32 @@ configs: { settings: { content: 'color=blue' } }
 ";
 
 #[test]
-fn an_unchanged_deploy_writes_nothing_into_the_log() -> Result<()> {
-    let at = "127.0.0.1:9323";
+fn unchanged_deploy_writes_no_raft_entry() -> Result<()> {
+    let address = "127.0.0.1:9323";
     let options = HostOptions {
-        daemon_args: vec!["--metrics-address".to_owned(), at.to_owned()],
+        daemon_args: vec!["--metrics-address".to_owned(), address.to_owned()],
         ..HostOptions::default()
     };
     let mut host = Host::new("unchanged", options)?;
     host.start_daemon()?;
     host.import_busybox("busybox:1")?;
-    fs::write(host.folder().join("password"), "open sesame")?;
-    let file = host.folder().join("stack.yaml");
+    fs::write(host.dir().join("password"), "open sesame")?;
+    let file = host.dir().join("stack.yaml");
     fs::write(&file, VARIED)?;
     let file = file.display().to_string();
     let deploy = || host.shoal(&["stack", "deploy", "-c", &file, "app"]);
     let last_entry = || -> Result<String> {
-        let page = host.run("curl", &format!("-s http://{at}/metrics"))?;
+        let page = host.run("curl", &format!("-s http://{address}/metrics"))?;
         let mut lines = page.lines();
         let line = lines.find(|line| line.starts_with("shoal_raft_committed_index "));
         Ok(line.context("no such metric")?.to_owned())
     };
-    let said = deploy()?;
-    ensure!(said.matches("Creating").count() == 6, "{said}");
+    let output = deploy()?;
+    ensure!(output.matches("Creating").count() == 6, "{output}");
     let before = last_entry()?;
     for _ in 0..3 {
-        let said = deploy()?;
-        ensure!(said.lines().all(|line| line.starts_with("Keeping")), "{said}");
+        let output = deploy()?;
+        ensure!(output.lines().all(|line| line.starts_with("Keeping")), "{output}");
     }
     let after = last_entry()?;
     ensure!(before == after, "{before} became {after}");

@@ -1,8 +1,7 @@
-//! What the managers assigned to this node: the set, and the rules by which an update may change it.
+//! The set of tasks assigned to this node, and the rules for updating it.
 //!
-//! Pure. The session feeds it updates, the disk keeps a copy, `reconcile` reads it. An update that is
-//! older than what is held is refused, one that does not follow on asks for the whole set again: the
-//! worker never guesses what it missed.
+//! Pure. The session applies updates, `disk` persists the set, and `reconcile` reads it. A stale update is
+//! rejected, and a gap makes the session request the full set: the worker never guesses what it missed.
 
 use serde::{Deserialize, Serialize};
 use shoal_agent_runtime::ContainerId;
@@ -14,12 +13,12 @@ use shoal_core::model::{
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// One task as this node has to carry it out: the task and the revision it names, in one piece.
+/// A task assigned to this node, combined with the revision that it refers to.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AssignedTask {
     pub id: TaskId,
     pub service: ServiceId,
-    /// As it was when last heard of: it stays when the service is gone.
+    /// The last known name of the service. It is kept after the service is removed.
     pub service_name: String,
     pub stack_name: String,
     pub service_labels: Labels,
@@ -27,45 +26,45 @@ pub struct AssignedTask {
     pub desired: DesiredState,
     pub spec: TaskSpec,
     pub ports: Vec<PublishedPort>,
-    /// Its addresses in its networks; the first network has the way out.
+    /// The task's network attachments. The first one provides egress.
     #[serde(default)]
     pub attachments: Vec<Attachment>,
-    /// The hardware addresses that the user chose for its links, by their networks.
+    /// User-specified MAC addresses, by network.
     #[serde(default)]
     pub mac_addresses: BTreeMap<NetworkId, MacAddress>,
-    /// The container on this node whose network, processes or IPC it shares.
+    /// The container on this node whose network, PID or IPC namespace the task shares.
     #[serde(default)]
     pub network_container: Option<String>,
-    /// Its service is a container of this node's own, whose files outlive the task.
+    /// Whether the service is a standalone container, whose files outlive the task.
     #[serde(default)]
     pub own: bool,
-    /// Names of the services that its service depends on, directly or not.
+    /// Names of the services that the task's service depends on, directly or indirectly.
     #[serde(default)]
     pub depends_on: BTreeSet<String>,
-    /// Its containers have ids of the legacy format, because an earlier release received the task. Such a release did not
-    /// store this field.
+    /// Whether container IDs use the legacy format, because an earlier release received the task. Those
+    /// releases did not store this field.
     #[serde(default = "stored_by_earlier_release")]
     pub legacy_container_id: bool,
-    /// How long the task stays at `ready` (a restart's delay), counted from when this arrived.
+    /// How long the task stays in `ready` (the restart delay), counted from the arrival of the assignment.
     pub hold: Duration,
-    /// How far the managers knew it to be when they sent this.
-    pub known: Known,
+    /// The task's progress as known to the managers when they sent the assignment.
+    pub known: TaskProgress,
 }
 
 fn stored_by_earlier_release() -> bool {
     true
 }
 
-/// An attempt of a task and how far it came: what reports are ordered by.
+/// An attempt and its state. Reports are ordered by this pair.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Known {
+pub struct TaskProgress {
     pub attempt: u32,
     pub state: TaskState,
 }
 
-/// What managers may change of a task that runs.
+/// The parts of a running task that managers may change.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Changeable {
+pub struct LiveSettings {
     pub service_name: String,
     pub stop_grace: Option<Duration>,
     pub stop_signal: Option<String>,
@@ -73,18 +72,18 @@ pub struct Changeable {
     pub links: Links,
 }
 
-/// A task's places in networks.
+/// A task's network configuration.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Links {
     pub mode: NetworkMode,
     pub attachments: Vec<Attachment>,
     pub mac_addresses: BTreeMap<NetworkId, MacAddress>,
-    /// What the user said of them.
+    /// The network options from the task's spec.
     pub uses: Vec<NetworkUse>,
 }
 
 impl AssignedTask {
-    /// Returns the container of one attempt.
+    /// Returns the container ID for an attempt.
     pub fn container(&self, attempt: u32) -> Option<ContainerId> {
         let format = match self.legacy_container_id {
             true => ContainerIdFormat::Legacy,
@@ -93,16 +92,17 @@ impl AssignedTask {
         crate::name::container_in(format, &self.id, attempt)
     }
 
-    /// The id under which what its container writes is kept; `None` for files that go with the container.
+    /// Returns the ID under which the container's writable layer is kept, or `None` if the layer is removed
+    /// with the container.
     pub fn layer(&self) -> Option<ContainerId> {
         let id = self.own.then(|| container_id(&self.service));
         id.and_then(|id| id.parse().ok())
     }
 
-    /// The part that may be another one than when the task began.
-    pub fn changeable(&self) -> Changeable {
+    /// Returns the settings that may change while the task runs.
+    pub fn live_settings(&self) -> LiveSettings {
         let container = &self.spec.container;
-        Changeable {
+        LiveSettings {
             service_name: self.service_name.clone(),
             stop_grace: container.stop_grace,
             stop_signal: container.stop_signal.clone(),
@@ -116,8 +116,8 @@ impl AssignedTask {
         }
     }
 
-    /// Takes that part over.
-    pub fn change(&mut self, to: Changeable) {
+    /// Applies changed settings.
+    pub fn set_live_settings(&mut self, to: LiveSettings) {
         self.service_name = to.service_name;
         self.spec.container.stop_grace = to.stop_grace;
         self.spec.container.stop_signal = to.stop_signal;
@@ -128,7 +128,8 @@ impl AssignedTask {
         self.spec.networks = to.links.uses;
     }
 
-    /// The task's name as users see it: `web.3`, `web.<node id>` for a global service, or that of the container.
+    /// Returns the user-visible name: `web.3`, `web.<node id>` for a global service, or the name of a
+    /// standalone container.
     pub fn name(&self) -> String {
         match &self.slot {
             Slot::Replica(_) if self.own => self.service_name.clone(),
@@ -137,32 +138,32 @@ impl AssignedTask {
         }
     }
 
-    /// The hardware address that its link with this number shall have, if the user chose one.
+    /// Returns the user-specified MAC address of the link with this index, if any.
     pub fn mac_address(&self, link: usize) -> Option<MacAddress> {
         let network = &self.attachments.get(link)?.network;
-        let of_first = self.spec.container.mac_address.filter(|_| link == 0);
-        self.mac_addresses.get(network).copied().or(of_first)
+        let container_mac = self.spec.container.mac_address.filter(|_| link == 0);
+        self.mac_addresses.get(network).copied().or(container_mac)
     }
 }
 
-/// Orders everything the managers say: the epoch first, then the Raft index within it.
+/// A position in the managers' history, ordered by epoch and then by Raft index.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Position {
     pub epoch: u64,
     pub index: u64,
 }
 
-/// What a manager sends down the session.
+/// An update that a manager sends in the session.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AssignmentUpdate {
-    /// Everything, replacing what is held.
+    /// The complete set, which replaces the current one.
     Full {
         at: Position,
         tasks: Vec<AssignedTask>,
-        /// Every key.
+        /// The complete network tables.
         tables: TablesDiff,
     },
-    /// What changed since `prev`.
+    /// The changes since `prev`.
     Diff {
         prev: Position,
         at: Position,
@@ -172,33 +173,33 @@ pub enum AssignmentUpdate {
     },
 }
 
-/// Why an update was not taken.
+/// The reason why an update was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum UpdateRefusal {
-    /// A manager that lags behind the one spoken to before; taking it would bring back the past.
+pub enum UpdateError {
+    /// The manager lags behind the previous one. Applying its update would restore old state.
     #[error("assignments at {offered:?} are older than {held:?}")]
     Older { held: Position, offered: Position },
-    /// Something in between was missed: the session asks for the whole set.
-    #[error("assignments follow on {prev:?}, held is {held:?}")]
+    /// An update was missed, so the session requests the full set.
+    #[error("assignments are based on {prev:?}, but the current position is {held:?}")]
     Gap { held: Position, prev: Position },
 }
 
-/// The tasks assigned to this node and where in the managers' history that was true.
+/// The tasks assigned to this node, and the position at which that was true.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AssignmentSet {
     pub at: Position,
     pub tasks: BTreeMap<TaskId, AssignedTask>,
 }
 
-/// What an accepted update touched, for the disk.
+/// The tasks that an update changed, so that only those are written to disk.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Touched {
+pub struct ChangedTasks {
     pub put: Vec<TaskId>,
     pub removed: Vec<TaskId>,
 }
 
 impl AssignmentUpdate {
-    /// What it says of networks, and whether that is everything.
+    /// Takes the network tables out of the update. The flag is true if they are complete.
     pub fn take_tables(&mut self) -> (TablesDiff, bool) {
         match self {
             Self::Full { tables, .. } => (std::mem::take(tables), true),
@@ -208,14 +209,14 @@ impl AssignmentUpdate {
 }
 
 impl AssignmentSet {
-    /// Takes an update, or says why not and changes nothing.
+    /// Applies an update. On error the set is unchanged.
     ///
     /// # Errors
-    /// `Older` for an update from before what is held, `Gap` for one that does not follow on it.
-    pub fn apply(&mut self, update: AssignmentUpdate) -> Result<Touched, UpdateRefusal> {
+    /// `Older` if the update precedes the current position, `Gap` if it does not start from it.
+    pub fn apply(&mut self, update: AssignmentUpdate) -> Result<ChangedTasks, UpdateError> {
         match update {
             AssignmentUpdate::Full { at, tasks, .. } => {
-                self.refuse_older(at)?;
+                self.check_not_older(at)?;
                 Ok(self.replace(at, tasks))
             }
             AssignmentUpdate::Diff {
@@ -225,18 +226,18 @@ impl AssignmentSet {
                 removed,
                 ..
             } => {
-                self.refuse_older(at)?;
+                self.check_not_older(at)?;
                 if prev != self.at {
-                    return Err(UpdateRefusal::Gap { held: self.at, prev });
+                    return Err(UpdateError::Gap { held: self.at, prev });
                 }
                 Ok(self.patch(at, changed, removed))
             }
         }
     }
 
-    fn refuse_older(&self, offered: Position) -> Result<(), UpdateRefusal> {
+    fn check_not_older(&self, offered: Position) -> Result<(), UpdateError> {
         if offered < self.at {
-            Err(UpdateRefusal::Older {
+            Err(UpdateError::Older {
                 held: self.at,
                 offered,
             })
@@ -245,11 +246,11 @@ impl AssignmentSet {
         }
     }
 
-    fn replace(&mut self, at: Position, tasks: Vec<AssignedTask>) -> Touched {
+    fn replace(&mut self, at: Position, tasks: Vec<AssignedTask>) -> ChangedTasks {
         let mut next: BTreeMap<_, _> = tasks.into_iter().map(|task| (task.id.clone(), task)).collect();
         for (id, task) in &mut next {
             if let Some(old) = self.tasks.get(id) {
-                keep_names(task, old);
+                carry_over(task, old);
             }
         }
         let put = next
@@ -264,15 +265,15 @@ impl AssignmentSet {
             .cloned()
             .collect();
         *self = Self { at, tasks: next };
-        Touched { put, removed }
+        ChangedTasks { put, removed }
     }
 
-    fn patch(&mut self, at: Position, changed: Vec<AssignedTask>, removed: Vec<TaskId>) -> Touched {
+    fn patch(&mut self, at: Position, changed: Vec<AssignedTask>, removed: Vec<TaskId>) -> ChangedTasks {
         self.at = at;
         let put = changed.iter().map(|task| task.id.clone()).collect();
         for mut task in changed {
             if let Some(old) = self.tasks.get(&task.id) {
-                keep_names(&mut task, old);
+                carry_over(&mut task, old);
             }
             self.tasks.insert(task.id.clone(), task);
         }
@@ -280,13 +281,13 @@ impl AssignmentSet {
             .into_iter()
             .filter(|id| self.tasks.remove(id).is_some())
             .collect();
-        Touched { put, removed }
+        ChangedTasks { put, removed }
     }
 }
 
-/// A removed service has no name any more, but its last tasks are still shown by it; and nothing says any more that it was a
-/// container of the node's own.
-fn keep_names(task: &mut AssignedTask, old: &AssignedTask) {
+/// Carries over the fields that an update may lack. A removed service has no name and no standalone flag, but
+/// its remaining tasks still need both.
+fn carry_over(task: &mut AssignedTask, old: &AssignedTask) {
     task.own |= old.own;
     task.legacy_container_id = old.legacy_container_id;
     if task.service_name.is_empty() {
@@ -325,7 +326,7 @@ mod tests {
         assert_eq!(container(2), crate::name::container_of(&assigned(2).id, 0));
     }
 
-    fn held() -> AssignmentSet {
+    fn initial_set() -> AssignmentSet {
         let mut set = AssignmentSet::default();
         let first = AssignmentUpdate::Full {
             at: at(1, 10),
@@ -337,7 +338,7 @@ mod tests {
     }
 
     #[test]
-    fn links_have_the_hardware_addresses_of_their_networks_or_that_of_the_container() {
+    fn mac_address_prefers_network_over_container() {
         use crate::testing::network::{INGRESS, NET, attachment};
         let mut task = assigned(1);
         task.attachments = vec![attachment(NET, 1), attachment(INGRESS, 1)];
@@ -346,15 +347,18 @@ mod tests {
         let chosen = |task: &AssignedTask| [0, 1, 2].map(|link| task.mac_address(link));
         task.spec.container.mac_address = first;
         assert_eq!(chosen(&task), [first, None, None]);
-        let networks = task.attachments.iter().map(|place| place.network.clone());
+        let networks = task
+            .attachments
+            .iter()
+            .map(|attachment| attachment.network.clone());
         task.mac_addresses = networks.zip(other.into_iter().chain(first)).collect();
         assert_eq!(chosen(&task), [other, first, None]);
     }
 
     #[test]
-    fn a_diff_that_follows_on_is_taken() {
-        let mut set = held();
-        let touched = set
+    fn applies_consecutive_diff() {
+        let mut set = initial_set();
+        let changes = set
             .apply(AssignmentUpdate::Diff {
                 prev: at(1, 10),
                 at: at(1, 12),
@@ -363,18 +367,18 @@ mod tests {
                 tables: TablesDiff::default(),
             })
             .unwrap();
-        assert_eq!(touched.put, vec![assigned(3).id]);
+        assert_eq!(changes.put, vec![assigned(3).id]);
         assert_eq!(
-            touched.removed,
+            changes.removed,
             vec![assigned(1).id],
-            "an unknown task is no removal"
+            "removing an unknown task is ignored"
         );
         assert_eq!(set.at, at(1, 12));
         assert!(set.tasks.contains_key(&assigned(2).id));
     }
 
     #[test]
-    fn a_gap_an_older_index_and_a_foreign_epoch_are_refused_unchanged() {
+    fn rejects_gaps_and_stale_updates() {
         let diff = |prev, position| AssignmentUpdate::Diff {
             prev,
             at: position,
@@ -385,21 +389,21 @@ mod tests {
         for (update, expect) in [
             (
                 diff(at(1, 11), at(1, 12)),
-                UpdateRefusal::Gap {
+                UpdateError::Gap {
                     held: at(1, 10),
                     prev: at(1, 11),
                 },
             ),
             (
                 diff(at(2, 10), at(2, 12)),
-                UpdateRefusal::Gap {
+                UpdateError::Gap {
                     held: at(1, 10),
                     prev: at(2, 10),
                 },
             ),
             (
                 diff(at(1, 8), at(1, 9)),
-                UpdateRefusal::Older {
+                UpdateError::Older {
                     held: at(1, 10),
                     offered: at(1, 9),
                 },
@@ -410,21 +414,21 @@ mod tests {
                     tasks: vec![],
                     tables: TablesDiff::default(),
                 },
-                UpdateRefusal::Older {
+                UpdateError::Older {
                     held: at(1, 10),
                     offered: at(0, 99),
                 },
             ),
         ] {
-            let mut set = held();
+            let mut set = initial_set();
             assert_eq!(set.apply(update), Err(expect));
-            assert_eq!(set, held());
+            assert_eq!(set, initial_set());
         }
     }
 
     #[test]
-    fn a_full_set_replaces_and_names_only_what_differs() {
-        let mut set = held();
+    fn full_update_reports_only_changed_tasks() {
+        let mut set = initial_set();
         let mut second = assigned(2);
         second.desired = DesiredState::Shutdown;
         let touched = set
@@ -443,8 +447,8 @@ mod tests {
         });
         assert_eq!(
             again,
-            Ok(Touched::default()),
-            "a new epoch with the same tasks touches none"
+            Ok(ChangedTasks::default()),
+            "a new epoch with the same tasks changes none"
         );
     }
 }

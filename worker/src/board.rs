@@ -1,10 +1,11 @@
-//! The board: the latest report of every task of this node, and which of them the managers have not heard.
+//! The report board: the latest report of every task on this node, and which reports still have to be sent.
 //!
-//! Keepers post, the session collects, the local verbs read. One report a task, so it is bounded by the
-//! assignments; what was sent counts as unheard again until the managers answered that it is durable.
+//! Task runners post reports, the session sends them, and local commands read them. It holds one report per
+//! task, so the assignments bound its size. A sent report is queued again unless the managers confirm that it
+//! is durable.
 
-use crate::assignment::{AssignedTask, AssignmentSet, Known};
-use crate::health::Verdict;
+use crate::assignment::{AssignedTask, AssignmentSet, TaskProgress};
+use crate::health::HealthStatus;
 use crate::task::Report;
 use shoal_agent_runtime::ContainerId;
 use shoal_core::model::{DesiredState, RestartCondition, TaskId, TaskState, WallTime};
@@ -12,78 +13,79 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::Notify;
 
-/// Reports in one message: a few hundred bytes each, well below the message limit.
-const BATCH: usize = 500;
+/// Maximum number of reports per message. At a few hundred bytes each, this is well below the message size
+/// limit.
+const MAX_BATCH: usize = 500;
 
-/// What is known of one task.
+/// The latest report of a task, with its context.
 #[derive(Clone, Debug)]
-pub struct Posted {
+pub struct PostedReport {
     pub task: Arc<AssignedTask>,
     pub container: ContainerId,
     pub report: Report,
     /// When the state was reached.
     pub wall: WallTime,
-    /// When it was posted running for the first time in its attempt.
-    pub health: Option<Verdict>,
+    /// The container's health, if it has a health check.
+    pub health: Option<HealthStatus>,
 }
 
 #[derive(Debug, Default)]
 struct State {
-    tasks: BTreeMap<TaskId, Posted>,
-    unheard: BTreeSet<TaskId>,
+    tasks: BTreeMap<TaskId, PostedReport>,
+    unsent: BTreeSet<TaskId>,
 }
 
-/// See the module.
+/// The latest report of each task.
 #[derive(Debug, Default)]
 pub struct Board {
     state: Mutex<State>,
-    news: Notify,
+    changed: Notify,
 }
 
 impl Board {
     fn state(&self) -> MutexGuard<'_, State> {
-        // Every change below is complete in itself, so a panic elsewhere leaves nothing half done.
+        // Ignoring a poisoned lock is safe: every update leaves the state consistent.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Posts a report; wakes the session if it says anything new.
-    pub fn post(&self, posted: Posted) {
+    /// Stores a report and wakes the session if it differs from the previous one.
+    pub fn post(&self, posted: PostedReport) {
         let mut state = self.state();
         let id = posted.task.id.clone();
-        let said = state.tasks.get(&id).map(|old| &old.report) == Some(&posted.report);
+        let is_unchanged = state.tasks.get(&id).map(|old| &old.report) == Some(&posted.report);
         state.tasks.insert(id.clone(), posted);
-        if !said {
-            state.unheard.insert(id);
+        if !is_unchanged {
+            state.unsent.insert(id);
             drop(state);
-            self.news.notify_one();
+            self.changed.notify_one();
         }
     }
 
-    /// What is known of a task is known of it as it is now.
-    pub fn rename(&self, task: &Arc<AssignedTask>) {
+    /// Replaces the task that is stored with a report, after its live settings changed.
+    pub fn update_task(&self, task: &Arc<AssignedTask>) {
         if let Some(posted) = self.state().tasks.get_mut(&task.id) {
             posted.task = Arc::clone(task);
         }
     }
 
-    /// Takes a task off the board.
+    /// Removes a task's report.
     pub fn forget(&self, id: &TaskId) {
         let mut state = self.state();
         state.tasks.remove(id);
-        state.unheard.remove(id);
+        state.unsent.remove(id);
     }
 
-    /// Everything, by task.
-    pub fn all(&self) -> Vec<Posted> {
+    /// Returns all reports, ordered by task ID.
+    pub fn all(&self) -> Vec<PostedReport> {
         self.state().tasks.values().cloned().collect()
     }
 
-    /// One task.
-    pub fn get(&self, id: &TaskId) -> Option<Posted> {
+    /// Returns the report of one task.
+    pub fn get(&self, id: &TaskId) -> Option<PostedReport> {
         self.state().tasks.get(id).cloned()
     }
 
-    /// Returns whether the service has tasks here that will be restarted, and none that runs.
+    /// Returns whether the service has tasks here that will be restarted, and none of them is running.
     pub fn is_pending(&self, service_name: &str) -> bool {
         let state = self.state();
         let tasks = state.tasks.values().filter(|posted| {
@@ -100,54 +102,54 @@ impl Board {
         tasks.peek().is_some() && tasks.all(|posted| posted.report.state != TaskState::Running)
     }
 
-    /// Takes a batch of what the managers have not heard; empty if there is nothing.
-    pub fn take_unheard(&self) -> Vec<(TaskId, Posted)> {
+    /// Takes a batch of unsent reports, which may be empty.
+    pub fn take_unsent(&self) -> Vec<(TaskId, PostedReport)> {
         let mut state = self.state();
-        let ids: Vec<TaskId> = state.unheard.iter().take(BATCH).cloned().collect();
+        let ids: Vec<TaskId> = state.unsent.iter().take(MAX_BATCH).cloned().collect();
         ids.into_iter()
             .filter_map(|id| {
-                state.unheard.remove(&id);
+                state.unsent.remove(&id);
                 let posted = state.tasks.get(&id)?.clone();
                 Some((id, posted))
             })
             .collect()
     }
 
-    /// Waits until something was posted.
-    pub async fn news(&self) {
-        self.news.notified().await;
+    /// Waits until there may be reports to send.
+    pub async fn changed(&self) {
+        self.changed.notified().await;
     }
 
-    /// What was sent did not become durable: it is to be said again.
-    pub fn unsay(&self, ids: impl IntoIterator<Item = TaskId>) {
+    /// Queues reports again that were sent but did not become durable.
+    pub fn requeue(&self, ids: impl IntoIterator<Item = TaskId>) {
         let mut state = self.state();
         for id in ids {
             if state.tasks.contains_key(&id) {
-                state.unheard.insert(id);
+                state.unsent.insert(id);
             }
         }
         drop(state);
-        self.news.notify_one();
+        self.changed.notify_one();
     }
 
-    /// The managers sent everything they know: what they lag behind in is said again.
-    pub fn compare(&self, set: &AssignmentSet) {
+    /// Queues the reports that are ahead of the managers' view in a full assignment set.
+    pub fn requeue_newer(&self, set: &AssignmentSet) {
         let mut state = self.state();
         let behind: Vec<TaskId> = state
             .tasks
             .iter()
             .filter(|(id, posted)| {
-                let own = Known {
+                let local = TaskProgress {
                     attempt: posted.report.attempt,
                     state: posted.report.state,
                 };
-                set.tasks.get(*id).is_some_and(|task| task.known < own)
+                set.tasks.get(*id).is_some_and(|task| task.known < local)
             })
             .map(|(id, _)| id.clone())
             .collect();
-        state.unheard.extend(behind);
+        state.unsent.extend(behind);
         drop(state);
-        self.news.notify_one();
+        self.changed.notify_one();
     }
 }
 
@@ -156,9 +158,9 @@ mod tests {
     use super::*;
     use crate::{name::container_of, task::Origin, testing::assigned};
 
-    fn posted(number: u32, message: &str) -> Posted {
+    fn posted(number: u32, message: &str) -> PostedReport {
         let task = assigned(number);
-        Posted {
+        PostedReport {
             container: container_of(&task.id, 0).unwrap(),
             report: Report {
                 message: message.to_owned(),
@@ -171,29 +173,29 @@ mod tests {
     }
 
     #[test]
-    fn only_the_latest_is_said_and_again_if_it_was_lost() {
+    fn sends_latest_report_and_resends_lost_ones() {
         let board = Board::default();
         board.post(posted(1, "a"));
         board.post(posted(1, "b"));
         board.post(posted(2, "c"));
-        let batch = board.take_unheard();
+        let batch = board.take_unsent();
         assert_eq!(batch.len(), 2);
         assert!(batch.iter().any(|(_, posted)| posted.report.message == "b"));
         board.post(posted(1, "b"));
-        assert!(board.take_unheard().is_empty(), "nothing new was posted");
-        board.unsay([assigned(1).id, assigned(9).id]);
-        assert_eq!(board.take_unheard().len(), 1);
+        assert!(board.take_unsent().is_empty(), "nothing new was posted");
+        board.requeue([assigned(1).id, assigned(9).id]);
+        assert_eq!(board.take_unsent().len(), 1);
         board.forget(&assigned(1).id);
         assert!(board.get(&assigned(1).id).is_none());
         let set = AssignmentSet {
             tasks: BTreeMap::from([(assigned(2).id, assigned(2))]),
             ..AssignmentSet::default()
         };
-        board.compare(&set);
+        board.requeue_newer(&set);
         assert_eq!(
-            board.take_unheard().len(),
+            board.take_unsent().len(),
             1,
-            "the managers know less than was posted"
+            "the managers are behind the posted report"
         );
     }
 }

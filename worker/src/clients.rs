@@ -1,32 +1,34 @@
-//! Clients that have attached to tasks, for the tasks that are not started before one has.
+//! Tracks which tasks have an attached client, for tasks that must not start before one attaches.
 //!
-//! Streams say who came, keepers watch, the supervisor forgets. Bounded by the tasks of the node.
+//! Streams add entries, task runners watch them, and the supervisor removes them. The node's tasks bound the
+//! set.
 
 use shoal_core::model::TaskId;
 use std::collections::BTreeSet;
 use tokio::sync::watch;
 
-/// See the module.
+/// The set of tasks that a client has attached to.
 #[derive(Debug, Default)]
-pub(crate) struct Clients {
-    came: watch::Sender<BTreeSet<TaskId>>,
+pub(crate) struct AttachedClients {
+    attached: watch::Sender<BTreeSet<TaskId>>,
 }
 
-impl Clients {
-    /// A client is at the task's streams: nothing that it writes is missed any more.
-    pub(crate) fn came(&self, task: &TaskId) {
-        self.came.send_if_modified(|came| came.insert(task.clone()));
+impl AttachedClients {
+    /// Records that a client is attached to the task's streams, so that it misses no output.
+    pub(crate) fn mark_attached(&self, task: &TaskId) {
+        self.attached
+            .send_if_modified(|attached| attached.insert(task.clone()));
     }
 
     pub(crate) fn forget(&self, task: &TaskId) {
-        // Nobody waits for that.
-        self.came.send_if_modified(|came| {
-            came.remove(task);
+        // No watcher waits for a removal, so do not notify.
+        self.attached.send_if_modified(|attached| {
+            attached.remove(task);
             false
         });
     }
 
     pub(crate) fn watch(&self) -> watch::Receiver<BTreeSet<TaskId>> {
-        self.came.subscribe()
+        self.attached.subscribe()
     }
 }

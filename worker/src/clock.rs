@@ -1,37 +1,38 @@
-//! The worker's clocks: wall time for people, and a sleep until a machine's deadline.
+//! Clock helpers: wall time for display, and sleeping until a state machine's deadline.
 //!
-//! Used by the shell of the worker; its pure parts are told the time.
+//! Only the I/O layer uses these. The pure parts take the time as an argument.
 
 use shoal_core::model::WallTime;
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
-/// Wall time now.
+/// Returns the current wall time.
 pub(crate) fn wall() -> WallTime {
-    wall_of(SystemTime::now())
+    to_wall(SystemTime::now())
 }
 
-/// Wall time of a moment; 1970 for one before it.
-pub(crate) fn wall_of(at: SystemTime) -> WallTime {
+/// Converts a `SystemTime`, clamping times before the Unix epoch to it.
+pub(crate) fn to_wall(at: SystemTime) -> WallTime {
     let nanos = at.duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos();
     WallTime(i64::try_from(nanos).unwrap_or(i64::MAX))
 }
 
-/// Wall time of an RFC 3339 text; 1970 for what is none.
-pub(crate) fn wall_of_text(text: &str) -> WallTime {
+/// Parses an RFC 3339 timestamp. Returns the Unix epoch if it is invalid.
+pub(crate) fn parse_wall(text: &str) -> WallTime {
     let nanos = text
         .parse::<jiff::Timestamp>()
         .map_or(0, jiff::Timestamp::as_nanosecond);
     WallTime(i64::try_from(nanos).unwrap_or(0))
 }
 
-/// The instant of a moment of the past, as far as this machine's clock reaches back.
-pub(crate) fn instant_of(at: SystemTime) -> Instant {
+/// Converts a past time to an `Instant`. Returns the current instant if the monotonic clock cannot represent
+/// it.
+pub(crate) fn to_instant(at: SystemTime) -> Instant {
     let age = SystemTime::now().duration_since(at).unwrap_or_default();
     let now = Instant::now();
     now.checked_sub(age).unwrap_or(now)
 }
 
-/// Returns at the deadline; never, if there is none.
+/// Sleeps until the deadline, or forever if there is none.
 pub(crate) async fn sleep_until(deadline: Option<Instant>) {
     match deadline {
         Some(deadline) => tokio::time::sleep_until(deadline.into()).await,

@@ -1,9 +1,9 @@
-//! Named points of a task's life at which a test build ends `shoald`.
+//! Crash points: named places in a task's lifecycle at which a test build kills `shoald`.
 //!
-//! As the runtime's own points for containers: [`POINTS`] is the closed table that a test goes through. Who strikes
-//! is set once by the node, which knows where a test names its point; in other builds nobody is set.
+//! Like the runtime's crash points, [`POINTS`] is the complete list that a test iterates over. The node
+//! installs the hook that checks a test's trigger; other builds install none.
 
-/// Every point, in the order in which a task's life meets them.
+/// All crash points, in lifecycle order.
 pub const POINTS: &[&str] = &[
     "worker.open.1-disk-read",
     "worker.open.2-containers-listed",
@@ -45,20 +45,20 @@ pub const POINTS: &[&str] = &[
     "worker.forget.3-off-the-board",
 ];
 
-/// Ends the process, if a test has named this point.
-pub type Strike = fn(&str);
+/// A hook that kills the process if a test has selected the given point.
+pub type CrashHook = fn(&str);
 
-static STRIKE: std::sync::OnceLock<Strike> = std::sync::OnceLock::new();
+static HOOK: std::sync::OnceLock<CrashHook> = std::sync::OnceLock::new();
 
-/// Sets who strikes. The first call counts.
-pub fn install(strike: Strike) {
-    STRIKE.get_or_init(|| strike);
+/// Installs the hook. Only the first call has an effect.
+pub fn install(hook: CrashHook) {
+    HOOK.get_or_init(|| hook);
 }
 
-/// Ends this process if a test has named this point.
+/// Kills the process if a test has selected this point.
 pub(crate) fn reached(point: &str) {
-    if let Some(strike) = STRIKE.get() {
+    if let Some(hook) = HOOK.get() {
         assert!(POINTS.contains(&point), "{point} is not in the table");
-        strike(point);
+        hook(point);
     }
 }

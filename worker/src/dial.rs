@@ -1,6 +1,6 @@
-//! Reaching a manager, as sessions need it, and how long to wait before the next try.
+//! Connecting to managers, and the backoff between attempts.
 //!
-//! The pause after a failure doubles to a cap and is jittered, so that a thousand workers do not come at once.
+//! The backoff is exponential, capped and jittered, so that many workers do not reconnect at once.
 
 use futures::future::BoxFuture;
 use rand::Rng;
@@ -8,26 +8,26 @@ use shoal_api::call::{CallError, Connection, Managers};
 use std::net::SocketAddr;
 use std::time::Duration;
 
-/// The first pause is short: mostly it is this daemon's own manager that is a moment late.
-const FIRST_PAUSE: Duration = Duration::from_millis(10);
-const LONGEST_PAUSE: Duration = Duration::from_secs(5);
+/// The first delay is short, because the usual cause is that the local manager is still starting.
+const INITIAL_BACKOFF: Duration = Duration::from_millis(10);
+const MAX_BACKOFF: Duration = Duration::from_secs(5);
 
-/// How often a session checks that its manager's machine is still there. A new leader waits six heartbeats for the node.
+/// How often a session probes its manager's host. A new leader waits six heartbeats for the node.
 const PROBE_PERIOD: Duration = Duration::from_secs(1);
 
-/// Opens connections to managers. A trait, so that a session can be tested without certificates.
+/// Opens connections to managers. It is a trait so that sessions can be tested without certificates.
 pub trait Dial: Send + Sync + 'static {
     /// Connects to any manager.
     fn dial(&self) -> BoxFuture<'_, Result<Connection, CallError>>;
-    /// Connects to this very manager, for a stream that it asked for.
+    /// Connects to a specific manager, for a stream that it requested.
     fn dial_back(&self, address: String) -> BoxFuture<'_, Result<Connection, CallError>>;
-    /// This manager keeps no session with this node: others are tried first.
+    /// Deprioritizes a manager that does not keep a session with this node.
     fn avoid(&self, address: &str);
-    /// Returns once the machine behind this connection is gone and another manager is reachable.
+    /// Completes once the host of this connection is gone and another manager is reachable.
     fn lost<'a>(&'a self, _connection: &'a Connection) -> BoxFuture<'a, ()> {
         Box::pin(std::future::pending())
     }
-    /// Returns once the managers' addresses have changed.
+    /// Completes once the managers' addresses have changed.
     fn addresses_changed(&self) -> BoxFuture<'_, ()> {
         Box::pin(std::future::pending())
     }
@@ -48,7 +48,7 @@ impl Dial for Managers {
 
     fn lost<'a>(&'a self, connection: &'a Connection) -> BoxFuture<'a, ()> {
         Box::pin(async move {
-            // The node's own manager has power as long as the node does.
+            // The local manager's host cannot fail independently of this worker.
             if connection
                 .address
                 .parse()
@@ -67,23 +67,23 @@ impl Dial for Managers {
     }
 }
 
-/// The pauses between tries.
+/// Exponential backoff between connection attempts.
 #[derive(Debug, Default)]
-pub(crate) struct Pauses {
+pub(crate) struct Backoff {
     failures: u32,
 }
 
-impl Pauses {
-    /// A session was opened: the next failure is a first one.
+impl Backoff {
+    /// Resets the backoff after a session was opened.
     pub(crate) fn reset(&mut self) {
         self.failures = 0;
     }
 
-    /// Between half and the whole of a pause that doubles with every failure.
+    /// Returns the next delay: 50% to 100% of a value that doubles with every failure.
     pub(crate) fn next(&mut self, random: &mut impl Rng) -> Duration {
-        let whole = FIRST_PAUSE
+        let whole = INITIAL_BACKOFF
             .saturating_mul(2_u32.saturating_pow(self.failures))
-            .min(LONGEST_PAUSE);
+            .min(MAX_BACKOFF);
         self.failures = self.failures.saturating_add(1);
         whole.mul_f64(random.random_range(0.5..=1.0))
     }
@@ -95,14 +95,14 @@ mod tests {
     use rand::SeedableRng;
 
     #[test]
-    fn pauses_double_to_a_cap_and_start_anew() {
+    fn backoff_doubles_up_to_cap_and_resets() {
         let mut random = rand::rngs::StdRng::seed_from_u64(1);
-        let mut pauses = Pauses::default();
-        let all: Vec<Duration> = (0..40).map(|_| pauses.next(&mut random)).collect();
-        assert!(all.iter().all(|pause| *pause <= LONGEST_PAUSE));
+        let mut backoff = Backoff::default();
+        let all: Vec<Duration> = (0..40).map(|_| backoff.next(&mut random)).collect();
+        assert!(all.iter().all(|pause| *pause <= MAX_BACKOFF));
         assert!(all.windows(2).take(8).all(|pair| pair[1] >= pair[0]), "{all:?}");
-        assert!(all[39] >= LONGEST_PAUSE / 2);
-        pauses.reset();
-        assert!(pauses.next(&mut random) <= FIRST_PAUSE);
+        assert!(all[39] >= MAX_BACKOFF / 2);
+        backoff.reset();
+        assert!(backoff.next(&mut random) <= INITIAL_BACKOFF);
     }
 }

@@ -1,13 +1,13 @@
-//! What the worker keeps on disk: assignments, network tables, last reports, and logs that wait to be forgotten.
+//! The worker's persistent state: assignments, network tables, latest reports, and logs awaiting deletion.
 //!
-//! sled, with one writer thread: writes that arrive together share one transaction and one sync, and no write is
-//! acknowledged before it would survive a power failure. Values are JSON.
+//! Stored in sled as JSON, with one writer thread. Concurrent writes share one transaction and one sync, and
+//! no write is acknowledged before it is durable.
 
 mod writer;
 
 use self::writer::Writer;
-use crate::assignment::{AssignedTask, AssignmentSet, Position, Touched};
-use crate::task::{Report, failing};
+use crate::assignment::{AssignedTask, AssignmentSet, ChangedTasks, Position};
+use crate::task::{Report, pending_failure};
 use ipnet::IpNet;
 use serde::{Serialize, de::DeserializeOwned};
 use shoal_agent_runtime::ContainerId;
@@ -17,12 +17,12 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use tokio::sync::{mpsc, oneshot};
 
-/// The layout of the trees; a later one is refused rather than misread.
+/// Format version of the database. Later versions are rejected rather than misread.
 const VERSION: u32 = 1;
-/// Writes that may wait for the writer before their senders wait too.
-const QUEUE: usize = 1024;
+/// Number of queued writes before senders block.
+const QUEUE_CAPACITY: usize = 1024;
 
-/// The worker's disk could not be used.
+/// A failure to read or write the worker's state.
 #[derive(Debug, thiserror::Error)]
 pub enum DiskError {
     #[error("using {path}")]
@@ -32,7 +32,8 @@ pub enum DiskError {
         source: sled::Error,
     },
     #[error(
-        "{path} has layout {found}; this version reads up to {VERSION}: it was written by a newer shoald"
+        "{path} has format version {found}, expected at most {VERSION}: it was written by a newer \
+         shoald"
     )]
     Newer { path: PathBuf, found: u32 },
     #[error("{path} holds an entry that cannot be read ({tree} {key})")]
@@ -49,24 +50,26 @@ pub enum DiskError {
     Closed,
 }
 
-/// What was found on disk.
+/// The state that was read from disk.
 #[derive(Debug, Default)]
-pub struct Kept {
+pub struct StoredState {
     pub set: AssignmentSet,
-    /// Of the same position.
+    /// The network tables at the same position as `set`.
     pub tables: NetworkTables,
     pub reports: BTreeMap<TaskId, Report>,
-    /// When the containers of these logs were given up.
+    /// When each log's container was removed.
     pub logs: BTreeMap<ContainerId, WallTime>,
-    /// The boot during which the assignments were last taken.
+    /// The boot ID at the time of the last assignment update.
     pub boot: Option<String>,
 }
 
-impl Kept {
-    /// The tasks whose stop was under way though nobody wants it: it goes on.
+impl StoredState {
+    /// Returns the tasks that were being stopped because of a failure although they should run. Their stop is
+    /// resumed.
     pub(crate) fn failing(&self) -> Vec<TaskId> {
-        let stopping =
-            |(id, task): (&TaskId, &AssignedTask)| failing(task, self.reports.get(id)).map(|_why| id.clone());
+        let stopping = |(id, task): (&TaskId, &AssignedTask)| {
+            pending_failure(task, self.reports.get(id)).map(|_why| id.clone())
+        };
         self.set.tasks.iter().filter_map(stopping).collect()
     }
 }
@@ -100,7 +103,7 @@ const TREES: [&str; 9] = [
 struct Op {
     tree: Tree,
     key: String,
-    /// Absent: removed.
+    /// `None` removes the key.
     value: Option<Vec<u8>>,
 }
 
@@ -110,35 +113,36 @@ struct Write {
     done: Option<oneshot::Sender<Result<(), DiskError>>>,
 }
 
-/// A handle on the writer; cheap to clone.
+/// A handle to the writer thread. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Disk {
     writes: mpsc::Sender<Write>,
 }
 
 impl Disk {
-    /// Opens the directory and reads everything. Blocks; the writer lives until the last handle is dropped.
-    pub fn open(path: &Path) -> Result<(Self, Kept), DiskError> {
+    /// Opens the database and reads all of it, blocking. The writer thread runs until the last handle is
+    /// dropped.
+    pub fn open(path: &Path) -> Result<(Self, StoredState), DiskError> {
         let fail = |source| DiskError::Open {
             path: path.to_owned(),
             source,
         };
         let open = writer::open(path).map_err(fail)?;
-        let kept = read(path, &open.trees)?;
+        let stored = read(path, &open.trees)?;
         let writer = Writer::new(path, open);
-        let (writes, queue) = mpsc::channel(QUEUE);
+        let (writes, queue) = mpsc::channel(QUEUE_CAPACITY);
         std::thread::Builder::new()
             .name("worker-disk".to_owned())
             .spawn(move || writer.run(queue))
             .map_err(|source| fail(sled::Error::Io(source)))?;
-        Ok((Self { writes }, kept))
+        Ok((Self { writes }, stored))
     }
 
-    /// Makes an accepted update durable, together with the boot it was taken in: one write per changed key.
+    /// Durably stores an applied update and the current boot ID, writing only the changed keys.
     pub async fn put_assignments(
         &self,
         set: &AssignmentSet,
-        touched: &Touched,
+        touched: &ChangedTasks,
         tables: &TablesDiff,
         boot: &str,
     ) -> Result<(), DiskError> {
@@ -154,41 +158,41 @@ impl Disk {
         ops.extend(touched.removed.iter().map(|id| remove(Tree::Tasks, id.as_str())));
         if let Some(pools) = &tables.pools {
             ops.push(put(Tree::Meta, "pools", pools));
-            ops.push(change(
+            ops.push(put_or_remove(
                 Tree::Meta,
                 "data_path_port",
                 tables.data_path_port.as_ref(),
             ));
         }
         let networks = tables.networks.iter();
-        ops.extend(networks.map(|(id, value)| change(Tree::Networks, id.as_str(), value.as_ref())));
+        ops.extend(networks.map(|(id, value)| put_or_remove(Tree::Networks, id.as_str(), value.as_ref())));
         let services = tables.services.iter();
-        ops.extend(services.map(|(id, value)| change(Tree::Services, id.as_str(), value.as_ref())));
+        ops.extend(services.map(|(id, value)| put_or_remove(Tree::Services, id.as_str(), value.as_ref())));
         let endpoints = tables.endpoints.iter();
-        ops.extend(endpoints.map(|(id, value)| change(Tree::Endpoints, id.as_str(), value.as_ref())));
+        ops.extend(endpoints.map(|(id, value)| put_or_remove(Tree::Endpoints, id.as_str(), value.as_ref())));
         let nodes = tables.nodes.iter();
-        ops.extend(nodes.map(|(id, value)| change(Tree::Nodes, id.as_str(), value.as_ref())));
+        ops.extend(nodes.map(|(id, value)| put_or_remove(Tree::Nodes, id.as_str(), value.as_ref())));
         let places = tables.places.iter();
-        ops.extend(places.map(|(id, value)| change(Tree::Places, id.as_str(), value.as_ref())));
+        ops.extend(places.map(|(id, value)| put_or_remove(Tree::Places, id.as_str(), value.as_ref())));
         self.write(ops).await
     }
 
-    /// Makes a report durable.
+    /// Durably stores a report.
     pub async fn put_report(&self, task: &TaskId, report: &Report) -> Result<(), DiskError> {
         self.write(vec![put(Tree::Reports, task.as_str(), report)]).await
     }
 
-    /// Notes a report that may be lost: it spares guessing after a restart, no more.
-    pub fn note_report(&self, task: &TaskId, report: &Report) {
+    /// Stores a report on a best-effort basis. It only saves guessing after a restart.
+    pub fn put_report_lazily(&self, task: &TaskId, report: &Report) {
         let note = Write {
             ops: vec![put(Tree::Reports, task.as_str(), report)],
             done: None,
         };
-        // A full queue loses the note, which is what a note may be.
+        // If the queue is full, the report is dropped.
         drop(self.writes.try_send(note));
     }
 
-    /// A task is gone: its report goes, and the log of its container begins to age.
+    /// Removes a task's report and starts the retention period of its containers' logs.
     pub async fn retire(
         &self,
         task: &TaskId,
@@ -200,13 +204,13 @@ impl Disk {
         self.write(ops).await
     }
 
-    /// The logs of these containers begin to age.
-    pub async fn note_logs(&self, containers: &[ContainerId], at: WallTime) -> Result<(), DiskError> {
+    /// Starts the retention period of these containers' logs.
+    pub async fn retire_logs(&self, containers: &[ContainerId], at: WallTime) -> Result<(), DiskError> {
         let ops = containers.iter().map(|id| put(Tree::Logs, id.as_str(), &at));
         self.write(ops.collect()).await
     }
 
-    /// The logs are forgotten.
+    /// Removes the records of deleted logs.
     pub async fn forget_logs(&self, containers: &[ContainerId]) -> Result<(), DiskError> {
         let ops = containers
             .iter()
@@ -216,13 +220,13 @@ impl Disk {
     }
 
     async fn write(&self, ops: Vec<Op>) -> Result<(), DiskError> {
-        let (done, answer) = oneshot::channel();
+        let (done, result) = oneshot::channel();
         let write = Write {
             ops,
             done: Some(done),
         };
         self.writes.send(write).await.or(Err(DiskError::Closed))?;
-        answer.await.or(Err(DiskError::Closed))?
+        result.await.or(Err(DiskError::Closed))?
     }
 }
 
@@ -230,12 +234,12 @@ fn put(tree: Tree, key: &str, value: &impl Serialize) -> Op {
     Op {
         tree,
         key: key.to_owned(),
-        // These types have no maps with keys other than strings, which is all that JSON refuses.
+        // Serialization cannot fail: all map keys in these types are strings.
         value: serde_json::to_vec(value).ok(),
     }
 }
 
-fn change(tree: Tree, key: &str, value: Option<&impl Serialize>) -> Op {
+fn put_or_remove(tree: Tree, key: &str, value: Option<&impl Serialize>) -> Op {
     match value {
         Some(value) => put(tree, key, value),
         None => remove(tree, key),
@@ -250,7 +254,7 @@ fn remove(tree: Tree, key: &str) -> Op {
     }
 }
 
-fn read(path: &Path, trees: &[sled::Tree]) -> Result<Kept, DiskError> {
+fn read(path: &Path, trees: &[sled::Tree]) -> Result<StoredState, DiskError> {
     let fail = |source| DiskError::Open {
         path: path.to_owned(),
         source,
@@ -267,9 +271,9 @@ fn read(path: &Path, trees: &[sled::Tree]) -> Result<Kept, DiskError> {
         places,
     ] = trees
     else {
-        return Ok(Kept::default());
+        return Ok(StoredState::default());
     };
-    let found: u32 = one(path, meta, "version")?.unwrap_or(VERSION);
+    let found: u32 = read_one(path, meta, "version")?.unwrap_or(VERSION);
     if found > VERSION {
         return Err(DiskError::Newer {
             path: path.to_owned(),
@@ -280,26 +284,26 @@ fn read(path: &Path, trees: &[sled::Tree]) -> Result<Kept, DiskError> {
         meta.insert("version", VERSION.to_string().as_bytes())
             .map_err(fail)?;
     }
-    let at: Position = one(path, meta, "position")?.unwrap_or_default();
-    let tasks: BTreeMap<TaskId, AssignedTask> = all(path, tasks, "tasks")?;
-    Ok(Kept {
+    let at: Position = read_one(path, meta, "position")?.unwrap_or_default();
+    let tasks: BTreeMap<TaskId, AssignedTask> = read_all(path, tasks, "tasks")?;
+    Ok(StoredState {
         set: AssignmentSet { at, tasks },
         tables: NetworkTables {
-            pools: one::<Vec<IpNet>>(path, meta, "pools")?.unwrap_or_default(),
-            data_path_port: one(path, meta, "data_path_port")?,
-            networks: all(path, networks, "networks")?,
-            services: all(path, services, "services")?,
-            endpoints: all(path, endpoints, "endpoints")?,
-            nodes: all(path, nodes, "nodes")?,
-            places: all(path, places, "places")?,
+            pools: read_one::<Vec<IpNet>>(path, meta, "pools")?.unwrap_or_default(),
+            data_path_port: read_one(path, meta, "data_path_port")?,
+            networks: read_all(path, networks, "networks")?,
+            services: read_all(path, services, "services")?,
+            endpoints: read_all(path, endpoints, "endpoints")?,
+            nodes: read_all(path, nodes, "nodes")?,
+            places: read_all(path, places, "places")?,
         },
-        reports: all(path, reports, "reports")?,
-        logs: all(path, logs, "logs")?,
-        boot: one(path, meta, "boot")?,
+        reports: read_all(path, reports, "reports")?,
+        logs: read_all(path, logs, "logs")?,
+        boot: read_one(path, meta, "boot")?,
     })
 }
 
-fn one<T: DeserializeOwned>(path: &Path, tree: &sled::Tree, key: &str) -> Result<Option<T>, DiskError> {
+fn read_one<T: DeserializeOwned>(path: &Path, tree: &sled::Tree, key: &str) -> Result<Option<T>, DiskError> {
     let value = tree.get(key).map_err(|source| DiskError::Open {
         path: path.to_owned(),
         source,
@@ -307,7 +311,7 @@ fn one<T: DeserializeOwned>(path: &Path, tree: &sled::Tree, key: &str) -> Result
     value.map(|value| parse(path, "meta", key, &value)).transpose()
 }
 
-fn all<K: std::str::FromStr + Ord, T: DeserializeOwned>(
+fn read_all<K: std::str::FromStr + Ord, T: DeserializeOwned>(
     path: &Path,
     tree: &sled::Tree,
     name: &'static str,
@@ -319,7 +323,7 @@ fn all<K: std::str::FromStr + Ord, T: DeserializeOwned>(
             source,
         })?;
         let key = String::from_utf8_lossy(&key).into_owned();
-        // A key that is no id was not written by this layout; it is left alone.
+        // A key that is not an ID was not written by this format version, so ignore it.
         if let Ok(id) = key.parse() {
             out.insert(id, parse(path, name, &key, &value)?);
         }
@@ -344,22 +348,22 @@ fn parse<T: DeserializeOwned>(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::network::{NET, Sketch, node};
+    use crate::testing::network::{NET, TablesBuilder, node};
     use crate::{assignment::AssignmentUpdate, name::container_of, task::Origin, testing::assigned};
     use shoal_core::model::Slot;
 
     #[tokio::test]
-    async fn what_was_answered_is_there_again() {
+    async fn acknowledged_writes_survive_reopening() {
         let dir = tempfile::tempdir().unwrap();
-        let (disk, kept) = Disk::open(dir.path()).unwrap();
-        assert!(kept.set.tasks.is_empty() && kept.boot.is_none());
+        let (disk, stored) = Disk::open(dir.path()).unwrap();
+        assert!(stored.set.tasks.is_empty() && stored.boot.is_none());
         let mut set = AssignmentSet::default();
         let at = Position { epoch: 2, index: 9 };
         let tasks = vec![assigned(1), assigned(2)];
-        let mut sketch = Sketch::new();
+        let mut sketch = TablesBuilder::new();
         sketch.service(1, "web", &[NET], &["www"]);
         sketch.endpoint(1, 1, Slot::Replica(1), node(1), false);
-        let tables = crate::network::whole(&sketch.tables());
+        let tables = crate::network::full_diff(&sketch.tables());
         let full = AssignmentUpdate::Full {
             at,
             tasks,
@@ -370,7 +374,7 @@ mod tests {
             .await
             .unwrap();
         let gone = sketch.change(|sketch| sketch.remove_endpoint(1));
-        disk.put_assignments(&set, &Touched::default(), &gone, "boot-1")
+        disk.put_assignments(&set, &ChangedTasks::default(), &gone, "boot-1")
             .await
             .unwrap();
         let report = Report::new(&Origin::Fresh);
@@ -381,16 +385,16 @@ mod tests {
             .await
             .unwrap();
         drop(disk);
-        // The writer closes the database a moment after the last handle went.
-        let (_disk, kept) = reopen(dir.path());
-        assert_eq!(kept.set, set);
-        assert_eq!(kept.tables, sketch.tables());
-        assert_eq!(kept.reports, BTreeMap::from([(assigned(1).id, report)]));
-        assert_eq!(kept.logs, BTreeMap::from([(container, WallTime(5))]));
-        assert_eq!(kept.boot.as_deref(), Some("boot-1"));
+        // The writer closes the database shortly after the last handle is dropped.
+        let (_disk, stored) = reopen(dir.path());
+        assert_eq!(stored.set, set);
+        assert_eq!(stored.tables, sketch.tables());
+        assert_eq!(stored.reports, BTreeMap::from([(assigned(1).id, report)]));
+        assert_eq!(stored.logs, BTreeMap::from([(container, WallTime(5))]));
+        assert_eq!(stored.boot.as_deref(), Some("boot-1"));
     }
 
-    fn reopen(path: &Path) -> (Disk, Kept) {
+    fn reopen(path: &Path) -> (Disk, StoredState) {
         let deadline = std::time::Instant::now() + std::time::Duration::from_secs(10);
         loop {
             match Disk::open(path) {

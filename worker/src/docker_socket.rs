@@ -1,6 +1,7 @@
-//! Docker's socket in containers: on a host without Docker, a container that mounts it gets Shoal's socket instead.
+//! On a host without Docker, substitutes Shoal's Docker API socket in containers that mount Docker's.
 //!
-//! So does a container that mounts the host's `/run`. The host is checked at each creation, since Docker may be installed later.
+//! This includes containers that mount the host's `/run`. The host is checked for each new container, since
+//! Docker may be installed later.
 
 use shoal_agent_runtime::{Mount, MountKind};
 use std::fs::{self, File};
@@ -11,13 +12,13 @@ use std::path::{Path, PathBuf};
 
 const NAME: &str = "docker.sock";
 
-/// Where programs look for Docker.
-const DOCKERS: [&str; 2] = ["/var/run/docker.sock", "/run/docker.sock"];
+/// The standard paths of Docker's socket.
+const DOCKER_SOCKET_PATHS: [&str; 2] = ["/var/run/docker.sock", "/run/docker.sock"];
 
-/// The host's directory of Docker's socket; `/var/run` is a symlink to it.
+/// The host directory that contains Docker's socket. `/var/run` is a symlink to it.
 const RUN: &str = "/run";
 
-/// Shoal's socket for Docker's clients, which exists unless it was switched off.
+/// Shoal's Docker API socket, which exists unless it is disabled.
 #[derive(Clone, Debug)]
 pub struct DockerSocket(PathBuf);
 
@@ -27,24 +28,26 @@ impl DockerSocket {
     }
 
     /// Returns whether Shoal's socket is mounted instead of this bind source.
-    pub(crate) fn stands_in_for(&self, source: &Path) -> bool {
-        DOCKERS.iter().any(|path| source == Path::new(path)) && !is_socket(source) && is_socket(&self.0)
+    pub(crate) fn substitutes_for(&self, source: &Path) -> bool {
+        DOCKER_SOCKET_PATHS.iter().any(|path| source == Path::new(path))
+            && !is_socket(source)
+            && is_socket(&self.0)
     }
 
     /// Replaces Docker's socket in a container's mounts, and adds Shoal's to each bind of the host's `/run`.
-    pub(crate) fn stand_in(&self, mounts: &mut Vec<Mount>) {
+    pub(crate) fn substitute(&self, mounts: &mut Vec<Mount>) {
         let source = self.0.display().to_string();
         for mount in mounts.iter_mut() {
-            if mount.kind == MountKind::Bind && self.stands_in_for(Path::new(&mount.source)) {
+            if mount.kind == MountKind::Bind && self.substitutes_for(Path::new(&mount.source)) {
                 mount.source.clone_from(&source);
             }
         }
-        if !self.stands_in_for(&placeholder()) {
+        if !self.substitutes_for(&placeholder()) {
             return;
         }
         let has_socket = mounts.iter().any(|mount| mount.target.ends_with(NAME));
-        let of_run = mounts.iter().filter(|mount| binds(mount, RUN));
-        let added: Vec<Mount> = of_run
+        let run_binds = mounts.iter().filter(|mount| binds(mount, RUN));
+        let added: Vec<Mount> = run_binds
             .map(|run| Mount {
                 kind: MountKind::Bind,
                 source: source.clone(),
@@ -87,8 +90,8 @@ fn placeholder() -> PathBuf {
     Path::new(RUN).join(NAME)
 }
 
-/// Returns whether a mount binds this directory of the host. Only paths that can name it are resolved, since another one may
-/// be on a network file system that hangs.
+/// Returns whether a mount binds this host directory. Only paths that can name it are resolved, since others
+/// may be on a hung network file system.
 fn binds(mount: &Mount, directory: &str) -> bool {
     let source = Path::new(&mount.source);
     mount.kind == MountKind::Bind

@@ -1,8 +1,8 @@
-//! A container's health as Docker judges it: when the next probe is due and what its result means.
+//! Container health checking: when the next probe is due and what its result means.
 //!
-//! Pure: the task's machine feeds it results and moments. Timings and their defaults are moby's
-//! (daemon/health.go): the interval counts from the end of a probe, failures within the start period do
-//! not count until a first success, and `retries` failures in a row make the container unhealthy.
+//! Pure: the task's state machine passes in results and times. Timings and defaults follow moby
+//! (daemon/health.go): the interval counts from the end of a probe, failures in the start period are ignored
+//! until the first success, and `retries` consecutive failures make the container unhealthy.
 
 use shoal_core::model::{HealthCheck, HealthTest};
 use std::time::{Duration, Instant};
@@ -12,18 +12,17 @@ const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
 const DEFAULT_START_INTERVAL: Duration = Duration::from_secs(5);
 const DEFAULT_RETRIES: u32 = 3;
 
-/// Bytes of a probe's output that are kept, as in Docker: enough for a message, small for thousands of tasks.
+/// Maximum number of bytes kept of a probe's output, as in Docker. Enough for a message, yet small for
+/// thousands of tasks.
 pub const OUTPUT_LIMIT: usize = 4096;
 
-/// A check with every field decided.
+/// A health check with all defaults filled in.
 ///
-/// ```text
-/// starting ──success──► healthy ◄──success──┐
-///     └─retries failures after the start period─► unhealthy ┘
-/// ```
+/// The status moves from `Starting` to `Healthy` on a success, to `Unhealthy` after `retries` counted
+/// failures, and back to `Healthy` on the next success.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HealthPlan {
-    /// What is run in the container.
+    /// The command to run in the container.
     pub command: Vec<String>,
     pub interval: Duration,
     pub timeout: Duration,
@@ -33,19 +32,19 @@ pub struct HealthPlan {
 }
 
 impl HealthPlan {
-    /// The service's check over the image's, field by field; `None` when there is none or it is switched off. `shell` is
-    /// the image's, empty for `/bin/sh -c`.
+    /// Merges the service's check over the image's, field by field. Returns `None` if there is no check or it
+    /// is disabled. `shell` is the image's shell, or empty for `/bin/sh -c`.
     pub fn merge(
         service: Option<&HealthCheck>,
         image: Option<&HealthCheck>,
         shell: &[String],
     ) -> Option<Self> {
-        let pick = |of: fn(&HealthCheck) -> Option<Duration>, default| {
+        let pick = |field: fn(&HealthCheck) -> Option<Duration>, default| {
             [service, image]
                 .into_iter()
                 .flatten()
-                .find_map(of)
-                // Docker reads 0 as "not said".
+                .find_map(field)
+                // Docker treats 0 as unset.
                 .filter(|duration| !duration.is_zero())
                 .unwrap_or(default)
         };
@@ -79,20 +78,20 @@ impl HealthPlan {
     }
 }
 
-/// How a container is doing.
+/// A container's health status.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Verdict {
-    /// No success yet.
+pub enum HealthStatus {
+    /// No probe has succeeded yet.
     Starting,
     Healthy,
     Unhealthy,
 }
 
-/// What one probe brought.
+/// The result of one probe.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Probe {
-    pub began: Instant,
-    /// `None` when it could not be run or ran out of time; the output then says so.
+pub struct ProbeResult {
+    pub started_at: Instant,
+    /// `None` if the probe could not run or timed out. The output then explains why.
     pub exit_code: Option<i32>,
     /// At most `OUTPUT_LIMIT` bytes.
     pub output: String,
@@ -103,38 +102,38 @@ pub struct Probe {
 pub struct Health {
     plan: HealthPlan,
     started: Instant,
-    verdict: Verdict,
-    failures_in_a_row: u32,
+    verdict: HealthStatus,
+    consecutive_failures: u32,
     last_output: String,
     /// `None` while a probe runs, and while the container is paused.
     due: Option<Instant>,
     paused: bool,
-    /// A probe runs that was begun before a pause: it says nothing of the container.
-    void: bool,
+    /// Whether the running probe began before a pause, so that its result must be ignored.
+    ignore_result: bool,
 }
 
 impl Health {
-    /// `started` is when the container started, which may be before this daemon did.
-    pub fn new(plan: HealthPlan, started: Instant, verdict: Verdict, now: Instant) -> Self {
+    /// Creates the health state. `started` is the container's start time, which may precede the daemon's.
+    pub fn new(plan: HealthPlan, started: Instant, verdict: HealthStatus, now: Instant) -> Self {
         let mut health = Self {
             plan,
             started,
             verdict,
-            failures_in_a_row: 0,
+            consecutive_failures: 0,
             last_output: String::new(),
             due: None,
             paused: false,
-            void: false,
+            ignore_result: false,
         };
-        health.due = Some(now + health.wait(now));
+        health.due = Some(now + health.interval(now));
         health
     }
 
-    pub fn verdict(&self) -> Verdict {
+    pub fn verdict(&self) -> HealthStatus {
         self.verdict
     }
 
-    /// What the last failing probe printed.
+    /// Returns the output of the last failed probe.
     pub fn last_output(&self) -> &str {
         &self.last_output
     }
@@ -143,7 +142,7 @@ impl Health {
         self.due
     }
 
-    /// The probe to run now, if one is due.
+    /// Returns the probe to run now, if one is due.
     pub fn take_due(&mut self, now: Instant) -> Option<&HealthPlan> {
         if self.due.is_some_and(|due| due <= now) {
             self.due = None;
@@ -153,49 +152,49 @@ impl Health {
         }
     }
 
-    /// The container stops where it is, and a probe with it.
+    /// Suspends probing while the container is paused, and invalidates a running probe.
     pub fn pause(&mut self) {
         if !self.paused {
             self.paused = true;
-            self.void |= self.due.take().is_none();
+            self.ignore_result |= self.due.take().is_none();
         }
     }
 
-    /// It goes on: the next probe is due as after one that has ended.
+    /// Resumes probing. The next probe is scheduled as if one had just finished.
     pub fn resume(&mut self, now: Instant) {
         self.paused = false;
-        if !self.void {
-            self.due = Some(now + self.wait(now));
+        if !self.ignore_result {
+            self.due = Some(now + self.interval(now));
         }
     }
 
-    /// Takes a probe's result and arms the next one.
-    pub fn handle(&mut self, probe: Probe, now: Instant) -> Verdict {
-        if std::mem::take(&mut self.void) {
-            self.due = (!self.paused).then(|| now + self.wait(now));
+    /// Records a probe's result and schedules the next probe.
+    pub fn handle(&mut self, probe: ProbeResult, now: Instant) -> HealthStatus {
+        if std::mem::take(&mut self.ignore_result) {
+            self.due = (!self.paused).then(|| now + self.interval(now));
             return self.verdict;
         }
         if probe.exit_code == Some(0) {
-            self.failures_in_a_row = 0;
-            self.verdict = Verdict::Healthy;
+            self.consecutive_failures = 0;
+            self.verdict = HealthStatus::Healthy;
         } else {
             self.last_output = probe.output;
-            let forgiven = self.verdict == Verdict::Starting
-                && probe.began.saturating_duration_since(self.started) < self.plan.start_period;
-            if !forgiven {
-                self.failures_in_a_row = self.failures_in_a_row.saturating_add(1);
+            let in_start_period = self.verdict == HealthStatus::Starting
+                && probe.started_at.saturating_duration_since(self.started) < self.plan.start_period;
+            if !in_start_period {
+                self.consecutive_failures = self.consecutive_failures.saturating_add(1);
             }
-            if self.failures_in_a_row >= self.plan.retries {
-                self.verdict = Verdict::Unhealthy;
+            if self.consecutive_failures >= self.plan.retries {
+                self.verdict = HealthStatus::Unhealthy;
             }
         }
-        self.due = Some(now + self.wait(now));
+        self.due = Some(now + self.interval(now));
         self.verdict
     }
 
-    fn wait(&self, now: Instant) -> Duration {
+    fn interval(&self, now: Instant) -> Duration {
         let within_start = now.saturating_duration_since(self.started) < self.plan.start_period;
-        if within_start && self.verdict == Verdict::Starting {
+        if within_start && self.verdict == HealthStatus::Starting {
             self.plan.start_interval
         } else {
             self.plan.interval

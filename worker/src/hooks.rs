@@ -1,6 +1,7 @@
-//! Carries out a task's lifecycle hooks, one after the other, up to the first that fails.
+//! Runs a task's lifecycle hooks in order, stopping at the first failure.
 //!
-//! Called by keepers. What a hook writes is shown only if it fails: its first lines stand in the task's error.
+//! Called by task runners. A hook's output is shown only on failure, when its beginning is included in the
+//! task's error.
 
 use crate::assignment::AssignedTask;
 use crate::runtime::TaskRuntime;
@@ -9,21 +10,22 @@ use shoal_agent_runtime::ContainerId;
 use shoal_core::model::Hook;
 use std::time::Duration;
 
-/// Characters of a failing hook's command and output that go into the error.
-const COMMAND_SHOWN: usize = 80;
-const OUTPUT_SHOWN: usize = 512;
+/// Maximum number of characters of a failed hook's command and output in the error.
+const MAX_COMMAND_CHARS: usize = 80;
+const MAX_OUTPUT_CHARS: usize = 512;
 
-/// What SIGKILL leaves, which all processes of a container get when its program ends.
-const KILLED: i32 = 137;
-/// Between that and the container's own end the kernel has only to reap them.
-const END_FOLLOWS: Duration = Duration::from_secs(1);
+/// Exit code after SIGKILL, which all processes in a container receive when its main process exits.
+const SIGKILL_EXIT_CODE: i32 = 137;
+/// How long to wait for the container's exit after a hook was killed. The kernel only has to reap the
+/// processes.
+const CONTAINER_EXIT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// What became of one hook.
+/// The result of one hook.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct HookEnd {
-    /// `None` where it was not run, or lost; the output then says why.
+pub struct HookResult {
+    /// `None` if the hook was not run or was lost. The output then explains why.
     pub exit_code: Option<i32>,
-    /// What it wrote, its beginning.
+    /// The beginning of the hook's output.
     pub output: String,
 }
 
@@ -35,7 +37,7 @@ pub(crate) async fn run<R: TaskRuntime>(
     kind: HookKind,
 ) -> Input {
     if kind == HookKind::PreStop {
-        // It is to end, and no process begins in a paused container.
+        // The container is about to stop, and no process can start in a paused one.
         runtime.resume(id).await;
     }
     for (n, hook) in task.hooks(kind).iter().enumerate() {
@@ -43,20 +45,24 @@ pub(crate) async fn run<R: TaskRuntime>(
         if end.exit_code == Some(0) {
             continue;
         }
-        // A hook that died with its container is not what failed: the program's own end is told.
-        let may_be_over = end.exit_code.is_none_or(|code| code == KILLED);
-        if may_be_over && tokio::time::timeout(END_FOLLOWS, runtime.wait(id)).await.is_ok() {
+        // A hook that died with its container did not fail. The container's exit is reported instead.
+        let may_have_exited = end.exit_code.is_none_or(|code| code == SIGKILL_EXIT_CODE);
+        if may_have_exited
+            && tokio::time::timeout(CONTAINER_EXIT_TIMEOUT, runtime.wait(id))
+                .await
+                .is_ok()
+        {
             return Input::Tick;
         }
         let failure = Failure::new(describe(kind, (n, hook), &end));
-        tracing::info!(task = %task.id, reason = failure.message, "a lifecycle hook has failed");
-        return Input::Hooked(Err(failure));
+        tracing::info!(task = %task.id, reason = failure.message, "a lifecycle hook failed");
+        return Input::HooksFinished(Err(failure));
     }
-    Input::Hooked(Ok(()))
+    Input::HooksFinished(Ok(()))
 }
 
 impl AssignedTask {
-    /// Its hooks of a kind, in their order.
+    /// Returns the task's hooks of one kind, in order.
     pub(crate) fn hooks(&self, kind: HookKind) -> &[Hook] {
         let container = &self.spec.container;
         match kind {
@@ -66,22 +72,22 @@ impl AssignedTask {
     }
 }
 
-fn describe(kind: HookKind, (n, hook): (usize, &Hook), end: &HookEnd) -> String {
-    let command = first_characters(&hook.command.join(" "), COMMAND_SHOWN);
-    let output = first_characters(end.output.trim(), OUTPUT_SHOWN);
-    let what = match end.exit_code {
+fn describe(kind: HookKind, (n, hook): (usize, &Hook), end: &HookResult) -> String {
+    let command = truncate(&hook.command.join(" "), MAX_COMMAND_CHARS);
+    let output = truncate(end.output.trim(), MAX_OUTPUT_CHARS);
+    let outcome = match end.exit_code {
         Some(code) => format!("exited with code {code}"),
         None => "was not run".to_owned(),
     };
-    let text = format!("{}[{n}] ({command}) {what}", kind.name());
+    let text = format!("{}[{n}] ({command}) {outcome}", kind.name());
     match output.is_empty() {
         true => text,
         false => format!("{text}: {output}"),
     }
 }
 
-fn first_characters(text: &str, most: usize) -> String {
-    match text.char_indices().nth(most) {
+fn truncate(text: &str, max_chars: usize) -> String {
+    match text.char_indices().nth(max_chars) {
         Some((end, _)) => format!("{}…", &text[..end]),
         None => text.to_owned(),
     }
@@ -92,12 +98,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_failing_hook_is_told_with_its_place_and_its_first_words() {
+    fn describes_failed_hook_with_index_and_output() {
         let hook = Hook {
             command: vec!["sh".to_owned(), "-c".to_owned(), "x".repeat(100)],
             ..Hook::default()
         };
-        let end = |exit_code, output: &str| HookEnd {
+        let end = |exit_code, output: &str| HookResult {
             exit_code,
             output: output.to_owned(),
         };

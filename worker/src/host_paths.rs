@@ -1,7 +1,8 @@
 //! Tracks the sources of bind mounts on this node and reports them in its description.
 //!
-//! The scheduler passes over nodes that lack a path, and keeps a task with a folder that holds its data. A task whose path
-//! is missing waits here until the leader has decided whether it moves on (`shoal_core::host_paths`).
+//! The scheduler skips nodes that lack a path, and pins a task to the directory that holds its data. A task
+//! whose path is missing waits here until the leader has decided whether to move it
+//! (`shoal_core::host_paths`).
 
 mod probe;
 mod records;
@@ -9,10 +10,10 @@ mod records;
 use crate::assignment::AssignedTask;
 use crate::dial::Dial;
 use crate::docker_socket::DockerSocket;
-use crate::keeper::chain;
 use crate::runtime::TaskRuntime;
 use crate::task::Input;
-use probe::Probe;
+use crate::task_runner::error_chain;
+use probe::PathProbe;
 use records::Records;
 use shoal_api::convert::details_of;
 use shoal_api::v1::{self, ErrorCode, host_paths_client::HostPathsClient};
@@ -26,26 +27,26 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
-/// Interval at which tracked paths are checked again, so that a path which an operator creates or removes is noticed.
-const REFRESH: Duration = Duration::from_secs(3);
+/// Interval at which tracked paths are rechecked, to notice paths that an operator creates or removes.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(3);
 
-/// Pause before the leader is asked again.
-const RETRY: Duration = Duration::from_secs(1);
+/// Delay before querying the leader again.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// The leader may wait some seconds for other nodes.
-const TIMEOUT: Duration = Duration::from_secs(30);
+/// Timeout for the query. The leader may wait several seconds for other nodes.
+const LOCATE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How [`HostPaths::inspect`] treats a path. Each action includes the earlier ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Action {
-    Look,
+    Check,
     /// Adds the path to the description.
     Report,
-    /// Marks a folder on a local file system as a replica's data.
+    /// Marks a directory on a local file system as a replica's data.
     Hold,
-    /// Creates a missing folder.
+    /// Creates a missing directory.
     Create,
-    /// Marks the folder as a project's data.
+    /// Marks the directory as a project's data.
     Claim,
 }
 
@@ -56,7 +57,7 @@ pub(crate) struct PathStatus {
     pub(crate) on_network: bool,
 }
 
-/// Cheap to clone.
+/// The tracker of this node's bind sources. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct HostPaths(Arc<Shared>);
 
@@ -73,25 +74,25 @@ impl std::fmt::Debug for HostPaths {
     }
 }
 
-/// Waits until the task's bound paths exist or may be created, and reports the reason while it waits.
+/// Waits until the task's bind sources exist or may be created, and reports the reason while waiting.
 pub(crate) async fn await_paths<R: TaskRuntime>(
     runtime: &R,
-    news: &mpsc::Sender<Input>,
+    updates: &mpsc::Sender<Input>,
     task: &AssignedTask,
 ) {
     let mut reported = None;
     while let Err(reason) = runtime.prepare_paths(task).await {
         if reported.as_ref() != Some(&reason) {
-            // A keeper that is gone cancels this step.
-            drop(news.send(Input::Pulling(reason.clone())).await);
+            // If the task runner is gone, this step is being cancelled.
+            drop(updates.send(Input::Pulling(reason.clone())).await);
             reported = Some(reason);
         }
-        sleep(RETRY).await;
+        sleep(RETRY_DELAY).await;
     }
 }
 
 impl HostPaths {
-    /// Reads the records and puts them into the description, which must not have been sent yet.
+    /// Reads the records and adds them to the description, which must not have been sent yet.
     pub(crate) async fn open(
         file: PathBuf,
         description: watch::Sender<NodeDescription>,
@@ -123,15 +124,16 @@ impl HostPaths {
             {
                 tracing::warn!(%error, "cannot check the sources of bind mounts");
             }
-            sleep(REFRESH).await;
+            sleep(REFRESH_INTERVAL).await;
             paths = self.0.description.borrow().host_paths.keys().cloned().collect();
-            action = Action::Look;
+            action = Action::Check;
         }
     }
 
-    /// Creates the task's missing folders unless it belongs on another node. The error is the reason to wait.
+    /// Creates the task's missing directories unless the task belongs on another node. The error is the
+    /// reason to wait.
     pub(crate) async fn prepare(&self, task: &AssignedTask) -> Result<(), String> {
-        let paths = of_task(task);
+        let paths = bind_sources(task);
         if paths.is_empty() {
             return Ok(());
         }
@@ -141,7 +143,7 @@ impl HostPaths {
             .zip(statuses)
             .filter_map(|(bind, status)| (status.state == HostPath::Missing).then_some(bind))
             .collect();
-        // A global service has no other node to go to.
+        // A global service's task cannot move to another node.
         let (Some((first, _)), Slot::Replica(_)) = (missing.first(), &task.slot) else {
             return Ok(());
         };
@@ -154,10 +156,10 @@ impl HostPaths {
                 ));
             }
         }
-        let folders = missing.iter().filter(|(_, create)| *create);
-        let folders = folders.map(|(path, _)| (*path).clone()).collect();
-        // Creating the container fails with the same error, and rejects the task.
-        drop(self.inspect(folders, Action::Create).await);
+        let dirs = missing.iter().filter(|(_, create)| *create);
+        let dirs = dirs.map(|(path, _)| (*path).clone()).collect();
+        // Ignore errors: creating the container fails with the same error and rejects the task.
+        drop(self.inspect(dirs, Action::Create).await);
         Ok(())
     }
 
@@ -165,22 +167,22 @@ impl HostPaths {
         let request = v1::LocateHostPathsRequest {
             task: task.id.to_string(),
         };
-        let asking = async {
-            let connection = self.0.dial.dial().await.map_err(|error| chain(&error))?;
+        let call = async {
+            let connection = self.0.dial.dial().await.map_err(|error| error_chain(&error))?;
             match HostPathsClient::new(connection.channel).locate(request).await {
-                Ok(answer) => Ok(Some(answer.into_inner().elsewhere).filter(|path| !path.is_empty())),
-                // An older manager moves no task.
+                Ok(response) => Ok(Some(response.into_inner().elsewhere).filter(|path| !path.is_empty())),
+                // Older managers never move tasks.
                 Err(status) if details_of(&status).code() == ErrorCode::Unsupported => Ok(None),
                 Err(status) => Err(status.message().to_owned()),
             }
         };
-        let answer = timeout(TIMEOUT, asking).await;
-        answer.unwrap_or_else(|_elapsed| Err("the leader does not answer".to_owned()))
+        let response = timeout(LOCATE_TIMEOUT, call).await;
+        response.unwrap_or_else(|_elapsed| Err("the leader does not answer".to_owned()))
     }
 }
 
 /// Returns the bind sources of a service's task. Standalone containers never move, so theirs are not tracked.
-pub(crate) fn of_task(task: &AssignedTask) -> Vec<String> {
+pub(crate) fn bind_sources(task: &AssignedTask) -> Vec<String> {
     let binds = binds(&task.spec.container).filter(|_| !task.own);
     binds.map(|(path, _)| path.clone()).collect()
 }
@@ -193,7 +195,7 @@ impl Shared {
             if action >= Action::Create && !self.probe(path).exists {
                 outcome = outcome.and(std::fs::create_dir_all(path));
             }
-            // Outside the lock: a file server that does not answer must only delay its own paths.
+            // Probe outside the lock, so that an unresponsive file server delays only its own paths.
             let probe = self.probe(path);
             statuses.push(PathStatus {
                 state: self.records().update(path, probe, action),
@@ -202,7 +204,7 @@ impl Shared {
         }
         let mut records = self.records();
         if let Err(error) = records.save() {
-            tracing::warn!(%error, "cannot save the list of held folders");
+            tracing::warn!(%error, "cannot save the host path records");
         }
         let states = records.states();
         self.description.send_if_modified(|description| {
@@ -213,9 +215,9 @@ impl Shared {
         outcome.map(|()| statuses)
     }
 
-    fn probe(&self, path: &str) -> Probe {
-        let mut probe = Probe::of(Path::new(path));
-        probe.exists |= self.docker.stands_in_for(Path::new(path));
+    fn probe(&self, path: &str) -> PathProbe {
+        let mut probe = PathProbe::new(Path::new(path));
+        probe.exists |= self.docker.substitutes_for(Path::new(path));
         probe
     }
 

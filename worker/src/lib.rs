@@ -1,13 +1,14 @@
-//! The worker of one node: takes assignments from the managers and makes containers of them.
+//! The worker of a node: receives assignments from the managers and runs them as containers.
 //!
-//! Decisions are pure (`assignment`, `reconcile`, `task`, `health`); the rest carries them out on the
-//! runtime, keeps them on disk and reports. The only translator between the cluster's nouns and the
-//! runtime's. It never decides where a task runs, and never reaches a manager but through its session.
+//! Decisions are pure (`assignment`, `reconcile`, `task`, `health`). The other modules execute them on the
+//! runtime, persist them and report the results. This is the only crate that translates between the cluster's
+//! model and the runtime. It never decides where a task runs, and reaches managers only through its session.
 
 pub mod assignment;
 pub mod board;
 mod clients;
 mod clock;
+mod convert;
 pub mod crash;
 pub mod dial;
 pub mod disk;
@@ -15,35 +16,34 @@ pub mod docker_socket;
 pub mod health;
 mod hooks;
 mod host_paths;
-mod keeper;
+mod image_fetch;
+mod image_gc;
 pub mod local;
 pub mod membership;
 pub mod name;
 pub mod network;
 pub mod node_runtime;
-mod other_nodes;
 mod pauses;
 mod payloads;
 pub mod ports;
 mod project_files;
-mod pulling;
+mod pull_progress;
 pub mod reconcile;
+mod required_images;
 pub mod runtime;
 mod session;
-mod space;
 pub mod stop_order;
 mod storage;
 mod streams;
 mod supervisor;
 pub mod task;
+mod task_runner;
 #[cfg(test)]
 mod testing;
 pub mod translate;
 mod volumes;
-mod wanted;
-mod wire;
 mod worker;
 
+pub use image_gc::ImageLimits;
 pub use session::Contact;
-pub use space::ImageLimits;
 pub use worker::{NodeIdentity, Worker, WorkerConfig, WorkerError};

@@ -1,10 +1,12 @@
-//! The node-local verbs: images, volumes, containers and facts of this machine, on the local socket.
+//! The `Local` service on the node's socket: images, volumes, containers and host information.
 //!
-//! One file a noun. Answers come from the runtime and the board; nothing here reaches a manager.
+//! There is one submodule per object type. Responses come from the runtime and the report board; nothing here
+//! contacts a manager.
 
 mod building;
 mod containers;
 mod context;
+mod disk_usage;
 mod files;
 mod images;
 mod info;
@@ -14,18 +16,17 @@ mod progress;
 mod project;
 mod stats;
 mod target;
-mod tidying;
 mod volumes;
 
 pub(crate) use volumes::is_anonymous;
 
 use crate::board::Board;
-use crate::network::{NetworkCare, StepPlaces};
-use crate::pauses::Pauses;
+use crate::network::{BuildNetwork, NetworkAdmin};
+use crate::pauses::PausedContainers;
 use crate::session::Contact;
 use crate::storage::Storage;
 use crate::streams::{TaskStreams, direct};
-use context::KnownContexts;
+use context::ContextKeyCache;
 use futures::stream::BoxStream;
 use shoal_agent_runtime::Runtime;
 use shoal_api::convert::{Details, status};
@@ -38,28 +39,28 @@ use tokio::sync::watch;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
-/// What the node is, for `info`.
+/// Information about the node, for `info`.
 #[derive(Clone, Debug)]
 pub struct NodeFacts {
     pub node_id: String,
     pub cluster_id: String,
-    /// Changes while the worker runs.
+    /// The node's role, which can change while the worker runs.
     pub role: watch::Receiver<Role>,
     pub version: String,
     pub state_dir: PathBuf,
     pub run_dir: PathBuf,
 }
 
-/// The service; cheap to clone.
+/// The implementation of the `Local` service. Cheap to clone.
 #[derive(Clone)]
 pub struct LocalService {
     runtime: Runtime,
-    /// Absent until the node is a member of a cluster: images can be loaded before.
+    /// `None` until the node is a cluster member. Images can be loaded before that.
     worker: watch::Receiver<Option<WorkerView>>,
-    contexts: Arc<KnownContexts>,
+    contexts: Arc<ContextKeyCache>,
 }
 
-/// What the local service sees of a running worker.
+/// The parts of a running worker that the local service uses.
 #[derive(Clone, Debug)]
 pub struct WorkerView {
     pub(crate) board: Arc<Board>,
@@ -67,22 +68,22 @@ pub struct WorkerView {
     pub(crate) description: watch::Receiver<NodeDescription>,
     pub(crate) contact: watch::Receiver<Contact>,
     pub(crate) network: watch::Receiver<NetStatus>,
-    /// What gives steps of builds a way out.
-    pub(crate) steps: StepPlaces,
-    pub(crate) care: NetworkCare,
-    pub(crate) pauses: Arc<Pauses>,
+    /// Provides build steps with network egress.
+    pub(crate) steps: BuildNetwork,
+    pub(crate) network_admin: NetworkAdmin,
+    pub(crate) pauses: Arc<PausedContainers>,
     pub(crate) storage: Storage,
-    /// What is wrong with its disk.
+    /// The current problem with the worker's disk, if any.
     pub(crate) disk: watch::Receiver<Option<NodeProblem>>,
 }
 
 impl WorkerView {
-    /// How the network of this node's containers is.
+    /// Returns the status of this node's container network.
     pub fn network_status(&self) -> NetStatus {
         self.network.borrow().clone()
     }
 
-    /// The same, told for as long as somebody works on that network.
+    /// Subscribes to the network status. The channel closes when the network's reconciler stops.
     pub fn watch_network(&self) -> watch::Receiver<NetStatus> {
         self.network.clone()
     }
@@ -110,8 +111,8 @@ impl LocalService {
             .map(|worker| Arc::clone(&worker.board))
     }
 
-    /// Returns once the worker has stopped for good, or at once if there is none.
-    pub(crate) async fn worker_ended(&self) {
+    /// Waits until the worker has stopped. Returns immediately if there is none.
+    pub(crate) async fn worker_stopped(&self) {
         let contact = self.worker.borrow().as_ref().map(|worker| worker.contact.clone());
         if let Some(mut contact) = contact {
             while contact.changed().await.is_ok() {}
@@ -127,12 +128,12 @@ impl LocalService {
     }
 }
 
-/// A refusal with its causes on one line.
-fn refuse(code: ErrorCode, error: &dyn std::error::Error) -> Status {
-    status(Details::of(code, crate::keeper::chain(error)))
+/// Builds a status from an error, with its sources on one line.
+fn error_status(code: ErrorCode, error: &dyn std::error::Error) -> Status {
+    status(Details::of(code, crate::task_runner::error_chain(error)))
 }
 
-/// A blob of an image, in chunks.
+/// A stream of chunks of an image blob.
 type Blob = BoxStream<'static, Result<v1::ImageBytes, Status>>;
 
 type Progress = ReceiverStream<Result<v1::ImageProgress, Status>>;
@@ -146,7 +147,7 @@ impl Local for LocalService {
     type ImagePushStream = Progress;
     type ImageBlobStream = Blob;
     type ImageSaveStream = Blob;
-    type ContainerStatsStream = stats::Readings;
+    type ContainerStatsStream = stats::StatsStream;
     type ContainerPathReadStream = files::PathRead;
     type ContainerChangesStream = files::Changes;
     type ContainerExportStream = Blob;
@@ -228,7 +229,7 @@ impl Local for LocalService {
         &self,
         request: Request<v1::RegistryLogin>,
     ) -> Result<Response<v1::CheckLoginResponse>, Status> {
-        self.ask_registry(request.get_ref()).await?;
+        self.verify_login(request.get_ref()).await?;
         Ok(Response::new(v1::CheckLoginResponse {}))
     }
 
@@ -392,7 +393,7 @@ impl Local for LocalService {
     async fn container_stats(
         &self,
         request: Request<v1::ContainerStatsRequest>,
-    ) -> Result<Response<stats::Readings>, Status> {
+    ) -> Result<Response<stats::StatsStream>, Status> {
         self.read_stats(request.into_inner()).await.map(Response::new)
     }
 

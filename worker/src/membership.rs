@@ -1,23 +1,23 @@
-//! What the managers say of this node itself: its role and where they are, or that it was removed.
+//! This node's membership as reported by the managers: its role and their addresses, or its removal.
 //!
-//! Heard in the session. The node's daemon acts on it: the worker runs the same tasks whatever the role is.
+//! It is received in the session, and the daemon acts on it. The worker runs the same tasks in either role.
 
 use crate::assignment::Position;
 use shoal_api::convert::Malformed;
 use shoal_api::v1;
 use shoal_core::model::{NodeId, Role};
 
-/// The last word on this node's membership.
+/// The latest reported membership of this node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Membership {
-    /// No manager has said anything since this worker was started.
+    /// No manager has reported since this worker started.
     #[default]
     Unknown,
     Member {
-        /// Of the state that this was read from.
+        /// The position of the state that this was read from.
         at: Position,
         role: Role,
-        /// The one to prefer first.
+        /// The managers, in order of preference.
         managers: Vec<KnownManager>,
     },
     Removed {
@@ -67,7 +67,8 @@ impl Membership {
         }
     }
 
-    /// Takes newer words in place of these. A manager may lag behind the one that was spoken to before.
+    /// Replaces the membership unless the new one is older, since a manager may lag behind the previous one.
+    /// Returns whether it changed.
     pub(crate) fn replace(&mut self, newer: Self) -> bool {
         if let (Self::Member { at, .. }, Self::Member { at: offered, .. }) = (&*self, &newer)
             && offered < at
@@ -85,7 +86,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn older_words_are_passed_over() {
+    fn ignores_older_membership() {
         let member = |index, role| Membership::Member {
             at: Position { epoch: 1, index },
             role,

@@ -1,17 +1,18 @@
-//! Converts between tasks and the runtime's container ids.
+//! Converts between tasks and the runtime's container IDs.
 //!
-//! An id is derived from the task and the attempt, so it needs no table: a crash between creating a container and recording
-//! it loses nothing, and a container that is found identifies its task.
+//! An ID is derived from the task and the attempt, so no table is needed. A crash between creating a
+//! container and recording it loses nothing, and every container identifies its task.
 
 use shoal_agent_runtime::ContainerId;
 use shoal_core::model::{ContainerIdFormat, TaskId, task_container_id, task_of_container};
 
-/// Returns the container of one attempt of a task that has the current id format. `AssignedTask::container` knows the format.
+/// Returns the container ID for an attempt of a task, in the current ID format. Use `AssignedTask::container`
+/// if the format may differ.
 pub fn container_of(task: &TaskId, attempt: u32) -> Option<ContainerId> {
     container_in(ContainerIdFormat::Current, task, attempt)
 }
 
-/// Returns the container of one attempt of a task.
+/// Returns the container ID for an attempt of a task, in the given format.
 pub fn container_in(format: ContainerIdFormat, task: &TaskId, attempt: u32) -> Option<ContainerId> {
     task_container_id(task, attempt, format).parse().ok()
 }
@@ -21,7 +22,7 @@ pub fn task_of(container: &ContainerId) -> Option<(TaskId, u32)> {
     task_of_text(container.as_str())
 }
 
-/// As `task_of`, for a text from elsewhere (a cgroup's path).
+/// Like `task_of`, for an unvalidated string such as part of a cgroup path.
 pub fn task_of_text(container: &str) -> Option<(TaskId, u32)> {
     task_of_container(container).map(|(task, attempt, _)| (task, attempt))
 }

@@ -1,31 +1,33 @@
-//! This node's part in the cluster's networks: tables translated, tasks attached, and what the network says of itself.
+//! This node's side of the cluster networks: translates the network tables, attaches tasks, and reports the
+//! network's status.
 //!
-//! The only place that knows both the cluster's tables and the overlay's. Called by the supervisor with what the
-//! managers say and by keepers with what happens to their tasks; never decides which address anybody has.
+//! This is the only place that knows both the cluster's tables and the overlay's. The supervisor passes in
+//! updates from the managers, and task runners pass in task events. It never allocates addresses.
 
-mod care;
+mod admin;
+mod build_network;
 mod hub;
 mod node_side;
 mod overlay;
 mod status;
-mod steps;
 mod translation;
 
-pub(crate) use care::NetworkCare;
-pub(crate) use hub::{NetworkHub, Opening};
-pub use node_side::NodeSide;
+pub(crate) use admin::NetworkAdmin;
+pub(crate) use build_network::BuildNetwork;
+pub(crate) use hub::{HubConfig, NetworkHub};
+pub use node_side::NodeNetConfig;
 pub use overlay::Overlay;
 pub(crate) use status::{
-    HostState, PortsTaken, cdi_devices, encryption, host_problems, keep_described, notes, watch_host,
+    HostState, PortConflicts, cdi_devices, encryption, host_problems, update_description, warning_lines,
+    watch_host,
 };
-pub(crate) use steps::StepPlaces;
 #[cfg(test)]
-pub(crate) use translation::{difference, whole};
+pub(crate) use translation::{difference, full_diff};
 
 use crate::assignment::AssignedTask;
 use shoal_core::model::NetworkMode;
 
-/// Does the task have links of its own?
+/// Returns whether the task has its own network links.
 pub(crate) fn has_links(task: &AssignedTask) -> bool {
     task.spec.container.network == NetworkMode::Networks
 }

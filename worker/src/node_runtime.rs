@@ -1,19 +1,20 @@
-//! The real runtime behind `TaskRuntime`: translates, calls, and turns errors into sentences for users.
+//! The real implementation of `TaskRuntime`: translates tasks, calls the runtime, and turns errors into
+//! messages for users.
 //!
-//! Called by keepers; decides nothing.
+//! Called by task runners. It makes no decisions.
 
 use crate::assignment::AssignedTask;
 use crate::clock;
 use crate::docker_socket::DockerSocket;
-use crate::health::{HealthPlan, OUTPUT_LIMIT, Probe};
-use crate::hooks::HookEnd;
-use crate::keeper::chain;
-use crate::other_nodes::OtherNodes;
-use crate::payloads::{self, NotGathered, Payloads};
+use crate::health::{HealthPlan, OUTPUT_LIMIT, ProbeResult};
+use crate::hooks::HookResult;
+use crate::image_fetch::ImageFetcher;
+use crate::payloads::{self, PayloadCache, PayloadError};
 use crate::ports;
 use crate::runtime::TaskRuntime;
 use crate::storage::Storage;
-use crate::task::{Failure, Found, ImageFacts, StartedFacts};
+use crate::task::{ExistingContainer, Failure, ImageFacts, StartedFacts};
+use crate::task_runner::error_chain;
 use crate::translate;
 use futures::StreamExt;
 use shoal_agent_runtime::image::{Digest, ImageConfig, Progress, Reference};
@@ -27,20 +28,21 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-/// What a check wrote may arrive after its exit; its children may keep its output open for ever.
-const LAST_WORDS: Duration = Duration::from_millis(500);
+/// How long to keep reading after a probe or hook exits. Output may arrive late, but child processes could
+/// hold the pipe open forever.
+const OUTPUT_DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Longest delay of a start for asking a manager whether an image that is already here may be tagged.
+/// How long a start may wait for a manager to confirm that an image that is already present may be tagged.
 const TAG_TIMEOUT: Duration = Duration::from_millis(300);
 
-/// See the module.
+/// The `TaskRuntime` that is backed by this node's container runtime.
 #[derive(Clone, Debug)]
 pub struct NodeRuntime {
     runtime: Runtime,
-    /// The host's address towards containers.
+    /// The host's address as seen from containers.
     host: IpAddr,
-    others: OtherNodes,
-    payloads: Payloads,
+    others: ImageFetcher,
+    payloads: PayloadCache,
     docker: DockerSocket,
     storage: Storage,
 }
@@ -49,8 +51,8 @@ impl NodeRuntime {
     pub(crate) fn new(
         runtime: Runtime,
         host: IpAddr,
-        others: OtherNodes,
-        payloads: Payloads,
+        others: ImageFetcher,
+        payloads: PayloadCache,
         docker: DockerSocket,
         storage: Storage,
     ) -> Self {
@@ -69,19 +71,19 @@ impl NodeRuntime {
         self.runtime.images().config(&digest).await.ok()
     }
 
-    /// What this node knows of a task's image, if it has it.
-    async fn facts_of(&self, task: &AssignedTask) -> Option<ImageFacts> {
-        let config = self.config_of(task).await?;
+    /// Returns the facts of a task's image, if this node has it.
+    async fn image_facts(&self, task: &AssignedTask) -> Option<ImageFacts> {
+        let config = self.task_image_config(task).await?;
         Some(translate::image_facts(&config))
     }
 
-    async fn config_of(&self, task: &AssignedTask) -> Option<ImageConfig> {
+    async fn task_image_config(&self, task: &AssignedTask) -> Option<ImageConfig> {
         let task = self.pinned(task).await.ok()?;
         self.config(task.spec.container.image_digest.as_deref()?).await
     }
 
-    /// The task with the digests of its images. Where nobody asked for them when the service was made, they are those of the
-    /// images that have the names on this node.
+    /// Returns the task with all image digests filled in. Digests that were not resolved when the service was
+    /// created come from this node's images.
     async fn pinned<'a>(&self, task: &'a AssignedTask) -> Result<Cow<'a, AssignedTask>, Failure> {
         if task.spec.container.images().all(|(_, digest)| digest.is_some()) {
             return Ok(Cow::Borrowed(task));
@@ -89,29 +91,31 @@ impl NodeRuntime {
         let mut task = task.clone();
         let container = &mut task.spec.container;
         if container.image_digest.is_none() {
-            container.image_digest = Some(self.named_here(&container.image).await?);
+            container.image_digest = Some(self.local_digest(&container.image).await?);
         }
         for (image, digest) in container.mounted_images_mut() {
             if digest.is_none() {
-                *digest = Some(self.named_here(image).await?);
+                *digest = Some(self.local_digest(image).await?);
             }
         }
         Ok(Cow::Owned(task))
     }
 
-    /// The digest of the image that has the name on this node.
-    async fn named_here(&self, image: &str) -> Result<String, Failure> {
-        let reference: Reference = image.parse().map_err(|error| failed(&error))?;
+    /// Returns the digest of the local image with this name.
+    async fn local_digest(&self, image: &str) -> Result<String, Failure> {
+        let reference: Reference = image.parse().map_err(|error| to_failure(&error))?;
         let found = self.runtime.images().resolve_local(&reference).await;
-        match found.map_err(|error| failed(&error))? {
+        match found.map_err(|error| to_failure(&error))? {
             Some(digest) => Ok(digest.to_string()),
             None => Err(Failure::new(format!(
-                "image {image} is not on this node, and its service was made without asking what it stands for: load it here, or update the service with --image {image}"
+                "image {image} is not on this node, and its service was created without resolving it: \
+                 load it here, or update the service with --image {image}"
             ))),
         }
     }
 
-    /// Fetches an image unless it is here. With `keep_tag`, an image from a registry gets the tag that the user wrote.
+    /// Fetches an image unless it is present. With `keep_tag`, an image from a registry gets the tag that the
+    /// user specified.
     async fn fetch_one(
         &self,
         (image, digest): (&str, &str),
@@ -130,8 +134,8 @@ impl NodeRuntime {
                 .await
                 .map_err(Failure::new);
         }
-        let reference: Reference = image.parse().map_err(|error| failed(&error))?;
-        let parsed: Digest = digest.parse().map_err(|error| failed(&error))?;
+        let reference: Reference = image.parse().map_err(|error| to_failure(&error))?;
+        let parsed: Digest = digest.parse().map_err(|error| to_failure(&error))?;
         let keep_tag = keep_tag && reference.digest().is_none();
         let images = self.runtime.images();
         let is_registry_tag = || self.others.is_registry_tag(&reference, &parsed);
@@ -145,22 +149,23 @@ impl NodeRuntime {
             let is_pulled = fetched.map_err(|error| {
                 Failure::new(format!(
                     "image {image} ({digest}) is neither on this node nor on another one that answers, and could not be pulled: {}",
-                    chain(&error)
+                    error_chain(&error)
                 ))
             })?;
             keep_tag && (is_pulled || is_registry_tag().await)
         };
         if gets_tag && let Err(error) = images.tag_pulled(&reference, &parsed).await {
-            tracing::warn!(image, error = %chain(&error), "cannot tag a pulled image");
+            tracing::warn!(image, error = %error_chain(&error), "cannot tag a pulled image");
         }
         Ok(())
     }
 }
 
 impl NodeRuntime {
-    /// The anonymous volumes of a task's container, if its image can still say which it declares.
-    async fn volumes_of_task(&self, id: &ContainerId, task: &AssignedTask) -> Option<Vec<String>> {
-        let config = self.config_of(task).await?;
+    /// Returns the anonymous volumes of a task's container, or `None` if the image that declares them is
+    /// unavailable.
+    async fn anonymous_volumes(&self, id: &ContainerId, task: &AssignedTask) -> Option<Vec<String>> {
+        let config = self.task_image_config(task).await?;
         let declared = translate::image_volumes(id, task, &config.volumes).into_iter();
         let mut volumes = translate::anonymous_volumes(id, task);
         volumes.extend(declared.map(|volume| volume.source));
@@ -170,16 +175,16 @@ impl NodeRuntime {
     async fn remove_volumes(&self, volumes: Vec<String>) {
         for volume in volumes {
             if let Err(error) = self.runtime.volumes().remove(&volume, &[]).await {
-                tracing::debug!(volume, error = %chain(&error), "an anonymous volume stays");
+                tracing::debug!(volume, error = %error_chain(&error), "cannot remove an anonymous volume");
             }
         }
     }
 
-    /// The anonymous volumes of a container whose task or image is not known any more.
-    async fn volumes_of(&self, id: &ContainerId) -> Vec<String> {
+    /// Finds the anonymous volumes of a container by name, for when its task or image is unknown.
+    async fn find_anonymous_volumes(&self, id: &ContainerId) -> Vec<String> {
         let listed = self.runtime.volumes().list().await;
         let listed = listed.unwrap_or_else(|error| {
-            tracing::warn!(error = %chain(&error), "volumes cannot be listed, anonymous ones of no task stay");
+            tracing::warn!(error = %error_chain(&error), "cannot list volumes; orphaned anonymous volumes are kept");
             Vec::new()
         });
         let names = listed.into_iter().map(|volume| volume.name);
@@ -189,8 +194,8 @@ impl NodeRuntime {
     }
 }
 
-fn failed(error: &dyn std::error::Error) -> Failure {
-    Failure::new(chain(error))
+fn to_failure(error: &dyn std::error::Error) -> Failure {
+    Failure::new(error_chain(error))
 }
 
 impl TaskRuntime for NodeRuntime {
@@ -209,19 +214,19 @@ impl TaskRuntime for NodeRuntime {
     async fn fetch(&self, task: &AssignedTask, progress: &Progress) -> Result<ImageFacts, Failure> {
         let task = self.pinned(task).await?;
         for (image, digest) in task.spec.container.images() {
-            // As in Swarm, a service's tasks move no tags: they may run an older digest.
+            // As in Swarm, a service's tasks never move tags, since they may run an older digest.
             self.fetch_one((image, digest.unwrap_or_default()), task.own, progress)
                 .await?;
         }
-        Ok(self.facts_of(&task).await.unwrap_or_default())
+        Ok(self.image_facts(&task).await.unwrap_or_default())
     }
 
     async fn prepare_paths(&self, task: &AssignedTask) -> Result<(), String> {
         self.storage.host_paths.prepare(task).await
     }
 
-    async fn gather_payloads(&self, id: &ContainerId, task: &AssignedTask) -> Result<(), NotGathered> {
-        self.payloads.gather(id, task).await
+    async fn prepare_payloads(&self, id: &ContainerId, task: &AssignedTask) -> Result<(), PayloadError> {
+        self.payloads.prepare(id, task).await
     }
 
     fn forget_payloads(&self, task: &TaskId) {
@@ -229,40 +234,38 @@ impl TaskRuntime for NodeRuntime {
     }
 
     async fn inspect(&self, task: &AssignedTask) -> ImageFacts {
-        self.facts_of(task).await.unwrap_or_default()
+        self.image_facts(task).await.unwrap_or_default()
     }
 
     async fn create(&self, id: &ContainerId, task: &AssignedTask, attempt: u32) -> Result<(), Failure> {
-        let missing = translate::directories_to_make(task).into_iter();
-        for path in missing.filter(|path| !self.docker.stands_in_for(path)) {
-            make_if_missing(&path).await.map_err(|error| {
-                Failure::new(format!(
-                    "making the mounted directory {}: {error}",
-                    path.display()
-                ))
+        let missing = translate::bind_sources_to_create(task).into_iter();
+        for path in missing.filter(|path| !self.docker.substitutes_for(path)) {
+            create_dir_if_missing(&path).await.map_err(|error| {
+                Failure::new(format!("creating the bind source {}: {error}", path.display()))
             })?;
         }
         let resolved = self.pinned(task).await?;
         let mut spec = translate::container_spec(id, &resolved, attempt, self.host)?;
         if !task.own {
-            // A service runs on nodes of any size, and a smaller one keeps the limit anyway.
+            // Clamp the CPU limit, because a service runs on nodes of any size. A smaller node stays within
+            // the limit anyway.
             let all = u64::from(self.runtime.facts().cpus) * 1_000_000_000;
             spec.limits.cpu_nanos = spec.limits.cpu_nanos.map(|limit| limit.min(all));
         }
-        if let Some(config) = self.config_of(task).await {
-            let declared = translate::image_volumes(&translate::files_of(id, task), task, &config.volumes);
+        if let Some(config) = self.task_image_config(task).await {
+            let declared = translate::image_volumes(&translate::files_id(id, task), task, &config.volumes);
             spec.mounts.extend(declared);
         }
-        self.docker.stand_in(&mut spec.mounts);
+        self.docker.substitute(&mut spec.mounts);
         if !task.spec.container.cdi.is_empty() {
             let present = self.runtime.cdi_devices().await;
             spec.cdi_devices = translate::cdi_devices(task, &present)?;
         }
         spec.payloads = payloads::files(task);
-        let payloads = self.payloads.of(id, task);
+        let payloads = self.payloads.get(id, task);
         let created = self.runtime.create_with(spec, payloads.as_deref()).await;
         created.map_err(|error| Failure {
-            message: chain(&error),
+            message: error_chain(&error),
             exit_code: match &error {
                 CreateError::Command { exit_code, .. } => Some(*exit_code),
                 _ => None,
@@ -272,19 +275,19 @@ impl TaskRuntime for NodeRuntime {
 
     async fn namespace(&self, id: &ContainerId) -> Result<PathBuf, Failure> {
         let found = self.runtime.network_namespace(id).await;
-        found.map_err(|error| failed(&error))
+        found.map_err(|error| to_failure(&error))
     }
 
     async fn check_ports(&self, task: &AssignedTask) -> Result<(), Failure> {
-        // Ports of other tasks are held by the node's network, which says who has them instead.
+        // The ports of other tasks are held by the node's network, which reports conflicts itself.
         if task.ports.is_empty() || task.spec.container.network != NetworkMode::Host {
             return Ok(());
         }
         let published = task.ports.clone();
-        let taken = tokio::task::spawn_blocking(move || ports::taken(&published)).await;
+        let taken = tokio::task::spawn_blocking(move || ports::find_conflict(&published)).await;
         match taken {
-            Ok(Some(sentence)) => Err(Failure::new(sentence)),
-            // A check that could not be made refuses nothing: the program will say what it cannot bind.
+            Ok(Some(message)) => Err(Failure::new(message)),
+            // A failed check does not reject the task. The program reports a bind error itself.
             Ok(None) | Err(_) => Ok(()),
         }
     }
@@ -293,10 +296,10 @@ impl TaskRuntime for NodeRuntime {
         match self.runtime.start(id).await {
             Ok(started) => Ok(StartedFacts {
                 pid: started.pid,
-                started: clock::instant_of(started.at),
+                started: clock::to_instant(started.at),
             }),
             Err(error) => Err(Failure {
-                message: chain(&error),
+                message: error_chain(&error),
                 exit_code: match &error {
                     StartError::Command { exit_code, .. } => Some(*exit_code),
                     _ => None,
@@ -308,14 +311,16 @@ impl TaskRuntime for NodeRuntime {
     async fn kill(&self, id: &ContainerId, signal: Signal) -> Result<(), Failure> {
         match self.runtime.kill(id, signal).await {
             Ok(()) | Err(KillError::NotFound(_) | KillError::NotRunning(_)) => Ok(()),
-            Err(error) => Err(failed(&error)),
+            Err(error) => Err(to_failure(&error)),
         }
     }
 
     async fn resume(&self, id: &ContainerId) {
         match self.runtime.unpause(id).await {
             Ok(()) | Err(PauseError::NotPaused(_) | PauseError::NotFound(_) | PauseError::NotRunning(_)) => {}
-            Err(error) => tracing::warn!(container = %id, error = %chain(&error), "a container stays paused"),
+            Err(error) => {
+                tracing::warn!(container = %id, error = %error_chain(&error), "cannot unpause a container")
+            }
         }
     }
 
@@ -324,14 +329,14 @@ impl TaskRuntime for NodeRuntime {
         self.runtime
             .update_limits(id, &limits)
             .await
-            .map_err(|error| failed(&error))
+            .map_err(|error| to_failure(&error))
     }
 
     async fn wait(&self, id: &ContainerId) -> Result<Exit, Failure> {
-        self.runtime.wait(id).await.map_err(|error| failed(&error))
+        self.runtime.wait(id).await.map_err(|error| to_failure(&error))
     }
 
-    async fn probe(&self, id: &ContainerId, plan: &HealthPlan) -> Probe {
+    async fn probe(&self, id: &ContainerId, plan: &HealthPlan) -> ProbeResult {
         let began = Instant::now();
         let mut output = Vec::new();
         let spec = ExecSpec {
@@ -343,11 +348,12 @@ impl TaskRuntime for NodeRuntime {
             tty: None,
             stdin: false,
         };
-        let run = tokio::time::timeout(plan.timeout, run(&self.runtime, id, spec, &mut output)).await;
+        let run =
+            tokio::time::timeout(plan.timeout, exec_capturing(&self.runtime, id, spec, &mut output)).await;
         let (exit_code, note) = match run {
             Ok(Ok(code)) => (Some(code), None),
             Ok(Err(ExecError::Command { message, exit_code })) => (Some(exit_code), Some(message)),
-            Ok(Err(error)) => (None, Some(chain(&error))),
+            Ok(Err(error)) => (None, Some(error_chain(&error))),
             Err(_) => (
                 None,
                 Some(format!("the check did not end within {:?}", plan.timeout)),
@@ -357,14 +363,14 @@ impl TaskRuntime for NodeRuntime {
         if let Some(note) = note {
             text = format!("{note}\n{text}");
         }
-        Probe {
-            began,
+        ProbeResult {
+            started_at: began,
             exit_code,
             output: text,
         }
     }
 
-    async fn hook(&self, id: &ContainerId, hook: &Hook) -> HookEnd {
+    async fn hook(&self, id: &ContainerId, hook: &Hook) -> HookResult {
         let spec = ExecSpec {
             args: hook.command.clone(),
             env: hook.env.clone().into_iter().collect(),
@@ -375,33 +381,36 @@ impl TaskRuntime for NodeRuntime {
             stdin: false,
         };
         let mut output = Vec::new();
-        match run(&self.runtime, id, spec, &mut output).await {
-            Ok(code) => HookEnd {
+        match exec_capturing(&self.runtime, id, spec, &mut output).await {
+            Ok(code) => HookResult {
                 exit_code: Some(code),
                 output: String::from_utf8_lossy(&output).into_owned(),
             },
-            Err(ExecError::Command { message, exit_code }) => HookEnd {
+            Err(ExecError::Command { message, exit_code }) => HookResult {
                 exit_code: Some(exit_code),
                 output: message,
             },
-            Err(error) => HookEnd {
+            Err(error) => HookResult {
                 exit_code: None,
-                output: chain(&error),
+                output: error_chain(&error),
             },
         }
     }
 
     async fn remove(&self, id: &ContainerId, task: Option<&AssignedTask>) -> Result<(), Failure> {
         let volumes = match task {
-            // They stay with its layer.
+            // A standalone container's volumes are kept with its layer.
             Some(task) if task.own => Some(Vec::new()),
-            Some(task) => self.volumes_of_task(id, task).await,
+            Some(task) => self.anonymous_volumes(id, task).await,
             None => None,
         };
-        self.runtime.remove(id).await.map_err(|error| failed(&error))?;
+        self.runtime
+            .remove(id)
+            .await
+            .map_err(|error| to_failure(&error))?;
         let volumes = match volumes {
             Some(volumes) => volumes,
-            None => self.volumes_of(id).await,
+            None => self.find_anonymous_volumes(id).await,
         };
         self.remove_volumes(volumes).await;
         Ok(())
@@ -409,28 +418,29 @@ impl TaskRuntime for NodeRuntime {
 
     async fn layers(&self) -> Vec<ContainerId> {
         self.runtime.persistent_layers().await.unwrap_or_else(|error| {
-            tracing::warn!(error = %chain(&error), "files of containers cannot be listed, those of none stay");
+            tracing::warn!(error = %error_chain(&error), "cannot list container layers; orphaned ones are kept");
             Vec::new()
         })
     }
 
     async fn remove_layer(&self, layer: &ContainerId) {
         if let Err(error) = self.runtime.remove_layer(layer).await {
-            tracing::warn!(%layer, error = %chain(&error), "the files of a removed container stay for now");
+            tracing::warn!(%layer, error = %error_chain(&error), "cannot remove the layer of a removed container");
             return;
         }
-        self.remove_volumes(self.volumes_of(layer).await).await;
+        self.remove_volumes(self.find_anonymous_volumes(layer).await)
+            .await;
     }
 
-    async fn list(&self) -> Result<Vec<(ContainerId, Found)>, Failure> {
-        let listed = self.runtime.list().await.map_err(|error| failed(&error))?;
+    async fn list(&self) -> Result<Vec<(ContainerId, ExistingContainer)>, Failure> {
+        let listed = self.runtime.list().await.map_err(|error| to_failure(&error))?;
         let found = listed.into_iter().map(|status| {
             let found = match status.state {
-                ContainerState::Created => Found::Created,
-                ContainerState::Exited(exit) => Found::Exited(exit),
-                ContainerState::Running => Found::Running(StartedFacts {
+                ContainerState::Created => ExistingContainer::Created,
+                ContainerState::Exited(exit) => ExistingContainer::Exited(exit),
+                ContainerState::Running => ExistingContainer::Running(StartedFacts {
                     pid: status.pid.unwrap_or(0),
-                    started: status.started_at.map_or_else(Instant::now, clock::instant_of),
+                    started: status.started_at.map_or_else(Instant::now, clock::to_instant),
                 }),
             };
             (status.id, found)
@@ -440,28 +450,28 @@ impl TaskRuntime for NodeRuntime {
 
     async fn logged(&self) -> Vec<ContainerId> {
         self.runtime.containers_with_logs().await.unwrap_or_else(|error| {
-            tracing::warn!(error = %chain(&error), "logs cannot be listed, those of no task stay");
+            tracing::warn!(error = %error_chain(&error), "cannot list container logs; orphaned ones are kept");
             Vec::new()
         })
     }
 
     async fn forget_logs(&self, id: &ContainerId) {
         if let Err(error) = self.runtime.forget_logs(id).await {
-            tracing::warn!(container = %id, error = %chain(&error), "an old log stays");
+            tracing::warn!(container = %id, error = %error_chain(&error), "cannot remove an old log");
         }
     }
 }
 
-/// Makes a directory where nothing is. What is there is mounted as it is: a file or a socket as well.
-async fn make_if_missing(path: &Path) -> std::io::Result<()> {
+/// Creates a directory if nothing exists at `path`. An existing file or socket is mounted as is.
+async fn create_dir_if_missing(path: &Path) -> std::io::Result<()> {
     if tokio::fs::try_exists(path).await? {
         return Ok(());
     }
     tokio::fs::create_dir_all(path).await
 }
 
-/// Runs a check or a hook; what it prints beyond the limit is read and dropped, so that it never blocks.
-async fn run(
+/// Runs a probe or hook. Output beyond the limit is read and discarded, so that the process never blocks.
+async fn exec_capturing(
     runtime: &Runtime,
     id: &ContainerId,
     spec: ExecSpec,
@@ -470,7 +480,7 @@ async fn run(
     let mut session = runtime.exec(id, spec).await?;
     let mut open = true;
     let mut ended = None;
-    let mut last_words = None;
+    let mut drain_deadline = None;
     loop {
         tokio::select! {
             biased;
@@ -483,9 +493,9 @@ async fn run(
             },
             code = session.exit.wait(), if ended.is_none() => {
                 ended = Some(code);
-                last_words = Some(Instant::now() + LAST_WORDS);
+                drain_deadline = Some(Instant::now() + OUTPUT_DRAIN_TIMEOUT);
             }
-            () = clock::sleep_until(last_words) => open = false,
+            () = clock::sleep_until(drain_deadline) => open = false,
         }
         if !open && let Some(code) = ended.take() {
             return code;
@@ -495,21 +505,21 @@ async fn run(
 
 #[cfg(test)]
 mod tests {
-    use super::make_if_missing;
+    use super::create_dir_if_missing;
     use std::os::unix::net::UnixListener;
 
     #[tokio::test]
-    async fn only_what_is_missing_is_made_for_a_mount() {
+    async fn creates_only_missing_bind_sources() {
         let root = tempfile::tempdir().unwrap();
-        let place = |name: &str| root.path().join(name);
-        std::fs::write(place("app.conf"), "conf").unwrap();
-        let _listener = UnixListener::bind(place("app.sock")).unwrap();
+        let path = |name: &str| root.path().join(name);
+        std::fs::write(path("app.conf"), "conf").unwrap();
+        let _listener = UnixListener::bind(path("app.sock")).unwrap();
         for name in ["app.conf", "app.sock", "data/new", "data/new"] {
-            make_if_missing(&place(name)).await.unwrap();
+            create_dir_if_missing(&path(name)).await.unwrap();
         }
-        assert_eq!(std::fs::read_to_string(place("app.conf")).unwrap(), "conf");
-        assert!(place("data/new").is_dir());
-        let below_a_file = make_if_missing(&place("app.conf/x")).await.unwrap_err();
+        assert_eq!(std::fs::read_to_string(path("app.conf")).unwrap(), "conf");
+        assert!(path("data/new").is_dir());
+        let below_a_file = create_dir_if_missing(&path("app.conf/x")).await.unwrap_err();
         assert_eq!(below_a_file.kind(), std::io::ErrorKind::NotADirectory);
     }
 }

@@ -1,7 +1,8 @@
-//! Which containers of this node are paused, for the keepers of their tasks: a paused container answers no health check.
+//! Tracks which containers on this node are paused, so that task runners suspend their health checks.
 //!
-//! The kernel is who pauses, and says so to a new daemon. Whoever asks it to tells it here first, so that no check is begun in
-//! a container that cannot answer. Bounded by the containers of the node.
+//! The kernel's freezer state is authoritative, and a new daemon reads it from there. Callers record a pause
+//! here before freezing, so that no probe starts in a container that cannot respond. The node's containers
+//! bound the set.
 
 use crate::name::task_of;
 use shoal_agent_runtime::ContainerId;
@@ -9,13 +10,13 @@ use shoal_core::model::TaskId;
 use std::collections::BTreeSet;
 use tokio::sync::watch;
 
-/// See the module.
+/// The set of paused containers.
 #[derive(Debug, Default)]
-pub(crate) struct Pauses {
+pub(crate) struct PausedContainers {
     paused: watch::Sender<BTreeSet<ContainerId>>,
 }
 
-impl Pauses {
+impl PausedContainers {
     pub(crate) fn new(paused: impl IntoIterator<Item = ContainerId>) -> Self {
         Self {
             paused: watch::Sender::new(paused.into_iter().collect()),
@@ -29,11 +30,11 @@ impl Pauses {
         });
     }
 
-    /// A task has no container any more.
+    /// Removes the containers of a task that is gone.
     pub(crate) fn forget(&self, task: &TaskId) {
         self.paused.send_if_modified(|paused| {
             paused.retain(|container| task_of(container).is_none_or(|(owner, _)| owner != *task));
-            // Nobody waits for that.
+            // No watcher waits for this, so do not notify.
             false
         });
     }

@@ -1,14 +1,14 @@
-//! The contents of a task's secrets and configs: asked of a manager, then kept in memory for as long as the task may need
-//! them.
+//! Fetches the contents of a task's secrets and configs from a manager, and keeps them in memory while the
+//! task may need them.
 //!
-//! A task that is restarted in place while no manager answers keeps its files that way. They are never on this node's disk:
-//! after a restart of the daemon, a task that needs them again waits for a manager.
+//! A task that restarts in place while no manager is reachable thus keeps its files. They are never written
+//! to disk, so after a daemon restart a task that needs them again waits for a manager.
 
 use crate::assignment::AssignedTask;
 use crate::dial::Dial;
-use crate::keeper::chain;
 use crate::runtime::TaskRuntime;
 use crate::task::{Failure, Input};
+use crate::task_runner::error_chain;
 use shoal_agent_runtime::{ContainerId, Contents, PayloadFile, PayloadFiles};
 use shoal_api::convert::details_of;
 use shoal_api::limits::MAX_MESSAGE_BYTES;
@@ -22,46 +22,46 @@ use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 use zeroize::Zeroizing;
 
-/// Between questions for contents that no manager gave.
-const ASK_AGAIN: Duration = Duration::from_secs(1);
+/// Delay before retrying a failed fetch.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// A manager may have to find its leader first.
-const PATIENCE: Duration = Duration::from_secs(10);
+/// Timeout for a fetch. A manager may have to find its leader first.
+const FETCH_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Contents are not here.
+/// A failure to fetch payloads.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum NotGathered {
-    /// Nothing is wrong with the task: it is tried again. Why, for its user.
-    NotYet(String),
-    Refused(Failure),
+pub enum PayloadError {
+    /// A temporary failure that is retried, with the reason to show to the user.
+    Transient(String),
+    Permanent(Failure),
 }
 
-/// Waits until a task's contents are here, and says what it waits for.
-pub(crate) async fn gather<R: TaskRuntime>(
+/// Waits until a task's payloads are available, and reports the reason while waiting.
+pub(crate) async fn await_payloads<R: TaskRuntime>(
     runtime: &R,
-    news: &mpsc::Sender<Input>,
+    updates: &mpsc::Sender<Input>,
     (task, id): (&AssignedTask, &ContainerId),
 ) -> Result<(), Failure> {
-    let mut said = None;
+    let mut reported = None;
     while !task.spec.container.payloads.is_empty() {
-        match runtime.gather_payloads(id, task).await {
+        match runtime.prepare_payloads(id, task).await {
             Ok(()) => break,
-            Err(NotGathered::Refused(failure)) => return Err(failure),
-            Err(NotGathered::NotYet(why)) => {
-                if said.as_ref() != Some(&why) {
-                    let sentence = format!("waiting for its secrets and configs: {why}");
-                    // A keeper that is gone breaks this off.
-                    drop(news.send(Input::Pulling(sentence)).await);
-                    said = Some(why);
+            Err(PayloadError::Permanent(failure)) => return Err(failure),
+            Err(PayloadError::Transient(why)) => {
+                if reported.as_ref() != Some(&why) {
+                    let message = format!("waiting for its secrets and configs: {why}");
+                    // If the task runner is gone, this step is being cancelled.
+                    drop(updates.send(Input::Pulling(message)).await);
+                    reported = Some(why);
                 }
-                sleep(ASK_AGAIN).await;
+                sleep(RETRY_DELAY).await;
             }
         }
     }
     Ok(())
 }
 
-/// The files of a task's containers, in the order of its spec.
+/// Returns the payload files of a task's containers, in the order of its spec.
 pub(crate) fn files(task: &AssignedTask) -> Vec<PayloadFile> {
     let payloads = task.spec.container.payloads.iter();
     let file = payloads.map(|payload| PayloadFile {
@@ -73,97 +73,98 @@ pub(crate) fn files(task: &AssignedTask) -> Vec<PayloadFile> {
     file.collect()
 }
 
-/// The files of a task's newest container.
-type Held = HashMap<TaskId, (ContainerId, Arc<PayloadFiles>)>;
+/// The payload files of each task's latest container.
+type FilesByTask = HashMap<TaskId, (ContainerId, Arc<PayloadFiles>)>;
 
-/// What this node has of them, each for one container. Cheap to clone.
+/// The in-memory payload files on this node, each set tied to one container. Cheap to clone.
 #[derive(Clone)]
-pub(crate) struct Payloads {
+pub(crate) struct PayloadCache {
     dial: Arc<dyn Dial>,
-    held: Arc<Mutex<Held>>,
+    cache: Arc<Mutex<FilesByTask>>,
 }
 
-impl std::fmt::Debug for Payloads {
+impl std::fmt::Debug for PayloadCache {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("Payloads")
     }
 }
 
-impl Payloads {
+impl PayloadCache {
     pub(crate) fn new(dial: Arc<dyn Dial>) -> Self {
         Self {
             dial,
-            held: Arc::default(),
+            cache: Arc::default(),
         }
     }
 
-    /// A change under the lock leaves it whole.
-    fn held(&self) -> MutexGuard<'_, Held> {
-        self.held.lock().unwrap_or_else(PoisonError::into_inner)
+    /// Ignoring a poisoned lock is safe: every update leaves the map consistent.
+    fn cache(&self) -> MutexGuard<'_, FilesByTask> {
+        self.cache.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The files that were gathered for a container.
-    pub(crate) fn of(&self, id: &ContainerId, task: &AssignedTask) -> Option<Arc<PayloadFiles>> {
-        let held = self.held();
-        let (of, files) = held.get(&task.id)?;
-        (of == id).then(|| Arc::clone(files))
+    /// Returns the files that were prepared for a container.
+    pub(crate) fn get(&self, id: &ContainerId, task: &AssignedTask) -> Option<Arc<PayloadFiles>> {
+        let cache = self.cache();
+        let (owner, files) = cache.get(&task.id)?;
+        (owner == id).then(|| Arc::clone(files))
     }
 
     pub(crate) fn forget(&self, task: &TaskId) {
-        self.held().remove(task);
+        self.cache().remove(task);
     }
 
-    /// Has the files of a container ready: those of the task's last attempt, if they are still here.
-    pub(crate) async fn gather(&self, id: &ContainerId, task: &AssignedTask) -> Result<(), NotGathered> {
-        let last = self.held().get(&task.id).cloned();
+    /// Prepares a container's files, copying those of the task's previous attempt if they are still cached.
+    pub(crate) async fn prepare(&self, id: &ContainerId, task: &AssignedTask) -> Result<(), PayloadError> {
+        let last = self.cache().get(&task.id).cloned();
         let make: Box<dyn FnOnce() -> std::io::Result<PayloadFiles> + Send> = match last {
-            Some((of, _)) if of == *id => return Ok(()),
+            Some((owner, _)) if owner == *id => return Ok(()),
             Some((_, files)) => Box::new(move || files.copy()),
             None => {
-                let contents = self.ask(task).await?;
+                let contents = self.fetch(task).await?;
                 let files = files(task);
                 Box::new(move || PayloadFiles::make(files, &contents))
             }
         };
-        let made = tokio::task::spawn_blocking(make).await;
-        let made = made.unwrap_or_else(|error| Err(std::io::Error::other(error)));
-        let made = made.map_err(|error| {
-            let message = format!("making the files of its secrets and configs in memory: {error}");
-            NotGathered::Refused(Failure::new(message))
+        let created = tokio::task::spawn_blocking(make).await;
+        let created = created.unwrap_or_else(|error| Err(std::io::Error::other(error)));
+        let created = created.map_err(|error| {
+            let message = format!("creating the in-memory files for the task's secrets and configs: {error}");
+            PayloadError::Permanent(Failure::new(message))
         })?;
-        self.held().insert(task.id.clone(), (id.clone(), Arc::new(made)));
+        self.cache()
+            .insert(task.id.clone(), (id.clone(), Arc::new(created)));
         Ok(())
     }
 
-    async fn ask(&self, task: &AssignedTask) -> Result<Contents, NotGathered> {
-        let asked = timeout(PATIENCE, self.ask_all(task)).await;
-        asked.unwrap_or_else(|_elapsed| {
-            let message = format!("no manager answered within {} s", PATIENCE.as_secs());
-            Err(NotGathered::NotYet(message))
+    async fn fetch(&self, task: &AssignedTask) -> Result<Contents, PayloadError> {
+        let result = timeout(FETCH_TIMEOUT, self.fetch_all(task)).await;
+        result.unwrap_or_else(|_elapsed| {
+            let message = format!("no manager answered within {} s", FETCH_TIMEOUT.as_secs());
+            Err(PayloadError::Transient(message))
         })
     }
 
-    /// One answer does not always hold all.
-    async fn ask_all(&self, task: &AssignedTask) -> Result<Contents, NotGathered> {
+    /// Fetches all payloads, which may take several requests.
+    async fn fetch_all(&self, task: &AssignedTask) -> Result<Contents, PayloadError> {
         let connection = self.dial.dial().await;
-        let connection = connection.map_err(|error| NotGathered::NotYet(chain(&error)))?;
+        let connection = connection.map_err(|error| PayloadError::Transient(error_chain(&error)))?;
         let mut client = PayloadsClient::new(connection.channel).max_decoding_message_size(MAX_MESSAGE_BYTES);
-        let wanted = task.spec.container.payloads.len();
-        let mut contents = Contents::with_capacity(wanted);
-        while contents.len() < wanted {
+        let expected = task.spec.container.payloads.len();
+        let mut contents = Contents::with_capacity(expected);
+        while contents.len() < expected {
             let request = v1::GetTaskPayloadsRequest {
                 task: task.id.to_string(),
                 skip: u32::try_from(contents.len()).unwrap_or(u32::MAX),
             };
-            let answer = client.get_task_payloads(request).await;
-            let part = answer
-                .map_err(|status| not_gathered(&status))?
+            let response = client.get_task_payloads(request).await;
+            let part = response
+                .map_err(|status| classify(&status))?
                 .into_inner()
                 .payloads;
             if part.is_empty() {
                 let found = contents.len();
-                let message = format!("expected {wanted} secrets and configs, the managers have {found}");
-                return Err(NotGathered::Refused(Failure::new(message)));
+                let message = format!("expected {expected} secrets and configs, the managers have {found}");
+                return Err(PayloadError::Permanent(Failure::new(message)));
             }
             contents.extend(part.into_iter().map(|payload| Zeroizing::new(payload.content)));
         }
@@ -171,15 +172,16 @@ impl Payloads {
     }
 }
 
-/// A task that is no longer wanted is not found, and this node is about to hear of it: only what can never be had is refused.
-fn not_gathered(status: &tonic::Status) -> NotGathered {
+/// Classifies an error. Only errors that cannot go away are permanent: "not found" means that the task is
+/// being unassigned, which this node learns shortly.
+fn classify(status: &tonic::Status) -> PayloadError {
     let details = details_of(status);
     match details.code() {
         ErrorCode::Invalid | ErrorCode::Unsupported => {
-            let message = format!("its secrets and configs cannot be had: {}", details.message);
-            NotGathered::Refused(Failure::new(message))
+            let message = format!("cannot fetch the task's secrets and configs: {}", details.message);
+            PayloadError::Permanent(Failure::new(message))
         }
-        _ => NotGathered::NotYet(details.message),
+        _ => PayloadError::Transient(details.message),
     }
 }
 
@@ -208,8 +210,8 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_restart_without_managers_has_the_files_of_the_last_attempt() {
-        // The kernel gives a file system to root only.
+    async fn restart_without_managers_reuses_files() {
+        // Creating the file system requires root.
         if !rustix::process::geteuid().is_root() {
             return;
         }
@@ -223,20 +225,20 @@ mod tests {
             mode: 0o400,
         }];
         let [first, second] = [0, 1].map(|attempt| container_of(&task.id, attempt).unwrap());
-        let payloads = Payloads::new(Arc::new(NoManager));
-        let found = payloads.gather(&first, &task).await;
-        assert!(matches!(found, Err(NotGathered::NotYet(_))), "{found:?}");
+        let payloads = PayloadCache::new(Arc::new(NoManager));
+        let found = payloads.prepare(&first, &task).await;
+        assert!(matches!(found, Err(PayloadError::Transient(_))), "{found:?}");
         let contents = vec![Zeroizing::new(b"hunter2".to_vec())];
-        let made = Arc::new(PayloadFiles::make(files(&task), &contents).unwrap());
-        payloads.held().insert(task.id.clone(), (first.clone(), made));
-        assert_eq!(payloads.gather(&second, &task).await, Ok(()));
-        assert!(payloads.of(&second, &task).is_some() && payloads.of(&first, &task).is_none());
+        let created = Arc::new(PayloadFiles::make(files(&task), &contents).unwrap());
+        payloads.cache().insert(task.id.clone(), (first.clone(), created));
+        assert_eq!(payloads.prepare(&second, &task).await, Ok(()));
+        assert!(payloads.get(&second, &task).is_some() && payloads.get(&first, &task).is_none());
         payloads.forget(&task.id);
-        assert!(payloads.of(&second, &task).is_none());
+        assert!(payloads.get(&second, &task).is_none());
     }
 
     #[test]
-    fn only_what_can_never_be_had_is_refused() {
+    fn only_unrecoverable_errors_are_permanent() {
         for (code, refused) in [
             (ErrorCode::Invalid, true),
             (ErrorCode::Unsupported, true),
@@ -244,7 +246,7 @@ mod tests {
             (ErrorCode::Unavailable, false),
         ] {
             let status: Status = shoal_api::convert::status(shoal_api::convert::Details::of(code, "why"));
-            let found = matches!(not_gathered(&status), NotGathered::Refused(_));
+            let found = matches!(classify(&status), PayloadError::Permanent(_));
             assert_eq!(found, refused, "{code:?}");
         }
     }

@@ -1,25 +1,25 @@
-//! Who listens on a port of this host, so that a task that publishes it is refused with a name.
+//! Finds the process that listens on a host port, so that a port conflict can name it.
 //!
-//! Reads `/proc/net` and, only where the port is taken, the open files of processes. The parsing is pure.
+//! Reads `/proc/net` and, only if the port is in use, the processes' open files. The parsing is pure.
 
 use crate::name::task_of_text;
 use shoal_core::model::{PortMode, Protocol, PublishedPort};
 use std::path::Path;
 
-/// Processes looked at when the holder of a port is sought: the kernel's default `pid_max`.
-const MOST_PROCESSES: usize = 32_768;
-/// A listening TCP socket's state in `/proc/net/tcp`; an unconnected UDP socket's in `/proc/net/udp`.
+/// Maximum number of processes searched for a port's holder: the kernel's default `pid_max`.
+const MAX_PROCESSES: usize = 32_768;
+/// The state of a listening socket in `/proc/net/tcp`, and of an unconnected one in `/proc/net/udp`.
 const TCP_LISTEN: &str = "0A";
 const UDP_UNCONNECTED: &str = "07";
 
-/// The sentence about the first published host port that something listens on already.
-pub fn taken(ports: &[PublishedPort]) -> Option<String> {
+/// Returns a message about the first host-mode port that is already in use.
+pub fn find_conflict(ports: &[PublishedPort]) -> Option<String> {
     ports
         .iter()
         .filter(|port| port.mode == PortMode::Host)
         .find_map(|port| {
             let socket = listener(port.protocol, port.published)?;
-            let holder = holder(&socket).unwrap_or_else(|| "a process that could not be named".to_owned());
+            let holder = holder(&socket).unwrap_or_else(|| "an unknown process".to_owned());
             let protocol = port.protocol.name();
             Some(format!(
                 "port {}/{protocol} is in use on this node by {holder}",
@@ -32,7 +32,7 @@ fn listener(protocol: Protocol, port: u16) -> Option<String> {
     let state = match protocol {
         Protocol::Tcp => TCP_LISTEN,
         Protocol::Udp => UDP_UNCONNECTED,
-        // Its table has another form. That the port is taken is said once it cannot be held.
+        // The SCTP table has a different format. A conflict is reported when binding the port fails.
         Protocol::Sctp => return None,
     };
     ["", "6"].iter().find_map(|family| {
@@ -42,7 +42,7 @@ fn listener(protocol: Protocol, port: u16) -> Option<String> {
     })
 }
 
-/// The inode of the socket that has the port, from a table of `/proc/net`.
+/// Returns the inode of the socket on `port`, given a table from `/proc/net`.
 fn find_listener(table: &str, state: &str, port: u16) -> Option<String> {
     table.lines().skip(1).find_map(|line| {
         let fields: Vec<&str> = line.split_whitespace().collect();
@@ -52,9 +52,9 @@ fn find_listener(table: &str, state: &str, port: u16) -> Option<String> {
     })
 }
 
-/// The process that has the socket open: a task of this cluster, or a program and its pid.
+/// Describes the process that has the socket open: its name and PID, and its task if it has one.
 fn holder(inode: &str) -> Option<String> {
-    let wanted = format!("socket:[{inode}]");
+    let link = format!("socket:[{inode}]");
     std::fs::read_dir("/proc")
         .ok()?
         .flatten()
@@ -65,16 +65,16 @@ fn holder(inode: &str) -> Option<String> {
                 .iter()
                 .all(u8::is_ascii_digit)
         })
-        .take(MOST_PROCESSES)
-        .find(|entry| has_open(&entry.path(), &wanted))
+        .take(MAX_PROCESSES)
+        .find(|entry| has_open(&entry.path(), &link))
         .map(|entry| describe(&entry.path()))
 }
 
-fn has_open(process: &Path, wanted: &str) -> bool {
+fn has_open(process: &Path, link: &str) -> bool {
     std::fs::read_dir(process.join("fd")).is_ok_and(|files| {
         files
             .flatten()
-            .any(|file| std::fs::read_link(file.path()).is_ok_and(|target| target.as_os_str() == wanted))
+            .any(|file| std::fs::read_link(file.path()).is_ok_and(|target| target.as_os_str() == link))
     })
 }
 
@@ -87,13 +87,13 @@ fn describe(process: &Path) -> String {
     let command = std::fs::read_to_string(process.join("comm")).unwrap_or_default();
     let groups = std::fs::read_to_string(process.join("cgroup")).unwrap_or_default();
     let program = format!("{} (pid {pid})", command.trim());
-    match task_in_groups(&groups) {
+    match task_in_cgroups(&groups) {
         Some(task) => format!("{program} of task {task}"),
         None => program,
     }
 }
 
-fn task_in_groups(groups: &str) -> Option<String> {
+fn task_in_cgroups(groups: &str) -> Option<String> {
     groups
         .lines()
         .flat_map(|line| line.split('/'))
@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn a_port_in_use_is_named_with_its_holder() {
+    fn conflict_names_the_holder() {
         let socket = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let published = socket.local_addr().unwrap().port();
         let port = |mode| PublishedPort {
@@ -127,22 +127,22 @@ mod tests {
             mode,
             host_ip: None,
         };
-        let text = taken(&[port(PortMode::Host)]).unwrap();
+        let text = find_conflict(&[port(PortMode::Host)]).unwrap();
         assert!(text.contains(&format!("pid {}", std::process::id())), "{text}");
         assert!(
             text.starts_with(&format!("port {published}/tcp is in use")),
             "{text}"
         );
-        assert_eq!(taken(&[port(PortMode::Ingress)]), None);
+        assert_eq!(find_conflict(&[port(PortMode::Ingress)]), None);
         drop(socket);
-        assert_eq!(taken(&[port(PortMode::Host)]), None);
+        assert_eq!(find_conflict(&[port(PortMode::Host)]), None);
     }
 
     #[test]
-    fn a_task_of_ours_is_recognised_by_its_cgroup() {
+    fn recognizes_task_by_cgroup() {
         let container = container_of(&assigned(1).id, 0).unwrap();
         let groups = format!("3:memory:/shoal-abcd/{container}\n0::/\n");
-        assert_eq!(task_in_groups(&groups), Some(assigned(1).id.to_string()));
-        assert_eq!(task_in_groups("0::/user.slice\n"), None);
+        assert_eq!(task_in_cgroups(&groups), Some(assigned(1).id.to_string()));
+        assert_eq!(task_in_cgroups("0::/user.slice\n"), None);
     }
 }

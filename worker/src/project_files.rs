@@ -1,11 +1,12 @@
-//! Fetches, retains and collects the images that hold shipped project files.
+//! Fetches, retains and garbage-collects the images that hold shipped project files.
 //!
-//! A manager's node keeps all that the cluster refers to. Any other copy is a cache and is removed once no task needs it.
+//! A manager's node keeps every such image that the cluster refers to. Any other copy is a cache and is
+//! removed once no task needs it.
 
 use crate::board::Board;
-use crate::keeper::chain;
-use crate::other_nodes::OtherNodes;
-use crate::wanted::wanted_images;
+use crate::image_fetch::ImageFetcher;
+use crate::required_images::required_images;
+use crate::task_runner::error_chain;
 use shoal_agent_runtime::image::{Digest, ImageSummary, Images, LookupError, Progress, Reference};
 use shoal_core::model::{Role, is_project_image, project_digest};
 use std::collections::BTreeSet;
@@ -14,20 +15,20 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-/// Pause before retained files that no node provided are looked for again.
-const RETRY: Duration = Duration::from_secs(10);
+/// Delay before retrying retained images that no node provided.
+const RETRY_DELAY: Duration = Duration::from_secs(10);
 
-/// Interval of the garbage collection.
-const COLLECT_EVERY: Duration = Duration::from_secs(600);
+/// Interval between garbage collections.
+const GC_INTERVAL: Duration = Duration::from_secs(600);
 
 /// Unreferenced files are kept this long, since a deploy uploads them before it refers to them.
 const GRACE_PERIOD: Duration = Duration::from_secs(3600);
 
-/// Cheap to clone.
+/// The store of project file images. Cheap to clone.
 #[derive(Clone, Debug)]
 pub(crate) struct ProjectFiles {
     images: Images,
-    others: OtherNodes,
+    fetcher: ImageFetcher,
     role: watch::Receiver<Role>,
     /// `None` until this node's manager has sent the set.
     retained: watch::Sender<Option<BTreeSet<String>>>,
@@ -40,28 +41,28 @@ pub(crate) fn is_project_files(image: &ImageSummary) -> bool {
 }
 
 impl ProjectFiles {
-    pub(crate) fn new(images: Images, others: OtherNodes, role: watch::Receiver<Role>) -> Self {
+    pub(crate) fn new(images: Images, fetcher: ImageFetcher, role: watch::Receiver<Role>) -> Self {
         Self {
             images,
-            others,
+            fetcher,
             role,
             retained: watch::Sender::new(None),
         }
     }
 
-    /// Copies the image from another node unless it is here.
+    /// Copies the image from another node unless it is present.
     pub(crate) async fn fetch(&self, image: &str, progress: &Progress) -> Result<(), String> {
-        let reference: Reference = image.parse().map_err(|error| chain(&error))?;
-        let digest = project_digest(image).ok_or_else(|| format!("{image} is no image of project files"))?;
-        let digest: Digest = digest.parse().map_err(|error| chain(&error))?;
+        let reference: Reference = image.parse().map_err(|error| error_chain(&error))?;
+        let digest = project_digest(image).ok_or_else(|| format!("{image} is not a project files image"))?;
+        let digest: Digest = digest.parse().map_err(|error| error_chain(&error))?;
         if self.images.config(&digest).await.is_ok() {
             return Ok(());
         }
         let copied = self
-            .others
+            .fetcher
             .copy(&self.images, (&reference, &digest), progress)
             .await;
-        match copied.map_err(|error| chain(&error))? {
+        match copied.map_err(|error| error_chain(&error))? {
             None => Ok(()),
             Some(_no_holder) => Err(format!(
                 "no reachable node has the shipped project files {digest}: deploy the stack again to send them"
@@ -94,7 +95,7 @@ impl ProjectFiles {
     pub(crate) async fn maintain(self, board: Arc<Board>) {
         let collecting = async {
             loop {
-                sleep(COLLECT_EVERY).await;
+                sleep(GC_INTERVAL).await;
                 if let Err(error) = self.collect(&board).await {
                     tracing::warn!(error, "cannot remove unused project files");
                 }
@@ -111,28 +112,28 @@ impl ProjectFiles {
         loop {
             let is_manager = *self.role.borrow() == Role::Manager;
             let images = retained.borrow_and_update().clone().filter(|_| is_manager);
-            let mut pause = COLLECT_EVERY;
+            let mut pause = GC_INTERVAL;
             for image in images.into_iter().flatten() {
                 if let Err(error) = self.fetch(&image, &Progress::none()).await {
                     tracing::debug!(image, error, "cannot copy project files");
-                    pause = RETRY;
+                    pause = RETRY_DELAY;
                 }
             }
-            // Either outcome starts the next round.
+            // A timeout and a change both start the next round.
             drop(timeout(pause, retained.changed()).await);
         }
     }
 
     async fn collect(&self, board: &Board) -> Result<(), String> {
-        let wanted = wanted_images(&self.images, board, self).await;
-        let wanted = wanted.map_err(|error| chain(&error))?;
-        let listed = self.images.list().await.map_err(|error| chain(&error))?;
+        let required = required_images(&self.images, board, self).await;
+        let required = required.map_err(|error| error_chain(&error))?;
+        let listed = self.images.list().await.map_err(|error| error_chain(&error))?;
         let unused = listed.into_iter().filter(|image| {
             let is_old = image.last_use.elapsed().is_ok_and(|age| age > GRACE_PERIOD);
-            is_project_files(image) && is_old && !wanted.contains(&image.digest)
+            is_project_files(image) && is_old && !required.contains(&image.digest)
         });
         let unused = unused.map(|image| (image.digest, image.last_use)).collect();
         let removed = self.images.remove_unused(unused).await;
-        removed.map(drop).map_err(|error| chain(&error))
+        removed.map(drop).map_err(|error| error_chain(&error))
     }
 }

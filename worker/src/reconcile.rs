@@ -1,89 +1,91 @@
-//! Desired against observed: what the worker has to begin, steer, give up and sweep away.
+//! Compares desired with observed state to decide which tasks to start, update and release, and which
+//! containers to remove.
 //!
-//! Pure. Called after every change of the assignments, and with the runtime's containers when all that was
-//! assigned is known for certain; only then is a container without a task an orphan.
+//! Pure. It runs after every change of the assignments. The runtime's containers are passed only when the
+//! assignments are known to be complete, since only then is a container without a task an orphan.
 
-use crate::assignment::{AssignedTask, Changeable};
+use crate::assignment::{AssignedTask, LiveSettings};
 use crate::name::task_of;
 use shoal_agent_runtime::ContainerId;
 use shoal_core::model::{DesiredState, TaskId};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// A task that has a keeper.
+/// The state of a task that has a runner.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Kept {
+pub struct RunnerState {
     pub desired: DesiredState,
     pub hold: Duration,
-    pub changeable: Changeable,
+    pub settings: LiveSettings,
     pub attempt: u32,
-    /// It is being given up.
+    /// Whether the task is being released.
     pub leaving: bool,
 }
 
-/// What the worker sees.
+/// The state that the worker observes.
 #[derive(Debug)]
 pub struct Observed<'a> {
-    pub kept: &'a BTreeMap<TaskId, Kept>,
-    /// The containers of this node; absent while an orphan could not be told from a task not yet heard of.
+    pub runners: &'a BTreeMap<TaskId, RunnerState>,
+    /// The containers on this node. `None` while an orphan cannot be distinguished from a task whose
+    /// assignment has not arrived.
     pub containers: Option<&'a [ContainerId]>,
 }
 
-/// One thing to do; each may be done twice.
+/// An idempotent action.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// Give the task a keeper.
-    Take(TaskId),
-    /// Tell its keeper what is wanted now.
-    Steer(TaskId, DesiredState, Duration),
-    /// It is no longer assigned: stop it, remove its container, forget it.
-    Leave(TaskId),
+    /// Start a runner for the task.
+    Start(TaskId),
+    /// Send the new desired state and hold time to the task's runner.
+    SetDesired(TaskId, DesiredState, Duration),
+    /// The task is no longer assigned: stop it, remove its container and forget it.
+    Release(TaskId),
     /// Remove a container that belongs to no task.
-    Sweep(ContainerId),
+    RemoveOrphan(ContainerId),
 }
 
-/// What brings the observed to the desired.
+/// Returns the actions that bring the observed state to the desired one.
 pub fn reconcile(desired: &BTreeMap<TaskId, AssignedTask>, observed: &Observed<'_>) -> Vec<Action> {
-    let wanted = desired
+    let assigned = desired
         .iter()
-        .filter_map(|(id, task)| match observed.kept.get(id) {
-            None => Some(Action::Take(id.clone())),
-            // It comes back when its keeper is gone.
-            Some(kept) if kept.leaving => None,
-            Some(kept)
-                if kept.desired < task.desired
-                    || kept.hold != task.hold
-                    || kept.changeable != task.changeable() =>
+        .filter_map(|(id, task)| match observed.runners.get(id) {
+            None => Some(Action::Start(id.clone())),
+            // The task is started again once its runner has exited.
+            Some(runner) if runner.leaving => None,
+            Some(runner)
+                if runner.desired < task.desired
+                    || runner.hold != task.hold
+                    || runner.settings != task.live_settings() =>
             {
-                Some(Action::Steer(id.clone(), task.desired, task.hold))
+                Some(Action::SetDesired(id.clone(), task.desired, task.hold))
             }
             Some(_) => None,
         });
-    let left = observed
-        .kept
+    let unassigned = observed
+        .runners
         .iter()
-        .filter(|(id, kept)| !kept.leaving && !desired.contains_key(id))
-        .map(|(id, _)| Action::Leave(id.clone()));
+        .filter(|(id, runner)| !runner.leaving && !desired.contains_key(id))
+        .map(|(id, _)| Action::Release(id.clone()));
     let orphans = observed
         .containers
         .unwrap_or_default()
         .iter()
-        .filter(|container| is_orphan(container, desired, observed.kept))
-        .map(|container| Action::Sweep((*container).clone()));
-    wanted.chain(left).chain(orphans).collect()
+        .filter(|container| is_orphan(container, desired, observed.runners))
+        .map(|container| Action::RemoveOrphan((*container).clone()));
+    assigned.chain(unassigned).chain(orphans).collect()
 }
 
 fn is_orphan(
     container: &ContainerId,
     desired: &BTreeMap<TaskId, AssignedTask>,
-    kept: &BTreeMap<TaskId, Kept>,
+    runners: &BTreeMap<TaskId, RunnerState>,
 ) -> bool {
     let Some((task, attempt)) = task_of(container) else {
         return true;
     };
-    match kept.get(&task) {
-        // An earlier attempt's container is nobody's; a later one cannot be.
-        Some(kept) => attempt < kept.attempt,
+    match runners.get(&task) {
+        // A container of an earlier attempt is an orphan. One of a later attempt cannot exist.
+        Some(runners) => attempt < runners.attempt,
         None => !desired.contains_key(&task),
     }
 }
@@ -94,11 +96,11 @@ mod tests {
     use crate::name::container_of;
     use crate::testing::assigned;
 
-    fn kept(desired: DesiredState) -> Kept {
-        Kept {
+    fn runner(desired: DesiredState) -> RunnerState {
+        RunnerState {
             desired,
             hold: Duration::ZERO,
-            changeable: assigned(1).changeable(),
+            settings: assigned(1).live_settings(),
             attempt: 1,
             leaving: false,
         }
@@ -109,19 +111,19 @@ mod tests {
     }
 
     #[test]
-    fn tasks_are_taken_steered_forwards_and_left() {
+    fn starts_updates_and_releases_tasks() {
         let mut stopped = assigned(2);
         stopped.desired = DesiredState::Shutdown;
         let set = desired(&[assigned(1), stopped.clone(), assigned(4)]);
         let mut observed = BTreeMap::from([
-            (assigned(2).id, kept(DesiredState::Running)),
-            (assigned(3).id, kept(DesiredState::Running)),
-            (assigned(4).id, kept(DesiredState::Shutdown)),
+            (assigned(2).id, runner(DesiredState::Running)),
+            (assigned(3).id, runner(DesiredState::Running)),
+            (assigned(4).id, runner(DesiredState::Shutdown)),
         ]);
         let mut actions = reconcile(
             &set,
             &Observed {
-                kept: &observed,
+                runners: &observed,
                 containers: None,
             },
         );
@@ -129,9 +131,9 @@ mod tests {
         assert_eq!(
             actions,
             [
-                Action::Leave(assigned(3).id),
-                Action::Steer(stopped.id, DesiredState::Shutdown, Duration::ZERO),
-                Action::Take(assigned(1).id),
+                Action::Release(assigned(3).id),
+                Action::SetDesired(stopped.id, DesiredState::Shutdown, Duration::ZERO),
+                Action::Start(assigned(1).id),
             ]
         );
         for kept in observed.values_mut() {
@@ -140,11 +142,11 @@ mod tests {
         let again = reconcile(
             &set,
             &Observed {
-                kept: &observed,
+                runners: &observed,
                 containers: None,
             },
         );
-        assert_eq!(again, [Action::Take(assigned(1).id)]);
+        assert_eq!(again, [Action::Start(assigned(1).id)]);
     }
 
     #[test]
@@ -153,25 +155,25 @@ mod tests {
         let strange: ContainerId = "ab".repeat(32).parse().unwrap();
         let containers = [of(1, 0), of(1, 1), of(2, 0), of(3, 0), strange.clone()];
         let set = desired(&[assigned(1), assigned(2)]);
-        let kept = BTreeMap::from([(assigned(1).id, kept(DesiredState::Running))]);
+        let kept = BTreeMap::from([(assigned(1).id, runner(DesiredState::Running))]);
         let sweeps = |containers| {
             let mut actions = reconcile(
                 &set,
                 &Observed {
-                    kept: &kept,
+                    runners: &kept,
                     containers,
                 },
             );
-            actions.retain(|action| matches!(action, Action::Sweep(_)));
+            actions.retain(|action| matches!(action, Action::RemoveOrphan(_)));
             actions
         };
         assert_eq!(sweeps(None), []);
         assert_eq!(
             sweeps(Some(&containers)),
             [
-                Action::Sweep(of(1, 0)),
-                Action::Sweep(of(3, 0)),
-                Action::Sweep(strange)
+                Action::RemoveOrphan(of(1, 0)),
+                Action::RemoveOrphan(of(3, 0)),
+                Action::RemoveOrphan(strange)
             ]
         );
     }

@@ -1,21 +1,21 @@
-//! The session: the worker's one conversation with a manager, opened again whenever it breaks.
+//! The worker's session with a manager, reopened whenever it breaks.
 //!
-//! Up go the description, heartbeats and reports, down come assignments and requests for streams. One report
-//! message is under way at a time; what happens meanwhile is folded into the next. A session that is lost for
-//! longer than `CUT_OFF_AFTER` means that the worker decides for itself (`Link::CutOff`).
+//! The worker sends its description, heartbeats and reports, and receives assignments and stream requests.
+//! Only one report message is in flight at a time; later changes are merged into the next. After
+//! `CUT_OFF_AFTER` without a session, the worker acts autonomously (`Connectivity::CutOff`).
 
 mod conversation;
 
 use crate::assignment::AssignmentUpdate;
 use crate::assignment::Position;
 use crate::board::Board;
-use crate::dial::{Dial, Pauses};
-use crate::keeper::chain;
+use crate::dial::{Backoff, Dial};
 use crate::membership::Membership;
 use crate::streams::ServeStreams;
-use crate::supervisor::Message;
-use crate::task::Link;
-use conversation::{Conversation, Fate};
+use crate::supervisor::SupervisorMessage;
+use crate::task::Connectivity;
+use crate::task_runner::error_chain;
+use conversation::{Session, SessionOutcome};
 use shoal_core::dispatcher::{NetworkTables, TablesDiff};
 use shoal_core::model::NodeDescription;
 use std::sync::Arc;
@@ -23,145 +23,155 @@ use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
 use tokio::sync::{mpsc, oneshot, watch};
 
-/// Without a session for so long, no manager is coming: elections take a second, a manager's restart a few.
+/// Time without a session after which the worker assumes that no manager is coming. An election takes a
+/// second, and a manager restart a few.
 const CUT_OFF_AFTER: Duration = Duration::from_secs(15);
-/// A node that was removed asks again rarely, in case it was a mistake.
-const REMOVED_PAUSE: Duration = Duration::from_secs(60);
+/// Retry delay for a removed node, which keeps trying in case the removal was a mistake.
+const REMOVED_RETRY_DELAY: Duration = Duration::from_secs(60);
 
-/// What a session is made of.
+/// The state and channels that a session uses.
 #[derive(Clone)]
-pub(crate) struct SessionParts {
+pub(crate) struct SessionContext {
     pub(crate) dial: Arc<dyn Dial>,
     pub(crate) board: Arc<Board>,
-    pub(crate) supervisor: mpsc::Sender<Message>,
+    pub(crate) supervisor: mpsc::Sender<SupervisorMessage>,
     pub(crate) streams: Arc<dyn ServeStreams>,
     pub(crate) description: watch::Receiver<NodeDescription>,
-    /// Gives the position of the network tables that the kernel has.
-    pub(crate) in_force: Arc<dyn Fn() -> Position + Send + Sync>,
+    /// Returns the position of the network tables that the kernel has.
+    pub(crate) applied_position: Arc<dyn Fn() -> Position + Send + Sync>,
     pub(crate) contact: watch::Sender<Contact>,
     pub(crate) membership: watch::Sender<Membership>,
-    pub(crate) leaving: watch::Receiver<Leaving>,
-    /// The managers know that this daemon has started.
-    pub(crate) start_is_known: Arc<AtomicBool>,
-    /// Empty while the next session must bring everything: a daemon that has just started compares the full set with the
-    /// containers it finds.
-    pub(crate) resume: watch::Sender<Resume>,
+    pub(crate) leaving: watch::Receiver<LeaveState>,
+    /// Whether the managers know that this daemon has started.
+    pub(crate) start_reported: Arc<AtomicBool>,
+    /// The default value requests the full assignment set. A daemon that has just started needs that to
+    /// compare with its containers.
+    pub(crate) resume: watch::Sender<ResumePoint>,
 }
 
-/// Identifies the assignments in force, so that the next manager can send a diff from them.
+/// Identifies the applied assignments, so that the next manager can send a diff against them.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Resume {
+pub(crate) struct ResumePoint {
     /// The model version of the manager that sent them.
     version: u32,
     history: u64,
 }
 
-/// How far a node is that leaves its cluster for good.
+/// The progress of a node that is leaving its cluster permanently.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Leaving {
+pub(crate) enum LeaveState {
     #[default]
     No,
-    /// Its tasks are being ended: it begins no others, and says nothing of these. What it had run is not begun elsewhere
-    /// before it has ended here.
-    Quiet,
+    /// The node is stopping its tasks. It starts no new ones and sends no reports, so that a task is not
+    /// replaced elsewhere before it has stopped here.
+    StoppingTasks,
     Goodbye,
 }
 
-/// Whether the node is in session with a manager.
+/// Whether the node has a session with a manager.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Contact {
-    /// With the one at this `host:port`.
+    /// Connected to the manager at this `host:port`.
     Manager(String),
-    /// With none, for this reason.
+    /// Not connected, for this reason.
     Lost(String),
 }
 
-impl std::fmt::Debug for SessionParts {
+impl std::fmt::Debug for SessionContext {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("SessionParts").finish_non_exhaustive()
     }
 }
 
-/// Keeps a session open until dropped, or until the node has said goodbye.
-pub(crate) async fn keep_open(parts: SessionParts, link: watch::Sender<Link>) {
-    let mut pauses = Pauses::default();
+/// Keeps a session open until the future is dropped or the node has left the cluster.
+pub(crate) async fn keep_open(context: SessionContext, link: watch::Sender<Connectivity>) {
+    let mut backoff = Backoff::default();
     let mut cut_off_at = Instant::now() + CUT_OFF_AFTER;
     loop {
-        let addresses_changed = parts.dial.addresses_changed();
-        let attempt = with_cut_off(&link, cut_off_at, one_session(&parts, &link, &mut pauses));
-        let (reason, pause) = match attempt.await {
-            Fate::Broken(reason) => {
+        let addresses_changed = context.dial.addresses_changed();
+        let attempt = with_cut_off(&link, cut_off_at, run_session(&context, &link, &mut backoff));
+        let (reason, delay) = match attempt.await {
+            SessionOutcome::Broken(reason) => {
                 tracing::debug!(reason, "no session with a manager");
-                (reason, pause_after(&mut pauses))
+                (reason, next_delay(&mut backoff))
             }
-            Fate::Ended(reason) => {
+            SessionOutcome::Ended(reason) => {
                 tracing::info!(reason, "the manager ended the session");
-                (reason, pause_after(&mut pauses))
+                (reason, next_delay(&mut backoff))
             }
-            Fate::Removed(reason) => {
+            SessionOutcome::Removed(reason) => {
                 tracing::error!(
                     reason,
-                    "this node is no longer part of the cluster: its tasks end"
+                    "this node was removed from the cluster; stopping its tasks"
                 );
-                dismiss(&parts, reason.clone()).await;
-                (reason, REMOVED_PAUSE)
+                handle_removal(&context, reason.clone()).await;
+                (reason, REMOVED_RETRY_DELAY)
             }
         };
-        parts.contact.send_replace(Contact::Lost(reason));
-        if *parts.leaving.borrow() == Leaving::Goodbye {
+        context.contact.send_replace(Contact::Lost(reason));
+        if *context.leaving.borrow() == LeaveState::Goodbye {
             return;
         }
-        if *link.borrow() == Link::Session {
+        if *link.borrow() == Connectivity::Session {
             cut_off_at = Instant::now() + CUT_OFF_AFTER;
-            link.send_replace(Link::Lost);
+            link.send_replace(Connectivity::Lost);
         }
-        // New addresses end the pause early.
-        let _elapsed = with_cut_off(&link, cut_off_at, tokio::time::timeout(pause, addresses_changed)).await;
+        // New addresses end the delay early.
+        let _elapsed = with_cut_off(&link, cut_off_at, tokio::time::timeout(delay, addresses_changed)).await;
     }
 }
 
-/// What the node ran is the cluster's, which has replaced it.
-async fn dismiss(parts: &SessionParts, reason: String) {
-    parts.resume.send_replace(Resume::default());
-    parts.membership.send_replace(Membership::Removed { reason });
-    let (answer, held) = oneshot::channel();
-    if parts.supervisor.send(Message::Position(answer)).await.is_err() {
+/// Handles this node's removal by unassigning all its tasks, which the cluster has replaced.
+async fn handle_removal(context: &SessionContext, reason: String) {
+    context.resume.send_replace(ResumePoint::default());
+    context.membership.send_replace(Membership::Removed { reason });
+    let (reply, held) = oneshot::channel();
+    if context
+        .supervisor
+        .send(SupervisorMessage::Position(reply))
+        .await
+        .is_err()
+    {
         return;
     }
-    let nothing = AssignmentUpdate::Full {
+    let empty = AssignmentUpdate::Full {
         at: held.await.unwrap_or_default(),
         tasks: Vec::new(),
         tables: TablesDiff::full(NetworkTables::default()),
     };
-    let (answer, taken) = oneshot::channel();
-    if parts
+    let (reply, result) = oneshot::channel();
+    if context
         .supervisor
-        .send(Message::Update(Box::new(nothing), answer))
+        .send(SupervisorMessage::Update(Box::new(empty), reply))
         .await
         .is_ok()
-        && let Ok(Err(refused)) = taken.await
+        && let Ok(Err(refused)) = result.await
     {
-        tracing::warn!(reason = %refused, "the end of this node's tasks is not on disk");
+        tracing::warn!(reason = %refused, "cannot store the removal of this node's tasks");
     }
 }
 
-fn pause_after(pauses: &mut Pauses) -> Duration {
-    pauses.next(&mut rand::rng())
+fn next_delay(backoff: &mut Backoff) -> Duration {
+    backoff.next(&mut rand::rng())
 }
 
-/// Runs something and declares the node cut off when the time for it comes, unless a session is open by then.
-async fn with_cut_off<T>(link: &watch::Sender<Link>, due: Instant, work: impl Future<Output = T>) -> T {
+/// Runs `work`, and marks the node as cut off at `due` unless a session is open by then.
+async fn with_cut_off<T>(
+    link: &watch::Sender<Connectivity>,
+    due: Instant,
+    work: impl Future<Output = T>,
+) -> T {
     tokio::pin!(work);
     loop {
-        let waiting = Some(due).filter(|_| *link.borrow() == Link::Lost);
+        let waiting = Some(due).filter(|_| *link.borrow() == Connectivity::Lost);
         tokio::select! {
             out = &mut work => return out,
             () = crate::clock::sleep_until(waiting) => {
-                if *link.borrow() == Link::Lost {
+                if *link.borrow() == Connectivity::Lost {
                     tracing::warn!("cut off from every manager: tasks go on and are restarted by their policy");
-                    link.send_replace(Link::CutOff);
+                    link.send_replace(Connectivity::CutOff);
                 } else {
-                    // In session: nothing is due until it is lost, and then the caller comes back.
+                    // A session is open. If it is lost, the caller calls this again with a new deadline.
                     return work.await;
                 }
             }
@@ -169,24 +179,28 @@ async fn with_cut_off<T>(link: &watch::Sender<Link>, due: Instant, work: impl Fu
     }
 }
 
-async fn one_session(parts: &SessionParts, link: &watch::Sender<Link>, pauses: &mut Pauses) -> Fate {
-    let connection = match parts.dial.dial().await {
+async fn run_session(
+    context: &SessionContext,
+    link: &watch::Sender<Connectivity>,
+    backoff: &mut Backoff,
+) -> SessionOutcome {
+    let connection = match context.dial.dial().await {
         Ok(connection) => connection,
-        Err(error) => return Fate::Broken(chain(&error)),
+        Err(error) => return SessionOutcome::Broken(error_chain(&error)),
     };
     let address = &connection.address;
-    let fate = match Conversation::open(parts, connection.channel.clone(), address).await {
+    let outcome = match Session::open(context, connection.channel.clone(), address).await {
         Ok(mut conversation) => {
-            pauses.reset();
+            backoff.reset();
             tracing::info!(manager = address, "in session with a manager");
-            parts.contact.send_replace(Contact::Manager(address.clone()));
-            link.send_replace(Link::Session);
-            conversation.run(parts.dial.lost(&connection)).await
+            context.contact.send_replace(Contact::Manager(address.clone()));
+            link.send_replace(Connectivity::Session);
+            conversation.run(context.dial.lost(&connection)).await
         }
-        Err(fate) => fate,
+        Err(outcome) => outcome,
     };
-    parts.dial.avoid(address);
-    fate
+    context.dial.avoid(address);
+    outcome
 }
 
 #[cfg(test)]

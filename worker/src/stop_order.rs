@@ -7,10 +7,11 @@ use std::collections::BTreeSet;
 
 pub(crate) const SERVICE_NAME_LABEL: &str = "shoal.service.name";
 
-/// Comma-separated names of the services that the container's service depends on, directly or not.
+/// Label with the comma-separated names of the services that the container's service depends on, directly or
+/// indirectly.
 const DEPENDS_ON_LABEL: &str = "shoal.service.depends-on";
 
-/// Splits containers into groups that are stopped one after the other.
+/// Splits containers into groups, in the order in which they must be stopped.
 pub fn groups(mut containers: Vec<ContainerStatus>) -> Vec<Vec<ContainerStatus>> {
     let mut groups = Vec::new();
     while !containers.is_empty() {

@@ -1,15 +1,15 @@
-//! Starts the parts of a worker that look after its disk: bind sources, project files and free space.
+//! Sets up the worker's disk-related components: bind sources, project files and image garbage collection.
 //!
-//! Called once, while the worker starts.
+//! Called once at worker startup.
 
 use crate::board::Board;
 use crate::dial::Dial;
-use crate::disk::Kept;
+use crate::disk::StoredState;
 use crate::docker_socket::DockerSocket;
 use crate::host_paths::{self, HostPaths};
-use crate::other_nodes::OtherNodes;
+use crate::image_fetch::ImageFetcher;
+use crate::image_gc::{ImageLimits, run_image_gc};
 use crate::project_files::ProjectFiles;
-use crate::space::{ImageLimits, watch_space};
 use crate::worker::{WorkerConfig, WorkerError};
 use futures::future::BoxFuture;
 use shoal_agent_runtime::Runtime;
@@ -17,10 +17,10 @@ use shoal_core::model::{NodeDescription, NodeProblem};
 use std::sync::Arc;
 use tokio::sync::watch;
 
-/// The problem of the node's disk, if any, and the background work that maintains the disk.
-pub(crate) type Tidying = (watch::Receiver<Option<NodeProblem>>, BoxFuture<'static, ()>);
+/// The disk's current problem, if any, and the background future that maintains the disk.
+pub(crate) type DiskMaintenance = (watch::Receiver<Option<NodeProblem>>, BoxFuture<'static, ()>);
 
-/// Cheap to clone.
+/// Handles to the disk-related components. Cheap to clone.
 #[derive(Clone, Debug)]
 pub(crate) struct Storage {
     pub(crate) host_paths: HostPaths,
@@ -34,14 +34,14 @@ impl Storage {
         dial: &Arc<dyn Dial>,
         description: &watch::Sender<NodeDescription>,
     ) -> Result<Self, WorkerError> {
-        // Beside the volumes, which also stay when the node leaves its cluster.
+        // Stored next to the volumes, which are also kept when the node leaves its cluster.
         let file = runtime.config().state_dir.join("host-paths.json");
         let docker = DockerSocket::new(&config.facts.run_dir);
         let host_paths = HostPaths::open(file, description.clone(), docker, Arc::clone(dial)).await;
-        let others = OtherNodes::new(Arc::clone(dial));
+        let fetcher = ImageFetcher::new(Arc::clone(dial));
         Ok(Self {
             host_paths: host_paths.map_err(WorkerError::HostPaths)?,
-            project_files: ProjectFiles::new(runtime.images().clone(), others, config.facts.role.clone()),
+            project_files: ProjectFiles::new(runtime.images().clone(), fetcher, config.facts.role.clone()),
         })
     }
 
@@ -49,15 +49,20 @@ impl Storage {
         &self,
         runtime: &Runtime,
         board: &Arc<Board>,
-        kept: &Kept,
+        stored: &StoredState,
         limits: ImageLimits,
-    ) -> Tidying {
+    ) -> DiskMaintenance {
         let (report, problem) = watch::channel(None);
-        let in_use = kept.set.tasks.values().flat_map(host_paths::of_task).collect();
+        let in_use = stored
+            .set
+            .tasks
+            .values()
+            .flat_map(host_paths::bind_sources)
+            .collect();
         let paths = self.host_paths.clone().refresh(in_use);
         let files = self.project_files.clone().maintain(Arc::clone(board));
         let needs = (Arc::clone(board), self.project_files.clone());
-        let space = watch_space(runtime.clone(), needs, limits, report);
+        let space = run_image_gc(runtime.clone(), needs, limits, report);
         let all = async move {
             tokio::join!(paths, files, space);
         };

@@ -1,7 +1,8 @@
-//! Streams of logs, of commands, of tasks' own programs and of the node's own services.
+//! Streams for logs, exec, attach and the node's local services.
 //!
-//! Asked for in the session, dialled back to the manager that asked. Each stream has a connection of its own, so that a
-//! log nobody reads holds back neither heartbeats nor other streams. Dropping the connection ends what runs behind it.
+//! A manager requests a stream in the session, and the worker dials back to it. Each stream has its own
+//! connection, so an unread log delays neither heartbeats nor other streams. Closing the connection cancels
+//! the operation behind it.
 
 mod attach;
 pub(crate) mod direct;
@@ -9,12 +10,12 @@ mod exec;
 mod local;
 mod logs;
 
-use crate::board::{Board, Posted};
-use crate::clients::Clients;
+use crate::board::{Board, PostedReport};
+use crate::clients::AttachedClients;
 use crate::dial::Dial;
-use crate::keeper::chain;
 use crate::local::LocalService;
 use crate::name::container_of;
+use crate::task_runner::error_chain;
 use shoal_agent_runtime::{ContainerId, Runtime};
 use shoal_api::limits::{MAX_MESSAGE_BYTES, STREAM_CHUNKS};
 use shoal_api::v1::{self, stream_request::Request, stream_up::Up};
@@ -25,33 +26,34 @@ use tokio::sync::{Semaphore, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 
-/// Streams at a time on one node: each is a connection and, for exec, a process.
-const MOST_STREAMS: usize = 256;
+/// Maximum number of concurrent streams on a node. Each uses a connection and, for exec, a process.
+const MAX_STREAMS: usize = 256;
 
-/// How long the manager has to read what was sent at the end of a stream.
-const LAST_WORDS: Duration = Duration::from_secs(10);
+/// How long the manager has to read the rest of a finished stream.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Whoever serves the streams that a manager asks for. A trait, so that a session can be tested alone.
+/// Serves the streams that a manager requests. It is a trait so that sessions can be tested in isolation.
 pub(crate) trait ServeStreams: Send + Sync + 'static {
-    /// Serves one request in a task of its own, on the manager at `address`.
+    /// Serves one request in a background task, connecting to the manager at `address`.
     fn serve(&self, request: v1::StreamRequest, address: &str);
 }
 
-/// Serves streams; cheap to clone.
+/// The implementation of `ServeStreams`. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Streams {
     dial: Arc<dyn Dial>,
     tasks: TaskStreams,
     local: LocalService,
-    places: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
 }
 
-/// Serves the logs, commands and programs of this node's tasks, to a manager or directly.
+/// Serves logs, exec and attach for this node's tasks, through a manager or directly.
 #[derive(Clone)]
 pub(crate) struct TaskStreams {
     pub(crate) board: Arc<Board>,
-    /// Absent for direct streams: a task that waits for its client waits for one that came through a manager.
-    pub(crate) clients: Option<Arc<Clients>>,
+    /// `None` for direct streams: a task that waits for a client only counts one that attaches through a
+    /// manager.
+    pub(crate) clients: Option<Arc<AttachedClients>>,
     pub(crate) runtime: Runtime,
 }
 
@@ -61,13 +63,13 @@ impl std::fmt::Debug for Streams {
     }
 }
 
-/// A stream to the manager: what goes up and what comes down.
-pub(crate) struct Attached {
+/// Both directions of an open stream.
+pub(crate) struct OpenStream {
     up: mpsc::Sender<v1::StreamUp>,
     down: Incoming,
 }
 
-/// Where the input of a stream comes from.
+/// The source of a stream's input.
 enum Incoming {
     Manager(Box<Streaming<v1::StreamDown>>),
     Direct(mpsc::Receiver<v1::StreamDown>),
@@ -82,15 +84,15 @@ impl Incoming {
     }
 }
 
-/// The other side has gone.
+/// The peer has disconnected.
 #[derive(Debug)]
-pub(crate) struct Gone;
+pub(crate) struct Disconnected;
 
 impl Streams {
     pub(crate) fn new(
         dial: Arc<dyn Dial>,
         board: Arc<Board>,
-        clients: Arc<Clients>,
+        clients: Arc<AttachedClients>,
         runtime: Runtime,
         local: LocalService,
     ) -> Self {
@@ -102,38 +104,38 @@ impl Streams {
                 runtime,
             },
             local,
-            places: Arc::new(Semaphore::new(MOST_STREAMS)),
+            permits: Arc::new(Semaphore::new(MAX_STREAMS)),
         }
     }
 
-    async fn attach(&self, stream: String, address: String) -> Result<Attached, String> {
+    async fn attach(&self, stream_id: String, address: String) -> Result<OpenStream, String> {
         let connection = self
             .dial
             .dial_back(address)
             .await
-            .map_err(|error| chain(&error))?;
+            .map_err(|error| error_chain(&error))?;
         let mut client = v1::streams_client::StreamsClient::new(connection.channel)
             .max_decoding_message_size(MAX_MESSAGE_BYTES)
             .max_encoding_message_size(MAX_MESSAGE_BYTES);
         let (up, queue) = mpsc::channel(STREAM_CHUNKS);
         let hello = v1::StreamUp {
-            up: Some(Up::Attached(v1::Attached { stream })),
+            up: Some(Up::Attached(v1::Attached { stream: stream_id })),
         };
         up.send(hello).await.map_err(|error| error.to_string())?;
         let down = client.attach(ReceiverStream::new(queue)).await;
         let down = down.map_err(|status| status.message().to_owned())?.into_inner();
         let down = Incoming::Manager(Box::new(down));
-        Ok(Attached { up, down })
+        Ok(OpenStream { up, down })
     }
 }
 
 impl TaskStreams {
-    fn posted(&self, task: &str) -> Option<Posted> {
+    fn posted(&self, task: &str) -> Option<PostedReport> {
         self.board.get(&task.parse().ok()?)
     }
 
-    /// The container whose log is a task's: of a task that is gone, the first attempt's.
-    fn log_of(&self, task: &str) -> Option<ContainerId> {
+    /// Returns the container that has a task's log. For a task that is gone, that is its first attempt.
+    fn log_container(&self, task: &str) -> Option<ContainerId> {
         let id: TaskId = task.parse().ok()?;
         match self.board.get(&id) {
             Some(posted) => Some(posted.container),
@@ -145,25 +147,25 @@ impl TaskStreams {
 impl ServeStreams for Streams {
     fn serve(&self, request: v1::StreamRequest, address: &str) {
         let streams = self.clone();
-        // The one that was asked by a user, where that is not the session's.
+        // Connect to the manager that the user called, if it differs from the session's.
         let address = if request.manager.is_empty() {
             address.to_owned()
         } else {
             request.manager.clone()
         };
         tokio::spawn(async move {
-            let place = Arc::clone(&streams.places).try_acquire_owned();
+            let permit = Arc::clone(&streams.permits).try_acquire_owned();
             let mut attached = match streams.attach(request.stream, address).await {
                 Ok(attached) => attached,
                 Err(reason) => {
-                    tracing::warn!(reason, "a stream could not be dialled back");
+                    tracing::warn!(reason, "cannot dial back for a stream");
                     return;
                 }
             };
-            let served = match (place, request.request) {
+            let served = match (permit, request.request) {
                 (Err(_), _) => {
-                    let message = format!("{MOST_STREAMS} streams are open on this node already");
-                    attached.fail(message, "end some of them").await
+                    let message = format!("{MAX_STREAMS} streams are open on this node already");
+                    attached.fail(message, "close some of them").await
                 }
                 (Ok(_), Some(Request::Logs(logs))) => streams.tasks.logs(&mut attached, logs).await,
                 (Ok(_), Some(Request::Exec(exec))) => streams.tasks.exec(&mut attached, exec).await,
@@ -172,34 +174,40 @@ impl ServeStreams for Streams {
                 }
                 (Ok(_), Some(Request::Local(_))) => streams.local(&mut attached).await,
                 (Ok(_), None) => {
-                    let message = "this version of shoald does not know what was asked for".to_owned();
+                    let message =
+                        "this version of shoald does not support the kind of stream that was asked for"
+                            .to_owned();
                     attached.fail(message, "upgrade the node").await
                 }
             };
             match served {
                 Ok(()) => attached.finish().await,
-                Err(Gone) => tracing::debug!("a stream's reader has gone"),
+                Err(Disconnected) => tracing::debug!("the stream's reader disconnected"),
             }
         });
     }
 }
 
-impl Attached {
-    /// Ends the stream and waits until the manager has: dropped at once, what is on its way would be lost.
+impl OpenStream {
+    /// Closes the stream and waits for the manager to close its side. Dropping it at once would lose data in
+    /// flight.
     async fn finish(self) {
         let Self { up, mut down } = self;
         drop(up);
         let drained = async { while let Ok(Some(_)) = down.message().await {} };
-        if tokio::time::timeout(LAST_WORDS, drained).await.is_err() {
-            tracing::debug!("a manager did not take the end of a stream in time");
+        if tokio::time::timeout(DRAIN_TIMEOUT, drained).await.is_err() {
+            tracing::debug!("timed out waiting for the manager to close a stream");
         }
     }
 
-    async fn send(&self, up: Up) -> Result<(), Gone> {
-        self.up.send(v1::StreamUp { up: Some(up) }).await.or(Err(Gone))
+    async fn send(&self, up: Up) -> Result<(), Disconnected> {
+        self.up
+            .send(v1::StreamUp { up: Some(up) })
+            .await
+            .or(Err(Disconnected))
     }
 
-    async fn fail(&self, message: String, hint: &str) -> Result<(), Gone> {
+    async fn fail(&self, message: String, hint: &str) -> Result<(), Disconnected> {
         let failed = v1::StreamFailed {
             message,
             hint: hint.to_owned(),

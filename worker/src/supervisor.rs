@@ -1,26 +1,26 @@
-//! The supervisor: one loop that owns the assignments and the keepers of all tasks.
+//! The supervisor: a single loop that owns the assignments and all task runners.
 //!
-//! Input is one closed enum; what to do comes from `reconcile`. An update is on disk before a task of it is
-//! begun, and its tables are in force before a task of it is stopped; what is to be stopped is stopped even where the
-//! disk is full. A keeper that panics costs its own task, which then is said to have failed.
+//! `reconcile` decides what to do. An update is on disk before any of its tasks starts, and its tables are
+//! applied before any of its tasks is stopped. Tasks are stopped even if the disk is full. A panicking runner
+//! fails only its own task.
 
-mod leftovers;
+mod cleanup;
 mod old_logs;
 
 use crate::assignment::{
-    AssignedTask, AssignmentSet, AssignmentUpdate, Changeable, Position, Touched, UpdateRefusal,
+    AssignedTask, AssignmentSet, AssignmentUpdate, ChangedTasks, LiveSettings, Position, UpdateError,
 };
-use crate::board::{Board, Posted};
-use crate::clients::Clients;
+use crate::board::{Board, PostedReport};
+use crate::clients::AttachedClients;
 use crate::clock;
 use crate::crash;
-use crate::disk::{Disk, Kept as OnDisk};
-use crate::keeper::{Order, Shared, chain, keep, panic_text};
-use crate::network::{NetworkHub, PortsTaken};
-use crate::pauses::Pauses;
-use crate::reconcile::{Action, Kept, Observed, reconcile};
+use crate::disk::{Disk, StoredState as OnDisk};
+use crate::network::{NetworkHub, PortConflicts};
+use crate::pauses::PausedContainers;
+use crate::reconcile::{Action, Observed, RunnerState, reconcile};
 use crate::runtime::TaskRuntime;
-use crate::task::{Found, Link, Origin, Report, origin};
+use crate::task::{Connectivity, ExistingContainer, Origin, Report, origin};
+use crate::task_runner::{RunnerCommand, RunnerContext, error_chain, panic_message, run_task};
 use old_logs::old_logs;
 use shoal_agent_runtime::ContainerId;
 use shoal_core::model::{DesiredState, TaskId, TaskState, WallTime};
@@ -30,103 +30,110 @@ use std::time::Duration;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::{Id, JoinError, JoinSet};
 
-/// Orders that may wait for one keeper; each supersedes the one before, so more never pile up in earnest.
-const ORDERS: usize = 64;
-/// How often orphans and old logs are looked for.
-const SWEEP: Duration = Duration::from_secs(300);
-/// What the supervisor is told.
+/// Capacity of a runner's command queue. Each command supersedes the previous one, so few accumulate.
+const COMMAND_QUEUE: usize = 64;
+/// Interval between sweeps for orphaned containers and old logs.
+const SWEEP_INTERVAL: Duration = Duration::from_secs(300);
+/// A message to the supervisor.
 #[derive(Debug)]
-pub(crate) enum Message {
-    /// From the session; the answer says whether it follows on.
-    Update(Box<AssignmentUpdate>, oneshot::Sender<Result<(), Refused>>),
-    /// How far did the session's predecessor come?
+pub(crate) enum SupervisorMessage {
+    /// An update from the session. The reply tells whether it was applied.
+    Update(
+        Box<AssignmentUpdate>,
+        oneshot::Sender<Result<(), ApplyUpdateError>>,
+    ),
+    /// Requests the position of the current assignments.
     Position(oneshot::Sender<Position>),
-    /// The held assignments are of another history: any full set replaces them, and no diff applies.
+    /// The current assignments belong to another history, so any full set replaces them and no diff applies.
     ForgetPosition,
 }
 
-/// Why an update was not taken.
+/// The reason why an update was not applied.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum Refused {
+pub(crate) enum ApplyUpdateError {
     #[error(transparent)]
-    Order(#[from] UpdateRefusal),
-    #[error("the assignments cannot be kept on this node's disk: {0}")]
+    Order(#[from] UpdateError),
+    #[error("cannot store the assignments on this node's disk: {0}")]
     Disk(String),
 }
 
-struct Entry {
-    orders: mpsc::Sender<Order>,
+struct RunnerHandle {
+    commands: mpsc::Sender<RunnerCommand>,
     desired: DesiredState,
     hold: Duration,
-    changeable: Changeable,
+    settings: LiveSettings,
     leaving: bool,
 }
 
-/// See the module.
+/// Owns the assignments and runs one `TaskRunner` per task.
 pub(crate) struct Supervisor<R> {
-    shared: Shared<R>,
+    shared: RunnerContext<R>,
     set: AssignmentSet,
     reports: BTreeMap<TaskId, Report>,
     logs: BTreeMap<ContainerId, WallTime>,
-    found: BTreeMap<ContainerId, Found>,
-    entries: HashMap<TaskId, Entry>,
-    keepers: JoinSet<TaskId>,
-    by_keeper: HashMap<Id, TaskId>,
+    containers_at_start: BTreeMap<ContainerId, ExistingContainer>,
+    entries: HashMap<TaskId, RunnerHandle>,
+    runners: JoinSet<TaskId>,
+    task_by_runner: HashMap<Id, TaskId>,
     boot: String,
-    booted: bool,
-    /// A full set has come in this session.
-    complete: bool,
+    rebooted: bool,
+    /// Whether a full assignment set has arrived in this session.
+    has_full_set: bool,
 }
 
-/// The pieces a supervisor is made of.
-pub(crate) struct Parts<R> {
+/// The dependencies and initial state of a supervisor.
+pub(crate) struct SupervisorConfig<R> {
     pub(crate) runtime: Arc<R>,
     pub(crate) board: Arc<Board>,
     pub(crate) disk: Disk,
-    pub(crate) kept: OnDisk,
-    pub(crate) found: Vec<(ContainerId, Found)>,
+    pub(crate) stored: OnDisk,
+    pub(crate) found: Vec<(ContainerId, ExistingContainer)>,
     pub(crate) boot: String,
-    pub(crate) link: watch::Receiver<Link>,
+    pub(crate) link: watch::Receiver<Connectivity>,
     pub(crate) network: Arc<NetworkHub>,
-    pub(crate) ports: watch::Receiver<PortsTaken>,
-    pub(crate) clients: Arc<Clients>,
-    pub(crate) pauses: Arc<Pauses>,
+    pub(crate) ports: watch::Receiver<PortConflicts>,
+    pub(crate) clients: Arc<AttachedClients>,
+    pub(crate) pauses: Arc<PausedContainers>,
 }
 
 impl<R: TaskRuntime> Supervisor<R> {
-    pub(crate) fn new(parts: Parts<R>) -> Self {
-        let booted = parts.kept.boot.as_ref().is_some_and(|boot| *boot != parts.boot);
+    pub(crate) fn new(config: SupervisorConfig<R>) -> Self {
+        let rebooted = config
+            .stored
+            .boot
+            .as_ref()
+            .is_some_and(|boot| *boot != config.boot);
         Self {
-            shared: Shared {
-                runtime: parts.runtime,
-                board: parts.board,
-                disk: parts.disk,
-                link: parts.link,
-                network: parts.network,
-                ports: parts.ports,
-                clients: parts.clients,
-                pauses: parts.pauses,
+            shared: RunnerContext {
+                runtime: config.runtime,
+                board: config.board,
+                disk: config.disk,
+                link: config.link,
+                network: config.network,
+                ports: config.ports,
+                clients: config.clients,
+                pauses: config.pauses,
             },
-            set: parts.kept.set,
-            reports: parts.kept.reports,
-            logs: parts.kept.logs,
-            found: parts.found.into_iter().collect(),
+            set: config.stored.set,
+            reports: config.stored.reports,
+            logs: config.stored.logs,
+            containers_at_start: config.found.into_iter().collect(),
             entries: HashMap::new(),
-            keepers: JoinSet::new(),
-            by_keeper: HashMap::new(),
-            boot: parts.boot,
-            booted,
-            complete: false,
+            runners: JoinSet::new(),
+            task_by_runner: HashMap::new(),
+            boot: config.boot,
+            rebooted,
+            has_full_set: false,
         }
     }
 
-    /// Takes up what is on disk, then follows the managers until the last sender is dropped.
-    pub(crate) async fn run(mut self, mut messages: mpsc::Receiver<Message>) {
+    /// Resumes the tasks on disk, then applies updates until the last sender is dropped.
+    pub(crate) async fn run(mut self, mut messages: mpsc::Receiver<SupervisorMessage>) {
         self.retire_unassigned().await;
         self.reconcile(None).await;
         crash::reached("worker.open.4-taken-up");
-        self.booted = false;
-        let mut sweep = tokio::time::interval(SWEEP);
+        self.rebooted = false;
+        let mut sweep = tokio::time::interval(SWEEP_INTERVAL);
         let mut link = self.shared.link.clone();
         loop {
             tokio::select! {
@@ -134,47 +141,47 @@ impl<R: TaskRuntime> Supervisor<R> {
                     Some(message) => self.handle(message).await,
                     None => break,
                 },
-                Some(ended) = self.keepers.join_next_with_id() => self.keeper_ended(ended).await,
-                Ok(()) = link.changed() => self.complete &= *link.borrow_and_update() == Link::Session,
+                Some(ended) = self.runners.join_next_with_id() => self.runner_exited(ended).await,
+                Ok(()) = link.changed() => self.has_full_set &= *link.borrow_and_update() == Connectivity::Session,
                 _ = sweep.tick() => self.sweep().await,
             }
         }
-        // As after a crash: containers go on, and the next daemon takes them up.
-        self.keepers.shutdown().await;
+        // As after a crash, containers keep running and the next daemon adopts them.
+        self.runners.shutdown().await;
     }
 
-    async fn handle(&mut self, message: Message) {
+    async fn handle(&mut self, message: SupervisorMessage) {
         match message {
-            // Whoever asked may have gone; the answers then matter to nobody.
-            Message::Position(answer) => drop(answer.send(self.set.at)),
-            Message::ForgetPosition => self.set.at = Position::default(),
-            Message::Update(update, answer) => {
-                let taken = self.update(*update).await;
-                drop(answer.send(taken));
+            // The requester may be gone, so ignore send errors.
+            SupervisorMessage::Position(reply) => drop(reply.send(self.set.at)),
+            SupervisorMessage::ForgetPosition => self.set.at = Position::default(),
+            SupervisorMessage::Update(update, reply) => {
+                let result = self.update(*update).await;
+                drop(reply.send(result));
             }
         }
     }
 
-    async fn update(&mut self, mut update: AssignmentUpdate) -> Result<(), Refused> {
+    async fn update(&mut self, mut update: AssignmentUpdate) -> Result<(), ApplyUpdateError> {
         crash::reached("worker.assign.1-received");
         let (tables, full) = update.take_tables();
         let mut next = self.set.clone();
         let touched = next.apply(update)?;
-        let tables = self.shared.network.change(tables, full);
+        let tables = self.shared.network.effective_diff(tables, full);
         let disk = &self.shared.disk;
         if let Err(error) = disk.put_assignments(&next, &touched, &tables, &self.boot).await {
             self.stop_only(&next, &touched).await;
-            return Err(Refused::Disk(chain(&error)));
+            return Err(ApplyUpdateError::Disk(error_chain(&error)));
         }
         crash::reached("worker.assign.2-on-disk");
         self.set = next;
         self.shared.network.update(self.set.at, &tables).await;
         crash::reached("worker.tables.1-in-force");
         if full {
-            self.complete = true;
-            self.shared.board.compare(&self.set);
-            self.note_stray_logs().await;
-            self.remove_stray_layers().await;
+            self.has_full_set = true;
+            self.shared.board.requeue_newer(&self.set);
+            self.retire_orphan_logs().await;
+            self.remove_orphan_layers().await;
         }
         let containers = match full {
             true => self.containers().await,
@@ -185,8 +192,9 @@ impl<R: TaskRuntime> Supervisor<R> {
         Ok(())
     }
 
-    /// The disk is full: stopping needs none, and may be what frees it.
-    async fn stop_only(&mut self, next: &AssignmentSet, touched: &Touched) {
+    /// Applies only the stops of an update that could not be stored. Stopping needs no disk space and may
+    /// free some.
+    async fn stop_only(&mut self, next: &AssignmentSet, touched: &ChangedTasks) {
         let desired = |id: &TaskId| {
             let task = next.tasks.get(id);
             task.map_or(DesiredState::Remove, |task| task.desired)
@@ -198,7 +206,7 @@ impl<R: TaskRuntime> Supervisor<R> {
             .collect();
         self.shared.network.withdraw(&stopped).await;
         for id in &stopped {
-            self.order(id, Order::Steer(desired(id), Duration::ZERO, None))
+            self.send_command(id, RunnerCommand::SetDesired(desired(id), Duration::ZERO, None))
                 .await;
         }
     }
@@ -209,7 +217,7 @@ impl<R: TaskRuntime> Supervisor<R> {
             Err(failure) => {
                 tracing::warn!(
                     reason = failure.message,
-                    "containers cannot be listed, orphans stay"
+                    "cannot list containers; orphans are kept"
                 );
                 None
             }
@@ -217,37 +225,40 @@ impl<R: TaskRuntime> Supervisor<R> {
     }
 
     async fn reconcile(&mut self, containers: Option<Vec<ContainerId>>) {
-        let kept = self.kept();
+        let runners = self.runner_states();
         let observed = Observed {
-            kept: &kept,
+            runners: &runners,
             containers: containers.as_deref(),
         };
         for action in reconcile(&self.set.tasks, &observed) {
             match action {
-                Action::Take(id) => self.take(&id),
-                Action::Steer(id, desired, hold) => {
+                Action::Start(id) => self.start_runner(&id),
+                Action::SetDesired(id, desired, hold) => {
                     let task = self.set.tasks.get(&id);
-                    let changeable = task.map(AssignedTask::changeable).unwrap_or_default();
+                    let settings = task.map(AssignedTask::live_settings).unwrap_or_default();
                     if let Some(entry) = self.entries.get_mut(&id) {
                         entry.desired = desired;
                         entry.hold = hold;
-                        entry.changeable.clone_from(&changeable);
+                        entry.settings.clone_from(&settings);
                     }
-                    self.order(&id, Order::Steer(desired, hold, Some(Box::new(changeable))))
-                        .await;
+                    self.send_command(
+                        &id,
+                        RunnerCommand::SetDesired(desired, hold, Some(Box::new(settings))),
+                    )
+                    .await;
                 }
-                Action::Leave(id) => {
+                Action::Release(id) => {
                     if let Some(entry) = self.entries.get_mut(&id) {
                         entry.leaving = true;
                     }
-                    self.order(&id, Order::Leave).await;
+                    self.send_command(&id, RunnerCommand::Release).await;
                 }
-                Action::Sweep(container) => self.remove_orphan(container),
+                Action::RemoveOrphan(container) => self.remove_orphan(container),
             }
         }
     }
 
-    fn kept(&self) -> BTreeMap<TaskId, Kept> {
+    fn runner_states(&self) -> BTreeMap<TaskId, RunnerState> {
         let attempt = |id| {
             self.shared
                 .board
@@ -257,19 +268,19 @@ impl<R: TaskRuntime> Supervisor<R> {
         self.entries
             .iter()
             .map(|(id, entry)| {
-                let kept = Kept {
+                let state = RunnerState {
                     desired: entry.desired,
                     hold: entry.hold,
-                    changeable: entry.changeable.clone(),
+                    settings: entry.settings.clone(),
                     attempt: attempt(id),
                     leaving: entry.leaving,
                 };
-                (id.clone(), kept)
+                (id.clone(), state)
             })
             .collect()
     }
 
-    fn take(&mut self, id: &TaskId) {
+    fn start_runner(&mut self, id: &TaskId) {
         let Some(task) = self.set.tasks.get(id).cloned() else {
             return;
         };
@@ -279,55 +290,56 @@ impl<R: TaskRuntime> Supervisor<R> {
         });
         let found = task
             .container(attempt)
-            .and_then(|container| self.found.remove(&container));
-        let origin = origin(&task, last.as_ref(), found, self.booted);
+            .and_then(|container| self.containers_at_start.remove(&container));
+        let origin = origin(&task, last.as_ref(), found, self.rebooted);
         if !matches!(origin, Origin::Fresh) {
-            tracing::debug!(task = %id, ?origin, "a task is taken up");
+            tracing::debug!(task = %id, ?origin, "resuming a task");
         }
-        let (orders, inbox) = mpsc::channel(ORDERS);
-        let (desired, hold, changeable) = (task.desired, task.hold, task.changeable());
+        let (commands, inbox) = mpsc::channel(COMMAND_QUEUE);
+        let (desired, hold, settings) = (task.desired, task.hold, task.live_settings());
         let created = last.and_then(|report| Some((report.attempt, report.created?)));
-        let keeper = keep(self.shared.clone(), task, origin, created, inbox);
-        let handle = self.keepers.spawn(keeper);
-        self.by_keeper.insert(handle.id(), id.clone());
-        let entry = Entry {
-            orders,
+        let runner = run_task(self.shared.clone(), task, origin, created, inbox);
+        let handle = self.runners.spawn(runner);
+        self.task_by_runner.insert(handle.id(), id.clone());
+        let entry = RunnerHandle {
+            commands,
             desired,
             hold,
-            changeable,
+            settings,
             leaving: false,
         };
         self.entries.insert(id.clone(), entry);
     }
 
-    async fn order(&self, id: &TaskId, order: Order) {
+    async fn send_command(&self, id: &TaskId, command: RunnerCommand) {
         if let Some(entry) = self.entries.get(id) {
-            // A keeper that is gone is told by its end.
-            drop(entry.orders.send(order).await);
+            // An exited runner is handled through its join result.
+            drop(entry.commands.send(command).await);
         }
     }
 
-    async fn keeper_ended(&mut self, ended: Result<(Id, TaskId), JoinError>) {
+    async fn runner_exited(&mut self, ended: Result<(Id, TaskId), JoinError>) {
         match ended {
-            Ok((keeper, id)) => {
-                self.by_keeper.remove(&keeper);
+            Ok((runner, id)) => {
+                self.task_by_runner.remove(&runner);
                 crash::reached("worker.forget.1-keeper-gone");
                 self.retire(&id).await;
             }
             Err(error) => {
-                let Some(id) = self.by_keeper.remove(&error.id()) else {
+                let Some(id) = self.task_by_runner.remove(&error.id()) else {
                     return;
                 };
                 let panic = error.try_into_panic();
-                let text = panic.map_or_else(|_| "broken off".to_owned(), |panic| panic_text(&*panic));
-                self.keeper_panicked(&id, &text).await;
+                let text = panic.map_or_else(|_| "cancelled".to_owned(), |panic| panic_message(&*panic));
+                self.runner_panicked(&id, &text).await;
             }
         }
         self.reconcile(None).await;
     }
 
-    /// Its own handling is broken: the task has failed, its container goes, the worker goes on.
-    async fn keeper_panicked(&mut self, id: &TaskId, text: &str) {
+    /// Handles a panicked runner: marks the task as failed, so that its container is removed. The worker
+    /// continues.
+    async fn runner_panicked(&mut self, id: &TaskId, text: &str) {
         tracing::error!(task = %id, text, "handling a task panicked");
         let Some(posted) = self.shared.board.get(id) else {
             self.entries.remove(id);
@@ -341,24 +353,24 @@ impl<R: TaskRuntime> Supervisor<R> {
             ..posted.report
         };
         if let Err(error) = self.shared.disk.put_report(id, &report).await {
-            tracing::warn!(task = %id, error = %chain(&error), "a task's report is not on disk");
+            tracing::warn!(task = %id, error = %error_chain(&error), "cannot store a task's report");
         }
         let wall = clock::wall();
-        self.shared.board.post(Posted {
+        self.shared.board.post(PostedReport {
             report: report.clone(),
             wall,
             ..posted
         });
         self.reports.insert(id.clone(), report);
-        // Reconciling takes it up anew, as ended, which removes the container.
+        // The next reconciliation resumes the task as finished, which removes its container.
         self.entries.remove(id);
     }
 
     async fn sweep(&mut self) {
-        if self.complete {
+        if self.has_full_set {
             let containers = self.containers().await;
             self.reconcile(containers).await;
-            self.remove_stray_layers().await;
+            self.remove_orphan_layers().await;
         }
         let old = old_logs(&self.logs, clock::wall());
         for id in &old {
@@ -366,7 +378,7 @@ impl<R: TaskRuntime> Supervisor<R> {
             self.logs.remove(id);
         }
         if !old.is_empty() && self.shared.disk.forget_logs(&old).await.is_err() {
-            tracing::warn!("forgotten logs are still noted on disk");
+            tracing::warn!("cannot remove the records of deleted logs");
         }
     }
 }

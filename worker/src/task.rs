@@ -1,69 +1,71 @@
-//! One task on this node, as a machine that is told what happened and says what to do next.
+//! The state machine of one task on this node.
 //!
-//! Pure: `handle(input, now) -> outputs` and `next_deadline()`. The keeper carries the outputs out and feeds
-//! the results back. States are the cluster's; the phases below are this node's finer ones. Every path ends
-//! in `Gone`, with nothing of the container left.
+//! Pure: `handle(input, now) -> outputs` and `next_deadline()`. The task runner executes the outputs and
+//! feeds the results back. Task states are cluster-wide; the phases here are finer and local. Every path ends
+//! in `Gone`, with the container removed.
 
 mod client;
-mod ending;
 mod hooks;
 mod io;
-mod leaving;
 mod origin;
+mod outcome;
 mod preparing;
 mod restart;
 mod running;
+mod teardown;
 
-pub(crate) use client::awaited as awaits_client;
-pub use ending::describe_exit;
+pub(crate) use client::requires_client as awaits_client;
 pub use hooks::HookKind;
-pub use io::{AttachFailure, Failure, HooksRun, ImageFacts, Input, Link, Output, Report, StartedFacts, Step};
-pub use origin::{Found, Origin, failing, origin};
+pub use io::{
+    AttachFailure, Connectivity, Failure, HooksRun, ImageFacts, Input, Output, Report, StartedFacts, Step,
+};
+pub use origin::{ExistingContainer, Origin, origin, pending_failure};
+pub use outcome::describe_exit;
 
-use crate::assignment::{AssignedTask, Changeable};
-use crate::health::{Health, Verdict};
-use client::Client;
-use ending::Ending;
-use restart::InPlace;
+use crate::assignment::{AssignedTask, LiveSettings};
+use crate::health::{Health, HealthStatus};
+use client::ClientWait;
+use outcome::TaskOutcome;
+use restart::InPlaceRestart;
 use shoal_agent_runtime::Signal;
 use shoal_core::model::{DesiredState, TaskState, WaitCode};
 use std::time::{Duration, Instant};
 
-/// After SIGKILL the kernel may still hold a process (a dead NFS server); it is killed again and said so.
-const KILL_AGAIN: Duration = Duration::from_secs(10);
+/// Interval at which SIGKILL is repeated and reported. A process can survive it, for example on a dead NFS
+/// server.
+const KILL_RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Where the task is on this node.
+/// The task's phase on this node.
 ///
-/// ```text
-/// Waiting → Fetching → Creating → Attaching → Ready → Checking → Starting → Up → (Withdrawing →) Stopping ─┐
-///     │         │          │          │         │         │          │       │                             ▼
-///     │         └──────────┴──────────┴─────────┴─────────┴──────────┴───────┴──────► Detaching → Removing → Gone
-///     │         └─► Refused ◄─────────┘ (until its restart delay has passed)                                  │
-///     └──────────────────────────────────────────────────────────────────────────────────────────────────────►┘
-/// Attaching, Withdrawing, Detaching: only a task that has links of its own
-/// PostStart between Starting and Up, PreStop before Stopping: only a task that has such hooks
-/// Gone → Fetching: a restart in place, while cut off from every manager (the attempt is raised)
-/// ```
+/// The normal order is `Waiting`, `Fetching`, `Creating`, `Attaching`, `Ready`, `Checking`, `Starting`,
+/// `PostStart`, `Up`, `Withdrawing`, `PreStop`, `Stopping`, `Detaching`, `Removing`, `Gone`. A stop or a
+/// failure skips ahead to `Detaching`.
+///
+/// - `Attaching`, `Withdrawing` and `Detaching` apply only to tasks with their own network links.
+/// - `PostStart` and `PreStop` apply only to tasks with such hooks.
+/// - A failure to fetch, create or attach waits in `Refused` until the restart delay has passed.
+/// - `Gone` returns to `Fetching`, with the next attempt, for a restart in place while cut off from all
+///   managers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Phase {
     Waiting,
     Fetching,
     Creating,
     Attaching {
-        again_at: Option<Instant>,
+        retry_at: Option<Instant>,
     },
-    /// Could not be prepared, and its restart delay has not passed: said when it has, so that what cannot be
-    /// prepared is tried at the pace of the delays and no faster.
+    /// Preparation failed during the restart delay. The failure is reported after the delay, so that retries
+    /// are paced by it.
     Refused(Failure),
     Ready,
     Checking,
     Starting,
-    /// Its program runs, and its `post_start` hooks.
+    /// The process is running, and so are its `post_start` hooks.
     PostStart,
     Up,
-    /// It has failed, and gets no new connections before it is told to stop.
+    /// The task has failed and is being taken out of load balancing before it is stopped.
     Withdrawing,
-    /// Its `pre_stop` hooks run, and its program.
+    /// The `pre_stop` hooks are running, and so is the process.
     PreStop {
         kill_at: Instant,
     },
@@ -74,12 +76,12 @@ enum Phase {
     Detaching,
     Removing {
         tried: u32,
-        again_at: Option<Instant>,
+        retry_at: Option<Instant>,
     },
     Gone,
 }
 
-/// One task's machine.
+/// The state machine of one task.
 #[derive(Debug)]
 pub struct TaskMachine {
     task: AssignedTask,
@@ -90,25 +92,27 @@ pub struct TaskMachine {
     image: ImageFacts,
     health: Option<Health>,
     started: Option<Instant>,
-    /// Set where the container was found running: no later state may be reported as an earlier one.
+    /// Whether the task has reached `running`, possibly under an earlier daemon. The reported state must
+    /// never go back.
     was_running: bool,
-    /// Its networks were changed while it ran: it may have had links that it has no more.
+    /// Whether the task's networks changed while it ran, so that it may have had links that its spec lacks.
     was_linked: bool,
-    /// When the node's network is asked again for the links of a program that runs.
-    link_again_at: Option<Instant>,
-    /// Why it is being stopped, if not because it was asked for: a sentence for its user.
+    /// When to retry attaching a running container.
+    attach_retry_at: Option<Instant>,
+    /// The failure for which the task is being stopped, as a message for the user. `None` for a requested
+    /// stop.
     failing: Option<String>,
-    /// What is said of a published port of it that another process holds.
+    /// A message about a published port that another process holds.
     port_taken: Option<String>,
     paused: bool,
-    client: Client,
-    in_place: InPlace,
+    client: ClientWait,
+    in_place: InPlaceRestart,
     out: Vec<Output>,
 }
 
 impl TaskMachine {
-    /// Takes a task up where `origin` says it is.
-    pub fn new(task: AssignedTask, origin: Origin, link: Link, now: Instant) -> (Self, Vec<Output>) {
+    /// Creates the machine in the state that `origin` describes, and returns its first outputs.
+    pub fn new(task: AssignedTask, origin: Origin, link: Connectivity, now: Instant) -> (Self, Vec<Output>) {
         let hold_until = Some(now + task.hold).filter(|_| !task.hold.is_zero());
         let mut machine = Self {
             desired: task.desired,
@@ -120,16 +124,16 @@ impl TaskMachine {
             started: None,
             was_running: false,
             was_linked: false,
-            link_again_at: None,
+            attach_retry_at: None,
             failing: None,
             port_taken: None,
             paused: false,
-            client: Client::of(&task),
-            in_place: InPlace::new(task.spec.restart, link),
+            client: ClientWait::new(&task),
+            in_place: InPlaceRestart::new(task.spec.restart, link),
             out: Vec::new(),
             task,
         };
-        machine.take_up(origin, now);
+        machine.resume(origin, now);
         let outputs = machine.drain();
         (machine, outputs)
     }
@@ -142,42 +146,42 @@ impl TaskMachine {
         &self.report
     }
 
-    /// Takes over what its managers changed of it.
-    pub fn change(&mut self, to: Changeable) -> Vec<Step> {
-        let before = self.task.changeable();
+    /// Applies changed live settings and returns the steps that they require.
+    pub fn change(&mut self, to: LiveSettings) -> Vec<Step> {
+        let before = self.task.live_settings();
         let (limited, linked) = (before.limits != to.limits, before.links != to.links);
-        self.task.change(to);
+        self.task.set_live_settings(to);
         self.was_linked |= linked;
         let steps = [(limited, Step::Limit), (linked, Step::Attach)];
         let due = steps.into_iter().filter(|(is_due, _)| *is_due && self.is_up());
         due.map(|(_, step)| step).collect()
     }
 
-    /// Counts restarts in place; names the container together with the task.
+    /// Returns the attempt, which counts restarts in place and is part of the container ID.
     pub fn attempt(&self) -> u32 {
         self.report.attempt
     }
 
-    pub fn health(&self) -> Option<Verdict> {
+    pub fn health(&self) -> Option<HealthStatus> {
         self.health.as_ref().map(Health::verdict)
     }
 
-    /// Is there nothing left to do, and no container?
+    /// Returns whether the container is removed and no step is pending.
     pub fn is_gone(&self) -> bool {
         self.phase == Phase::Gone
     }
 
-    /// Has it ended for good, with no further attempt here?
+    /// Returns whether the task has ended and will not be restarted in place.
     pub fn is_over(&self) -> bool {
         self.is_gone() && self.in_place.is_settled()
     }
 
-    /// Returns whether its next start is the first after a reboot, made without a manager.
+    /// Returns whether the next start is the first after a reboot, made without a manager.
     pub fn is_recovering(&self) -> bool {
         self.is_gone() && self.in_place.is_recovering()
     }
 
-    /// Is there a container whose program runs?
+    /// Returns whether the container's process is running.
     pub fn is_up(&self) -> bool {
         matches!(
             self.phase,
@@ -189,18 +193,18 @@ impl TaskMachine {
         )
     }
 
-    /// When `Input::Tick` is due.
+    /// Returns when the next `Input::Tick` is due.
     pub fn next_deadline(&self) -> Option<Instant> {
         match &self.phase {
-            // Its client is looked for once the delay has passed, and not before.
-            Phase::Ready => self.hold_until.or(self.client.until()),
+            // The client timeout applies only after the hold time has passed.
+            Phase::Ready => self.hold_until.or(self.client.deadline()),
             Phase::Refused(_) => self.hold_until,
             Phase::Up => {
                 let health = self.health.as_ref().and_then(Health::next_deadline);
-                health.into_iter().chain(self.link_again_at).min()
+                health.into_iter().chain(self.attach_retry_at).min()
             }
             Phase::PreStop { kill_at } | Phase::Stopping { kill_at, .. } => Some(*kill_at),
-            Phase::Attaching { again_at } | Phase::Removing { again_at, .. } => *again_at,
+            Phase::Attaching { retry_at } | Phase::Removing { retry_at, .. } => *retry_at,
             Phase::Gone => self.in_place.due(),
             Phase::Waiting
             | Phase::Fetching
@@ -213,28 +217,28 @@ impl TaskMachine {
         }
     }
 
-    /// Takes one input; what is to be done comes back in order.
+    /// Handles one input and returns the outputs to execute, in order.
     pub fn handle(&mut self, input: Input, now: Instant) -> Vec<Output> {
         match input {
-            Input::Steer { desired, hold } => self.steer(desired, hold, now),
-            Input::Looked(here) => self.looked(here),
-            Input::Pulling(sentence) => self.pulling(&sentence),
+            Input::SetDesired { desired, hold } => self.set_desired(desired, hold, now),
+            Input::ImageChecked(is_present) => self.image_checked(is_present),
+            Input::Pulling(message) => self.pulling(&message),
             Input::Fetched(result) => self.fetched(result, now),
             Input::Inspected(image) => self.inspected(image, now),
             Input::Created(result) => self.created(result, now),
             Input::Attached(result) => self.attached(result, now),
             Input::PortsChecked(result) => self.ports_checked(result, now),
             Input::Started(result) => self.started(result, now),
-            Input::Hooked(result) => self.hooked(result, now),
+            Input::HooksFinished(result) => self.hooks_finished(result, now),
             Input::Probed(probe) => self.probed(probe, now),
             Input::Withdrawn => self.withdrawn(now),
             Input::Detached => self.detached(),
-            Input::PortTaken(sentence) => self.port_taken(sentence),
+            Input::PortTaken(message) => self.port_taken(message),
             Input::Ended { exit, hint } => self.exited(&exit, hint.as_deref(), now),
             Input::Removed(result) => self.removed(result, now),
-            Input::ClientCame => self.client_came(now),
+            Input::ClientAttached => self.client_attached(now),
             Input::Paused(paused) => self.pause(paused, now),
-            Input::Link(link) => self.in_place.link(link, now),
+            Input::Connectivity(link) => self.in_place.set_connectivity(link, now),
             Input::Panicked(message) => self.panicked(&message, now),
             Input::DependenciesPending => self.in_place.postpone(now),
             Input::Tick => self.tick(now),
@@ -250,38 +254,38 @@ impl TaskMachine {
         self.was_linked || crate::network::has_links(&self.task)
     }
 
-    fn stop_wanted(&self) -> bool {
+    fn should_stop(&self) -> bool {
         self.desired >= DesiredState::Shutdown
     }
 
-    fn steer(&mut self, desired: DesiredState, hold: Duration, now: Instant) {
-        // Only forwards: what shall be stopped is never wanted again, whatever comes late.
+    fn set_desired(&mut self, desired: DesiredState, hold: Duration, now: Instant) {
+        // The desired state only advances, so a late update cannot revive a stopped task.
         if desired > self.desired {
             self.desired = desired;
         }
         self.hold_until = Some(now + hold).filter(|_| !hold.is_zero());
         match self.phase {
             Phase::Ready => self.leave_ready(now),
-            Phase::Waiting | Phase::Refused(_) | Phase::Attaching { again_at: Some(_) } if self.stop_wanted() => {
-                self.end(Ending::asked(None), now);
+            Phase::Waiting | Phase::Refused(_) | Phase::Attaching { retry_at: Some(_) } if self.should_stop() => {
+                self.end(TaskOutcome::shutdown(None), now);
             }
-            Phase::Fetching if self.stop_wanted() => {
+            Phase::Fetching if self.should_stop() => {
                 self.out.push(Output::Cancel);
-                self.end(Ending::asked(None), now);
+                self.end(TaskOutcome::shutdown(None), now);
             }
-            Phase::PostStart if self.stop_wanted() => {
+            Phase::PostStart if self.should_stop() => {
                 self.out.push(Output::Cancel);
                 self.stop(now);
             }
-            // Found running, its image not yet known: what is wanted is looked at once it is.
-            Phase::Up if self.stop_wanted() && self.report.state >= TaskState::Starting => self.stop(now),
-            // It was asked to end, and its user does not want to wait for that any more.
+            // An adopted container whose image is not inspected yet is stopped after the inspection.
+            Phase::Up if self.should_stop() && self.report.state >= TaskState::Starting => self.stop(now),
+            // The stop signal was changed to SIGKILL, so skip the rest of the grace period.
             Phase::PreStop { .. } | Phase::Stopping { killed: false, .. } if self.stop_signal() == Signal::KILL => {
                 self.out.push(Output::Cancel);
                 self.kill(now);
             }
-            Phase::Gone if self.stop_wanted() => self.in_place.settle(),
-            // A delay that was taken away has no deadline any more: nothing else would say it.
+            Phase::Gone if self.should_stop() => self.in_place.settle(),
+            // A removed hold leaves no deadline, so report the failure now.
             Phase::Refused(ref failure) if self.hold_until.is_none() => {
                 let failure = failure.clone();
                 self.reject(failure, now);
@@ -291,7 +295,8 @@ impl TaskMachine {
             | Phase::Refused(_)
             | Phase::Up
             | Phase::Gone
-            // These wait for a step that is not broken off; its result looks at what is wanted.
+            // These phases wait for a step that cannot be cancelled. Its result handler checks the desired
+            // state.
             | Phase::Creating
             | Phase::Attaching { .. }
             | Phase::Checking
@@ -310,8 +315,8 @@ impl TaskMachine {
             Phase::Ready => self.leave_ready(now),
             Phase::Refused(failure) => self.reject(failure, now),
             Phase::Up => {
-                if self.link_again_at.is_some_and(|at| at <= now) {
-                    self.link_again_at = None;
+                if self.attach_retry_at.is_some_and(|at| at <= now) {
+                    self.attach_retry_at = None;
                     self.out.push(Output::Do(Step::Attach));
                 }
                 if let Some(plan) = self.health.as_mut().and_then(|health| health.take_due(now)) {
@@ -324,7 +329,7 @@ impl TaskMachine {
             }
             Phase::Stopping { kill_at, killed } if kill_at <= now => {
                 if killed {
-                    self.tell(
+                    self.set_status(
                         self.report.state,
                         "does not end although killed",
                         Some(WaitCode::Stopping),
@@ -334,16 +339,16 @@ impl TaskMachine {
             }
             Phase::Removing {
                 tried,
-                again_at: Some(at),
+                retry_at: Some(at),
             } if at <= now => {
                 self.phase = Phase::Removing {
                     tried: tried + 1,
-                    again_at: None,
+                    retry_at: None,
                 };
                 self.out.push(Output::Do(Step::Remove));
             }
-            Phase::Attaching { again_at: Some(at) } if at <= now => self.attach(),
-            Phase::Gone if self.in_place.take_due(now) => self.again(now),
+            Phase::Attaching { retry_at: Some(at) } if at <= now => self.attach(),
+            Phase::Gone if self.in_place.take_due(now) => self.restart(now),
             Phase::Waiting
             | Phase::Fetching
             | Phase::Creating
@@ -362,7 +367,7 @@ impl TaskMachine {
 
     fn kill(&mut self, now: Instant) {
         self.phase = Phase::Stopping {
-            kill_at: now + KILL_AGAIN,
+            kill_at: now + KILL_RETRY_INTERVAL,
             killed: true,
         };
         self.out.push(Output::Do(Step::Signal(Signal::KILL)));
@@ -374,11 +379,11 @@ impl TaskMachine {
         }
         if !matches!(self.phase, Phase::Gone | Phase::Removing { .. }) {
             let failure = Failure::new(format!("internal error while handling the task: {message}"));
-            self.end(Ending::failed(&failure), now);
+            self.end(TaskOutcome::failed(&failure), now);
         }
     }
 
-    fn tell(&mut self, state: TaskState, message: &str, wait: Option<WaitCode>) {
+    fn set_status(&mut self, state: TaskState, message: &str, wait: Option<WaitCode>) {
         if state > self.report.state {
             self.report.state = state;
             self.report.at = None;

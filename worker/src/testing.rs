@@ -1,14 +1,12 @@
-//! Values that this crate's tests share.
-//!
-//! Never compiled into the product.
+//! Shared fixtures for this crate's tests.
 
-use crate::assignment::{AssignedTask, Known};
+use crate::assignment::{AssignedTask, TaskProgress};
 use shoal_core::model::{
     ContainerSpec, DesiredState, IdGen, NetworkMode, ServiceId, Slot, TaskId, TaskSpec, TaskState,
 };
 use std::time::Duration;
 
-/// The numbered task of one service, wanted running, on the host's network.
+/// Returns the numbered task of one service, desired `running`, on the host network.
 pub(crate) fn assigned(number: u32) -> AssignedTask {
     AssignedTask {
         id: TaskId::mint(&mut IdGen::from_number(u64::from(number))),
@@ -33,14 +31,14 @@ pub(crate) fn assigned(number: u32) -> AssignedTask {
         depends_on: Default::default(),
         legacy_container_id: false,
         hold: Duration::ZERO,
-        known: Known {
+        known: TaskProgress {
             attempt: 0,
             state: TaskState::Assigned,
         },
     }
 }
 
-/// The same with links of its own: its number's addresses in one network.
+/// Like `assigned`, but attached to one network, with addresses derived from the number.
 pub(crate) fn linked(number: u32) -> AssignedTask {
     let mut task = assigned(number);
     task.spec.container.network = NetworkMode::Networks;
@@ -48,7 +46,7 @@ pub(crate) fn linked(number: u32) -> AssignedTask {
     task
 }
 
-/// Network tables drawn with few words.
+/// Concise builders for network tables.
 pub(crate) mod network {
     use crate::assignment::Position;
     use shoal_core::dispatcher::{
@@ -61,7 +59,7 @@ pub(crate) mod network {
     };
     use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-    /// The numbers of the two networks that every sketch has; `INGRESS` is the later id.
+    /// The numbers of the two networks that every `TablesBuilder` has. `INGRESS` has the greater ID.
     pub(crate) const NET: u8 = 1;
     pub(crate) const INGRESS: u8 = 0;
 
@@ -86,7 +84,7 @@ pub(crate) mod network {
         digit.repeat(25).parse().unwrap()
     }
 
-    /// The number's addresses in a network.
+    /// Returns an attachment whose addresses are derived from `number`.
     pub(crate) fn attachment(net: u8, number: u32) -> Attachment {
         let low = u16::try_from(number).unwrap();
         let subnet = if net == INGRESS { 1 } else { 0 };
@@ -100,11 +98,11 @@ pub(crate) mod network {
         }
     }
 
-    /// Tables that a test changes step by step.
+    /// Network tables that a test changes step by step.
     #[derive(Clone, Debug)]
-    pub(crate) struct Sketch(NetworkTables);
+    pub(crate) struct TablesBuilder(NetworkTables);
 
-    impl Sketch {
+    impl TablesBuilder {
         pub(crate) fn new() -> Self {
             let mut tables = NetworkTables {
                 pools: vec!["10.0.0.0/12".parse().unwrap(), "fd00::/48".parse().unwrap()],
@@ -134,11 +132,11 @@ pub(crate) mod network {
             self.0.clone()
         }
 
-        /// Changes it; the change as managers send it.
+        /// Applies a change and returns the diff that managers would send.
         pub(crate) fn change(&mut self, change: impl FnOnce(&mut Self)) -> TablesDiff {
             let before = self.0.clone();
             change(self);
-            let all = crate::network::whole(&self.0);
+            let all = crate::network::full_diff(&self.0);
             crate::network::difference(&before, &all)
         }
 
@@ -185,10 +183,17 @@ pub(crate) mod network {
                 .push(port);
         }
 
-        /// A task with its number's addresses in `NET`.
-        pub(crate) fn endpoint(&mut self, number: u32, of: u32, slot: Slot, node: NodeId, draining: bool) {
+        /// Adds an endpoint in `NET`, with addresses derived from `number`.
+        pub(crate) fn endpoint(
+            &mut self,
+            number: u32,
+            service_number: u32,
+            slot: Slot,
+            node: NodeId,
+            draining: bool,
+        ) {
             let endpoint = TableEndpoint {
-                service: service(of),
+                service: service(service_number),
                 slot,
                 node,
                 attachments: vec![attachment(NET, number)],
@@ -199,24 +204,24 @@ pub(crate) mod network {
             self.0.endpoints.insert(task(number), endpoint);
         }
 
-        /// Assigns a task with names in `NET`. Its short id is `id` and its number.
+        /// Assigns a task with names in `NET`. Its short ID is `id` followed by its number.
         pub(crate) fn named(
             &mut self,
             number: u32,
-            of: u32,
+            service_number: u32,
             slot: u32,
             node: NodeId,
             hostname: &str,
         ) -> &mut TableNames {
-            let place = TablePlace {
+            let placement = TablePlace {
                 node,
                 addresses: vec![attachment(NET, number).addresses],
                 encrypted: Vec::new(),
                 names: None,
             };
-            let place = self.0.places.entry(task(number)).or_insert(place);
-            place.names.insert(TableNames {
-                service: service(of),
+            let placement = self.0.places.entry(task(number)).or_insert(placement);
+            placement.names.insert(TableNames {
+                service: service(service_number),
                 slot: Slot::Replica(slot),
                 attachments: vec![attachment(NET, number)],
                 short_id: format!("id{number}"),
@@ -239,10 +244,10 @@ pub(crate) mod network {
     }
 }
 
-/// A network that only remembers.
+/// A fake overlay that records calls.
 pub(crate) mod overlay {
     use super::network::{at, node};
-    use crate::network::{NetworkHub, NodeSide, Opening, Overlay};
+    use crate::network::{HubConfig, NetworkHub, NodeNetConfig, Overlay};
     use futures::future::BoxFuture;
     use shoal_core::dispatcher::NetworkTables;
     use shoal_core::model::TaskId;
@@ -256,22 +261,22 @@ pub(crate) mod overlay {
 
     #[derive(Debug)]
     pub(crate) struct FakeOverlay {
-        seen: Mutex<Seen>,
-        /// Lets go of what is stuck.
-        pub(crate) freed: Notify,
+        seen: Mutex<FakeOverlayState>,
+        /// Unblocks a stuck `apply`.
+        pub(crate) unblock: Notify,
         pub(crate) status: watch::Sender<NetStatus>,
     }
 
     #[derive(Debug, Default)]
-    pub(crate) struct Seen {
+    pub(crate) struct FakeOverlayState {
         pub(crate) tables: Vec<Arc<Tables>>,
         pub(crate) endpoints: BTreeMap<EndpointId, Endpoint>,
         pub(crate) detached: Vec<EndpointId>,
-        /// What other nodes were to drop.
+        /// The addresses that other nodes were asked to drop.
         pub(crate) left: Vec<IpAddr>,
-        /// Applying comes to no end until it is freed.
+        /// Makes `apply` block until `unblock` is notified.
         pub(crate) stuck: bool,
-        /// So many attachments fail, as without `shoal-net`.
+        /// The number of upcoming attachments that fail, as if `shoal-net` were down.
         pub(crate) unready: u32,
     }
 
@@ -279,14 +284,14 @@ pub(crate) mod overlay {
         fn default() -> Self {
             Self {
                 seen: Mutex::default(),
-                freed: Notify::new(),
+                unblock: Notify::new(),
                 status: watch::Sender::new(NetStatus::default()),
             }
         }
     }
 
     impl FakeOverlay {
-        pub(crate) fn seen(&self) -> MutexGuard<'_, Seen> {
+        pub(crate) fn seen(&self) -> MutexGuard<'_, FakeOverlayState> {
             self.seen.lock().unwrap()
         }
     }
@@ -298,7 +303,7 @@ pub(crate) mod overlay {
             seen.tables.push(tables);
             Box::pin(async move {
                 if stuck {
-                    self.freed.notified().await;
+                    self.unblock.notified().await;
                 }
                 self.status.send_modify(|status| status.revision = revision);
                 Ok(())
@@ -336,7 +341,7 @@ pub(crate) mod overlay {
             Box::pin(std::future::ready(Ok(Findings::default())))
         }
 
-        /// In use at once.
+        /// Switches to the new key immediately.
         fn change_key(&self) -> BoxFuture<'_, Result<PublicKey, KernelError>> {
             let key = PublicKey([9; 32]);
             self.status.send_modify(|status| {
@@ -359,20 +364,20 @@ pub(crate) mod overlay {
         }
     }
 
-    /// A hub on a fake network that has nothing yet.
+    /// Opens a hub on an empty fake network.
     pub(crate) async fn hub(fake: &Arc<FakeOverlay>, tables: &NetworkTables) -> NetworkHub {
-        hub_without(fake, tables, Vec::new()).await
+        hub_with_failing(fake, tables, Vec::new()).await
     }
 
-    /// The same after a restart in the midst of stopping these.
-    pub(crate) async fn hub_without(
+    /// Like `hub`, as after a restart while the `failing` tasks were being stopped.
+    pub(crate) async fn hub_with_failing(
         fake: &Arc<FakeOverlay>,
         tables: &NetworkTables,
         failing: Vec<TaskId>,
     ) -> NetworkHub {
-        let opening = Opening {
+        let config = HubConfig {
             node: node(1),
-            side: NodeSide {
+            side: NodeNetConfig {
                 tag: "0123abcd".parse().unwrap(),
                 open_host_ports: BTreeSet::new(),
             },
@@ -386,6 +391,6 @@ pub(crate) mod overlay {
             fake.seen().tables.push(desired.tables);
             Box::pin(std::future::ready(Ok(fake as Arc<dyn Overlay>)))
         };
-        NetworkHub::open(opening, open).await.unwrap()
+        NetworkHub::open(config, open).await.unwrap()
     }
 }

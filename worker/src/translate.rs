@@ -1,7 +1,7 @@
-//! From the cluster's nouns to the runtime's: what a task's container shall be.
+//! Translates a task from the cluster's model into the runtime's container spec.
 //!
-//! Pure. Nothing else in the tree knows both sides. What a service may ask for was validated when it was
-//! created; what only this node can refuse (a signal's name, a missing digest) is a failure with its field.
+//! Pure, and the only code that knows both models. A service's spec was validated when it was created. Errors
+//! that only the node can detect, such as an unknown signal or a missing digest, name their field.
 
 use crate::assignment::AssignedTask;
 use crate::network::has_links;
@@ -22,79 +22,82 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
-/// The name in `extra_hosts` that stands for the host's address, as Docker's.
+/// Docker's name in `extra_hosts` for the host's address.
 const HOST_GATEWAY: &str = "host-gateway";
 
-/// The runtime's spec for one attempt of a task. `host`: the host's address towards containers.
+/// Returns the runtime's spec for one attempt of a task. `host` is the host's address as seen from
+/// containers.
 pub fn container_spec(
     id: &ContainerId,
     task: &AssignedTask,
     attempt: u32,
     host: IpAddr,
 ) -> Result<ContainerSpec, Failure> {
-    let wanted = &task.spec.container;
-    let mut spec = ContainerSpec::new(id.clone(), pinned(task)?, network(wanted.network));
+    let container = &task.spec.container;
+    let mut spec = ContainerSpec::new(id.clone(), pinned(task)?, network(container.network));
     spec.layer = task.layer();
     spec.auto_remove = task.service_labels.contains_key(model::REMOVE_AT_END);
     let shared = shared_container(task)?;
-    spec.network_of = shared.clone().filter(|_| wanted.network == NetworkMode::Service);
-    spec.pid_of = shared.clone().filter(|_| wanted.pid_service.is_some());
-    spec.ipc_of = shared.filter(|_| wanted.ipc_service.is_some());
+    spec.network_of = shared
+        .clone()
+        .filter(|_| container.network == NetworkMode::Service);
+    spec.pid_of = shared.clone().filter(|_| container.pid_service.is_some());
+    spec.ipc_of = shared.filter(|_| container.ipc_service.is_some());
     spec.labels = labels(task, attempt);
-    spec.hostname = wanted.hostname.clone().or_else(|| own_hostname(task));
-    spec.domainname.clone_from(&wanted.domainname);
-    spec.entrypoint.clone_from(&wanted.command);
-    spec.command.clone_from(&wanted.args);
-    spec.env = wanted.env.clone().into_iter().collect();
-    spec.workdir.clone_from(&wanted.workdir);
-    spec.user.clone_from(&wanted.user);
-    spec.groups.clone_from(&wanted.groups);
-    spec.mounts = mounts(&files_of(id, task), task);
-    spec.volumes = volumes(&files_of(id, task), task);
-    spec.limits = limits(wanted);
-    spec.cap_add.clone_from(&wanted.cap_add);
-    spec.cap_drop.clone_from(&wanted.cap_drop);
-    spec.read_only_root = wanted.read_only;
-    spec.init = wanted.init;
-    spec.tty = wanted.tty;
-    spec.stdin_open = wanted.stdin_open;
-    spec.stop_signal = stop_signal(wanted.stop_signal.as_deref())?;
-    spec.stop_grace = wanted.stop_grace;
-    spec.sysctls.clone_from(&wanted.sysctls);
-    spec.dns = dns(wanted, host);
+    spec.hostname = container.hostname.clone().or_else(|| standalone_hostname(task));
+    spec.domainname.clone_from(&container.domainname);
+    spec.entrypoint.clone_from(&container.command);
+    spec.command.clone_from(&container.args);
+    spec.env = container.env.clone().into_iter().collect();
+    spec.workdir.clone_from(&container.workdir);
+    spec.user.clone_from(&container.user);
+    spec.groups.clone_from(&container.groups);
+    spec.mounts = mounts(&files_id(id, task), task);
+    spec.volumes = volumes(&files_id(id, task), task);
+    spec.limits = limits(container);
+    spec.cap_add.clone_from(&container.cap_add);
+    spec.cap_drop.clone_from(&container.cap_drop);
+    spec.read_only_root = container.read_only;
+    spec.init = container.init;
+    spec.tty = container.tty;
+    spec.stdin_open = container.stdin_open;
+    spec.stop_signal = stop_signal(container.stop_signal.as_deref())?;
+    spec.stop_grace = container.stop_grace;
+    spec.sysctls.clone_from(&container.sysctls);
+    spec.dns = dns(container, host);
     if has_links(task) {
         let attachments = task.attachments.iter();
         spec.addresses = attachments
             .flat_map(|attachment| attachment.addresses.iter())
             .collect();
     }
-    spec.oom_score_adj = Some(wanted.oom_score_adj).filter(|adjust| *adjust != 0);
-    spec.no_new_privileges = wanted.no_new_privileges;
-    spec.privileged = wanted.privileged;
-    spec.devices = wanted.devices.iter().map(device).collect();
-    spec.device_rules.clone_from(&wanted.device_rules);
-    spec.host_pid = wanted.host_pid;
-    spec.host_ipc = wanted.ipc == IpcMode::Host;
-    spec.seccomp_unconfined = wanted.seccomp_unconfined;
-    spec.seccomp_profile.clone_from(&wanted.seccomp_profile);
-    spec.system_paths_unconfined = wanted.system_paths_unconfined;
-    spec.apparmor.clone_from(&wanted.apparmor);
-    spec.log_limits = log_limits(&wanted.log);
+    spec.oom_score_adj = Some(container.oom_score_adj).filter(|adjust| *adjust != 0);
+    spec.no_new_privileges = container.no_new_privileges;
+    spec.privileged = container.privileged;
+    spec.devices = container.devices.iter().map(device).collect();
+    spec.device_rules.clone_from(&container.device_rules);
+    spec.host_pid = container.host_pid;
+    spec.host_ipc = container.ipc == IpcMode::Host;
+    spec.seccomp_unconfined = container.seccomp_unconfined;
+    spec.seccomp_profile.clone_from(&container.seccomp_profile);
+    spec.system_paths_unconfined = container.system_paths_unconfined;
+    spec.apparmor.clone_from(&container.apparmor);
+    spec.log_limits = log_limits(&container.log);
     Ok(spec)
 }
 
-/// Whose files the container has: those of its layer, which others had before it, or its own.
-pub fn files_of(id: &ContainerId, task: &AssignedTask) -> ContainerId {
+/// Returns the ID under which the container's files are stored: that of its reused layer, or else its own.
+pub fn files_id(id: &ContainerId, task: &AssignedTask) -> ContainerId {
     task.layer().unwrap_or_else(|| id.clone())
 }
 
-/// As Docker's: what users see of its id.
-fn own_hostname(task: &AssignedTask) -> Option<String> {
+/// Returns a standalone container's default host name: its short ID, as in Docker.
+fn standalone_hostname(task: &AssignedTask) -> Option<String> {
     let layer = task.layer().filter(|_| has_links(task))?;
     Some(layer.short().to_owned())
 }
 
-/// The full names of the CDI devices that a task gets on a node with these.
+/// Returns the full names of the CDI devices that a task gets, chosen from those `present`.
 pub fn cdi_devices(task: &AssignedTask, present: &[String]) -> Result<Vec<String>, Failure> {
     devices::choose(&task.spec.container.cdi, present).map_err(|missing| {
         Failure::new(format!(
@@ -104,7 +107,7 @@ pub fn cdi_devices(task: &AssignedTask, present: &[String]) -> Result<Vec<String
     })
 }
 
-/// The image a task is pinned to.
+/// Returns the image that a task is pinned to.
 pub fn pinned(task: &AssignedTask) -> Result<PinnedImage, Failure> {
     let container = &task.spec.container;
     let Some(digest) = container.image_digest.clone() else {
@@ -119,27 +122,28 @@ pub fn pinned(task: &AssignedTask) -> Result<PinnedImage, Failure> {
     })
 }
 
-/// The volumes that go with the container's files (see `files_of`), by name.
+/// Returns the names of the task's anonymous volumes, which are removed with the container's files (see
+/// `files_id`).
 pub fn anonymous_volumes(id: &ContainerId, task: &AssignedTask) -> Vec<String> {
     let anonymous = |mount: &model::Mount| matches!(mount.source, MountSource::Volume { name: None, .. });
     let mounts = task.spec.container.mounts.iter().enumerate();
     mounts
         .filter(|(_, mount)| anonymous(mount))
-        .map(|(place, _)| anonymous_name(id, place))
+        .map(|(index, _)| anonymous_name(id, index))
         .collect()
 }
 
-/// A volume of the container's own for each path that its image declares, but for those on which the task mounts
+/// Returns an anonymous volume for each path that the image declares, except where the task already mounts
 /// something.
 pub fn image_volumes(id: &ContainerId, task: &AssignedTask, declared: &BTreeSet<String>) -> Vec<Mount> {
-    let own = mounts(id, task);
-    let is_free = |path: &Path| path.is_absolute() && own.iter().all(|mount| mount.target != path);
+    let task_mounts = mounts(id, task);
+    let is_free = |path: &Path| path.is_absolute() && task_mounts.iter().all(|mount| mount.target != path);
     let declared = declared.iter().enumerate();
     declared
         .filter(|(_, path)| is_free(Path::new(path)))
         .map(|(number, path)| Mount {
             kind: MountKind::Volume,
-            source: anonymous_name(id, own.len() + number),
+            source: anonymous_name(id, task_mounts.len() + number),
             target: PathBuf::from(path),
             read_only: false,
             options: Vec::new(),
@@ -147,24 +151,24 @@ pub fn image_volumes(id: &ContainerId, task: &AssignedTask, declared: &BTreeSet<
         .collect()
 }
 
-/// Everything that is mounted in the container beside what every container has. `declared`: the volumes of its image.
+/// Returns all of the container's mounts except the standard ones. `declared` holds its image's volume paths.
 pub fn all_mounts(id: &ContainerId, task: &AssignedTask, declared: &BTreeSet<String>) -> Vec<Mount> {
-    let files = files_of(id, task);
+    let files = files_id(id, task);
     let mut all = mounts(&files, task);
     all.extend(image_volumes(&files, task, declared));
     all
 }
 
-/// Is a volume one that goes with the container, whatever its task was?
+/// Returns whether a volume is an anonymous volume of this container, judging by its name.
 pub fn is_anonymous_of(id: &ContainerId, volume: &str) -> bool {
-    let place = volume
+    let index = volume
         .strip_prefix(id.as_str())
         .and_then(|rest| rest.strip_prefix('-'));
-    place.is_some_and(|place| place.parse::<usize>().is_ok())
+    index.is_some_and(|index| index.parse::<usize>().is_ok())
 }
 
-/// Host directories that are to be made before they are mounted.
-pub fn directories_to_make(task: &AssignedTask) -> Vec<PathBuf> {
+/// Returns the bind sources that must be created before they are mounted.
+pub fn bind_sources_to_create(task: &AssignedTask) -> Vec<PathBuf> {
     let mounts = task.spec.container.mounts.iter();
     mounts
         .filter_map(|mount| match &mount.source {
@@ -179,7 +183,7 @@ pub fn directories_to_make(task: &AssignedTask) -> Vec<PathBuf> {
         .collect()
 }
 
-/// What the task's machine needs of an image's configuration.
+/// Extracts the image settings that the task's state machine needs.
 pub fn image_facts(config: &ImageConfig) -> ImageFacts {
     ImageFacts {
         health: config.healthcheck.as_ref().map(health_check),
@@ -194,7 +198,7 @@ fn health_check(image: &ImageHealthcheck) -> HealthCheck {
         Some((kind, _)) if kind == "NONE" => Some(HealthTest::None),
         Some((kind, rest)) if kind == "CMD-SHELL" => Some(HealthTest::CmdShell(rest.join(" "))),
         Some((kind, rest)) if kind == "CMD" => Some(HealthTest::Cmd(rest.to_vec())),
-        // Docker takes an unknown kind for no check.
+        // Docker treats an unknown kind as no check.
         Some(_) => Some(HealthTest::None),
     };
     HealthCheck {
@@ -212,12 +216,12 @@ fn network(mode: NetworkMode) -> Network {
         NetworkMode::Networks => Network::Private,
         NetworkMode::Host => Network::Host,
         NetworkMode::None => Network::None,
-        // The one that `network_of` names has it.
+        // The network belongs to the container that `network_of` names.
         NetworkMode::Service => Network::Private,
     }
 }
 
-/// The container whose namespaces the task shares, if it does.
+/// Returns the container whose namespaces the task shares, if any.
 fn shared_container(task: &AssignedTask) -> Result<Option<ContainerId>, Failure> {
     if task.spec.container.shares_with().is_none() {
         return Ok(None);
@@ -231,16 +235,16 @@ fn shared_container(task: &AssignedTask) -> Result<Option<ContainerId>, Failure>
     })
 }
 
-fn dns(wanted: &model::ContainerSpec, host: IpAddr) -> Dns {
+fn dns(container: &model::ContainerSpec, host: IpAddr) -> Dns {
     let address = |text: &String| match text.as_str() {
         HOST_GATEWAY => host.to_string(),
         _ => text.clone(),
     };
-    let extra_hosts = wanted.extra_hosts.iter();
+    let extra_hosts = container.extra_hosts.iter();
     Dns {
-        servers: wanted.dns.servers.iter().map(IpAddr::to_string).collect(),
-        search: wanted.dns.search.clone(),
-        options: wanted.dns.options.clone(),
+        servers: container.dns.servers.iter().map(IpAddr::to_string).collect(),
+        search: container.dns.search.clone(),
+        options: container.dns.options.clone(),
         extra_hosts: extra_hosts
             .map(|(name, text)| (name.clone(), address(text)))
             .collect(),
@@ -253,7 +257,7 @@ fn stop_signal(name: Option<&str>) -> Result<Option<Signal>, Failure> {
         .map_err(|error: shoal_agent_runtime::SignalError| Failure::new(format!("stop_signal: {error}")))
 }
 
-/// The container's own labels, and whose it is, for people who look at the node.
+/// Returns the container's labels, plus labels that identify its task and service.
 fn labels(task: &AssignedTask, attempt: u32) -> BTreeMap<String, String> {
     let slot = match &task.slot {
         Slot::Replica(number) => number.to_string(),
@@ -272,23 +276,23 @@ fn labels(task: &AssignedTask, attempt: u32) -> BTreeMap<String, String> {
     labels
 }
 
-pub fn limits(wanted: &model::ContainerSpec) -> Limits {
+pub fn limits(container: &model::ContainerSpec) -> Limits {
     let ulimit = |(name, limit): (&String, &model::Ulimit)| Ulimit {
         name: name.clone(),
         soft: limit.soft,
         hard: limit.hard,
     };
     Limits {
-        memory: wanted.limits.memory.map(|bytes| bytes.0),
-        memory_swap: wanted.memory_swap,
-        memory_swappiness: wanted.memory_swappiness,
-        oom_kill_disable: wanted.oom_kill_disable,
-        cpu_nanos: wanted.limits.cpu.map(|cpu| cpu.0),
-        cpu_shares: wanted.cpu_shares,
-        cpuset: wanted.cpuset.clone(),
-        pids: wanted.limits.pids,
-        ulimits: wanted.ulimits.iter().map(ulimit).collect(),
-        block_io: block_io(&wanted.block_io),
+        memory: container.limits.memory.map(|bytes| bytes.0),
+        memory_swap: container.memory_swap,
+        memory_swappiness: container.memory_swappiness,
+        oom_kill_disable: container.oom_kill_disable,
+        cpu_nanos: container.limits.cpu.map(|cpu| cpu.0),
+        cpu_shares: container.cpu_shares,
+        cpuset: container.cpuset.clone(),
+        pids: container.limits.pids,
+        ulimits: container.ulimits.iter().map(ulimit).collect(),
+        block_io: block_io(&container.block_io),
     }
 }
 
@@ -308,10 +312,10 @@ fn block_io(io: &model::BlockIo) -> BlockIo {
 }
 
 fn log_limits(log: &model::LogSpec) -> LogLimits {
-    let own = LogLimits::default();
+    let defaults = LogLimits::default();
     LogLimits {
-        max_size: log.max_size.map_or(own.max_size, |size| size.0),
-        max_files: log.max_files.unwrap_or(own.max_files),
+        max_size: log.max_size.map_or(defaults.max_size, |size| size.0),
+        max_files: log.max_files.unwrap_or(defaults.max_files),
     }
 }
 
@@ -323,50 +327,51 @@ fn device(device: &model::Device) -> Device {
     }
 }
 
-/// What the volumes are made with, if they are not there yet. Anonymous ones are named after `files`.
+/// Returns the specs for creating volumes that do not exist yet. Anonymous ones are named after `files`.
 fn volumes(files: &ContainerId, task: &AssignedTask) -> BTreeMap<String, VolumeSpec> {
     let mounts = task.spec.container.mounts.iter().enumerate();
-    let named = mounts.filter_map(|(place, mount)| match &mount.source {
+    let named = mounts.filter_map(|(index, mount)| match &mount.source {
         MountSource::Volume {
             name, driver, labels, ..
         } => {
-            let name = name.clone().unwrap_or_else(|| anonymous_name(files, place));
+            let name = name.clone().unwrap_or_else(|| anonymous_name(files, index));
             Some((name, driver, labels, mount.source.seed()))
         }
         MountSource::Bind { .. } | MountSource::Tmpfs { .. } | MountSource::Image { .. } => None,
     });
-    let said =
+    let customized =
         named.filter(|(_, driver, labels, _)| **driver != VolumeDriver::default() || !labels.is_empty());
-    said.map(|(name, driver, labels, seed)| {
-        let spec = VolumeSpec {
-            driver: driver.name.clone(),
-            options: driver.options.clone(),
-            labels: labels.clone(),
-            seed: seed.and_then(model::project_digest).map(|image| Seed {
-                image: image.to_owned(),
-                path: model::PROJECT_CONTENT.into(),
-            }),
-        };
-        (name, spec)
-    })
-    .collect()
+    customized
+        .map(|(name, driver, labels, seed)| {
+            let spec = VolumeSpec {
+                driver: driver.name.clone(),
+                options: driver.options.clone(),
+                labels: labels.clone(),
+                seed: seed.and_then(model::project_digest).map(|image| Seed {
+                    image: image.to_owned(),
+                    path: model::PROJECT_CONTENT.into(),
+                }),
+            };
+            (name, spec)
+        })
+        .collect()
 }
 
-fn anonymous_name(id: &ContainerId, place: usize) -> String {
-    model::anonymous_volume(id.as_str(), place)
+fn anonymous_name(id: &ContainerId, index: usize) -> String {
+    model::anonymous_volume(id.as_str(), index)
 }
 
 fn mounts(id: &ContainerId, task: &AssignedTask) -> Vec<Mount> {
-    let wanted = &task.spec.container;
-    let mut mounts: Vec<Mount> = wanted
+    let container = &task.spec.container;
+    let mut mounts: Vec<Mount> = container
         .mounts
         .iter()
         .enumerate()
-        .map(|(place, mount)| one_mount(id, place, mount))
+        .map(|(index, mount)| translate_mount(id, index, mount))
         .collect();
-    // Shared memory that is the host's or another container's has the size that it has.
-    let has_own = wanted.ipc == IpcMode::Private && wanted.ipc_service.is_none();
-    if let Some(size) = wanted.shm_size.filter(|_| has_own) {
+    // Shared memory of the host or of another container cannot be resized.
+    let has_private_shm = container.ipc == IpcMode::Private && container.ipc_service.is_none();
+    if let Some(size) = container.shm_size.filter(|_| has_private_shm) {
         mounts.push(Mount {
             kind: MountKind::Tmpfs,
             source: String::new(),
@@ -378,7 +383,7 @@ fn mounts(id: &ContainerId, task: &AssignedTask) -> Vec<Mount> {
     mounts
 }
 
-fn one_mount(id: &ContainerId, place: usize, mount: &model::Mount) -> Mount {
+fn translate_mount(id: &ContainerId, index: usize, mount: &model::Mount) -> Mount {
     let (kind, source, options) = match &mount.source {
         MountSource::Bind {
             path,
@@ -409,7 +414,7 @@ fn one_mount(id: &ContainerId, place: usize, mount: &model::Mount) -> Mount {
             subpath,
             ..
         } => {
-            let name = name.clone().unwrap_or_else(|| anonymous_name(id, place));
+            let name = name.clone().unwrap_or_else(|| anonymous_name(id, index));
             let no_copy = no_copy.then(|| "nocopy".to_owned());
             let subpath = subpath.as_ref().map(|path| format!("volume-subpath={path}"));
             (
@@ -429,7 +434,7 @@ fn one_mount(id: &ContainerId, place: usize, mount: &model::Mount) -> Mount {
         }
         MountSource::Image { digest, subpath, .. } => {
             let subpath = subpath.as_ref().map(|path| format!("image-subpath={path}"));
-            // The node has found the digests that the managers did not.
+            // The node has already resolved any digest that the managers left open.
             let digest = digest.clone().unwrap_or_default();
             (MountKind::Image, digest, subpath.into_iter().collect())
         }
@@ -485,7 +490,7 @@ mod tests {
     }
 
     #[test]
-    fn every_part_of_a_task_finds_its_place() {
+    fn translates_task_to_container_spec() {
         let task = task();
         let id = container_of(&task.id, 2).unwrap();
         let spec = container_spec(&id, &task, 2, HOST).unwrap();
@@ -524,11 +529,11 @@ mod tests {
             assert!(!is_anonymous_of(&id, &named), "{named}");
         }
         assert_eq!(anonymous_volumes(&id, &task), [anonymous]);
-        assert_eq!(directories_to_make(&task), [PathBuf::from("/srv")]);
+        assert_eq!(bind_sources_to_create(&task), [PathBuf::from("/srv")]);
     }
 
     #[test]
-    fn what_takes_confinement_away_and_what_volumes_are_made_with_is_passed_on() {
+    fn passes_on_privileges_and_volume_options() {
         let mut task = task();
         let container = &mut task.spec.container;
         container.privileged = true;
@@ -584,7 +589,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_task_has_of_others_is_named_by_their_containers_and_digests() {
+    fn refers_to_shared_containers_and_image_digests() {
         let mut task = task();
         let container = &mut task.spec.container;
         container.pid_service = Some("app".to_owned());
@@ -611,7 +616,7 @@ mod tests {
             (spec.network_of, spec.pid_of, spec.ipc_of),
             (None, Some(other.clone()), Some(other))
         );
-        // Shared memory is the other container's, whatever size was asked for.
+        // The shared memory belongs to the other container, so the requested size is ignored.
         let [mount] = spec.mounts.as_slice() else {
             panic!("{:?}", spec.mounts);
         };
@@ -623,7 +628,7 @@ mod tests {
     }
 
     #[test]
-    fn what_an_image_declares_is_a_volume_unless_something_is_mounted_there() {
+    fn image_volumes_skip_mounted_paths() {
         let task = task();
         let id = container_of(&task.id, 2).unwrap();
         let declared = ["/a/", "/dev/shm", "/var/lib/app", "relative"].map(str::to_owned);
@@ -638,7 +643,7 @@ mod tests {
     }
 
     #[test]
-    fn links_bring_addresses_and_the_host_has_a_name() {
+    fn translates_addresses_and_host_gateway() {
         let id = container_of(&task().id, 0).unwrap();
         let mut task = task();
         let linked = crate::testing::linked(3);
@@ -649,11 +654,11 @@ mod tests {
             ("host.docker.internal".to_owned(), "host-gateway".to_owned()),
             ("db".to_owned(), "10.9.9.9".to_owned()),
         ];
-        let mut made = |mode| {
+        let mut spec_for = |mode| {
             task.spec.container.network = mode;
             container_spec(&id, &task, 0, HOST).unwrap()
         };
-        let linked = made(NetworkMode::Networks);
+        let linked = spec_for(NetworkMode::Networks);
         assert_eq!(linked.network, Network::Private);
         let addresses: Vec<String> = linked.addresses.iter().map(IpAddr::to_string).collect();
         assert_eq!(addresses, ["10.1.0.3", "fd00::3"]);
@@ -669,13 +674,13 @@ mod tests {
             (NetworkMode::Host, Network::Host),
             (NetworkMode::None, Network::None),
         ] {
-            let unlinked = made(mode);
+            let unlinked = spec_for(mode);
             assert_eq!((unlinked.network, unlinked.addresses.len()), (network, 0));
         }
     }
 
     #[test]
-    fn what_only_the_node_can_refuse_is_named() {
+    fn node_side_errors_name_their_field() {
         let id = container_of(&task().id, 0).unwrap();
         let mut unpinned = task();
         unpinned.spec.container.image_digest = None;
@@ -692,7 +697,7 @@ mod tests {
     }
 
     #[test]
-    fn an_images_check_is_read_as_docker_writes_it() {
+    fn parses_image_health_check() {
         let facts = |test: &[&str]| {
             let check = ImageHealthcheck {
                 test: test.iter().map(|word| (*word).to_owned()).collect(),
@@ -718,7 +723,7 @@ mod tests {
     }
 
     #[test]
-    fn managers_know_the_capabilities_that_containers_can_have() {
+    fn capability_lists_of_managers_and_runtime_match() {
         let numbers = shoal_core::validate::CAPABILITIES
             .iter()
             .map(|name| Capability::parse(name).map(|known| known.number()));

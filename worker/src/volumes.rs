@@ -1,29 +1,32 @@
-//! Which named volumes are on this node's own disk, for its description: the managers send tasks to their data.
+//! Reports the named volumes on this node's disk in its description, so that the managers schedule tasks next
+//! to their data.
 //!
-//! Called by the worker when it starts, and whenever a volume was made or removed.
+//! The list is read at startup and whenever a volume is created or removed.
 
-use crate::keeper::chain;
 use crate::local::is_anonymous;
+use crate::task_runner::error_chain;
 use shoal_agent_runtime::Runtime;
 use shoal_agent_runtime::volumes::{Volume, VolumeError};
 use shoal_core::model::{MAX_NODE_VOLUMES, NodeDescription};
 use std::collections::BTreeSet;
 use tokio::sync::watch;
 
-/// The first of them by name, as many as are told.
+/// Returns the names of local named volumes: the first `MAX_NODE_VOLUMES` by name.
 pub(crate) async fn on_disk(runtime: &Runtime) -> Result<BTreeSet<String>, VolumeError> {
-    Ok(named(runtime.volumes().list().await?))
+    Ok(local_named(runtime.volumes().list().await?))
 }
 
-/// Options of a volume name another place, be it a server; anonymous volumes go with their task.
-fn named(volumes: Vec<Volume>) -> BTreeSet<String> {
-    let kept = volumes
+/// Selects the volumes that pin tasks. A volume with options is stored elsewhere, for example on a server,
+/// and an anonymous one is removed with its task.
+fn local_named(volumes: Vec<Volume>) -> BTreeSet<String> {
+    let local = volumes
         .into_iter()
         .filter(|volume| volume.options.is_empty() && !is_anonymous(volume));
-    kept.map(|volume| volume.name).take(MAX_NODE_VOLUMES).collect()
+    local.map(|volume| volume.name).take(MAX_NODE_VOLUMES).collect()
 }
 
-/// Keeps the names in the description up to date. A new volume is reported at once: until then it holds no task.
+/// Keeps the volume names in the description up to date. A new volume is reported immediately, since it pins
+/// no task until then.
 pub(crate) async fn watch_volumes(runtime: Runtime, description: watch::Sender<NodeDescription>) {
     let mut changes = runtime.volumes().changes();
     loop {
@@ -37,8 +40,8 @@ pub(crate) async fn watch_volumes(runtime: Runtime, description: watch::Sender<N
                 });
             }
             Err(error) => tracing::warn!(
-                error = chain(&error),
-                "the managers are not told which volumes this node has now"
+                error = error_chain(&error),
+                "cannot list volumes for the node's description"
             ),
         }
         if changes.changed().await.is_err() {
@@ -52,7 +55,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_named_volumes_of_the_disk_are_told() {
+    fn reports_only_local_named_volumes() {
         let volume = |name: &str, option: &str| Volume {
             name: name.to_owned(),
             driver: "local".to_owned(),
@@ -69,11 +72,11 @@ mod tests {
         let label = "com.docker.volume.anonymous".to_owned();
         unnamed.labels.insert(label, String::new());
         let all = vec![unnamed, volume("data", ""), volume("share", "nfs")];
-        assert_eq!(named(all), ["data".to_owned()].into());
+        assert_eq!(local_named(all), ["data".to_owned()].into());
         let many = (0..2 * MAX_NODE_VOLUMES).map(|n| volume(&format!("v{n:05}"), ""));
-        let told = named(many.collect());
+        let reported = local_named(many.collect());
         assert_eq!(
-            (told.len(), told.first().unwrap().as_str()),
+            (reported.len(), reported.first().unwrap().as_str()),
             (MAX_NODE_VOLUMES, "v00000")
         );
     }

@@ -1,31 +1,29 @@
-//! The worker's public door: everything put together, started and stopped.
-//!
-//! Called by the node; owns no decision of its own.
+//! The worker's public entry point: assembles, starts and stops its components.
 
 use crate::board::Board;
-use crate::clients::Clients;
+use crate::clients::AttachedClients;
 use crate::crash;
 use crate::dial::Dial;
-use crate::disk::{Disk, DiskError, Kept};
+use crate::disk::{Disk, DiskError, StoredState};
 use crate::docker_socket::DockerSocket;
+use crate::image_fetch::ImageFetcher;
+use crate::image_gc::ImageLimits;
 use crate::local::{LocalService, NodeFacts, WorkerView};
 use crate::membership::Membership;
 use crate::name::task_of;
 use crate::network::{
-    HostState, NetworkHub, NodeSide, Opening, Overlay, PortsTaken, cdi_devices, encryption, has_links,
-    keep_described, watch_host,
+    HostState, HubConfig, NetworkHub, NodeNetConfig, Overlay, PortConflicts, cdi_devices, encryption,
+    has_links, update_description, watch_host,
 };
 use crate::node_runtime::NodeRuntime;
-use crate::other_nodes::OtherNodes;
-use crate::pauses::Pauses;
-use crate::payloads::Payloads;
+use crate::pauses::PausedContainers;
+use crate::payloads::PayloadCache;
 use crate::runtime::TaskRuntime;
-use crate::session::{Contact, Leaving, SessionParts, keep_open};
-use crate::space::ImageLimits;
-use crate::storage::{Storage, Tidying};
+use crate::session::{Contact, LeaveState, SessionContext, keep_open};
+use crate::storage::{DiskMaintenance, Storage};
 use crate::streams::Streams;
-use crate::supervisor::{Parts, Supervisor};
-use crate::task::{Failure, Found, Link};
+use crate::supervisor::{Supervisor, SupervisorConfig};
+use crate::task::{Connectivity, ExistingContainer, Failure};
 use crate::volumes;
 use futures::future::BoxFuture;
 use shoal_agent_runtime::volumes::VolumeError;
@@ -42,39 +40,39 @@ use tokio::task::JoinHandle;
 use tokio::time::timeout;
 use tokio_util::task::AbortOnDropHandle;
 
-/// Updates that wait for the supervisor; a session sends one at a time.
-const MESSAGES: usize = 8;
+/// Capacity of the supervisor's queue. A session sends one update at a time.
+const SUPERVISOR_QUEUE: usize = 8;
 
-/// A manager that is there hears a goodbye at once.
-const GOODBYE: Duration = Duration::from_secs(3);
+/// How long to wait for a manager to receive the goodbye. A reachable one does so at once.
+const GOODBYE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// What a worker is started with.
+/// The configuration of a worker.
 #[derive(Clone, Debug)]
 pub struct WorkerConfig {
-    /// `<state>/worker`.
+    /// The worker's state directory, `<state>/worker`.
     pub state_dir: PathBuf,
     pub facts: NodeFacts,
     pub hostname: String,
-    /// The address by which other nodes reach this one; empty where it listens locally only.
+    /// The address at which other nodes reach this one. Empty if it only listens on loopback.
     pub address: String,
     pub node: NodeId,
     /// The node's engine labels.
     pub labels: BTreeMap<String, String>,
-    /// What its operator says that it has.
+    /// The generic resources that the operator configured.
     pub generic: GenericResources,
-    /// What is the node's own in its network.
-    pub side: NodeSide,
+    /// The node-local network settings.
+    pub side: NodeNetConfig,
     pub net: NetConfig,
-    /// When images that nothing uses are removed.
+    /// Thresholds for image garbage collection.
     pub images: ImageLimits,
 }
 
-/// The worker could not be started.
+/// A failure to start the worker.
 #[derive(Debug, thiserror::Error)]
 pub enum WorkerError {
     #[error(transparent)]
     Disk(#[from] DiskError),
-    #[error("taking up the containers of this node: {0}")]
+    #[error("adopting this node's containers: {0}")]
     Containers(String),
     #[error("reading the machine's boot id")]
     Boot(#[source] std::io::Error),
@@ -84,7 +82,7 @@ pub enum WorkerError {
     Key(#[from] KeyError),
     #[error("reading the volumes of this node")]
     Volumes(#[from] VolumeError),
-    #[error("reading the list of held folders")]
+    #[error("reading the host path records")]
     HostPaths(#[source] std::io::Error),
     #[error("the worker is stopping")]
     Stopped,
@@ -96,13 +94,13 @@ impl WorkerError {
     }
 }
 
-/// A running worker. Dropping it stops the worker at once; containers go on in either case.
+/// A running worker. Dropping it stops the worker immediately. Containers keep running either way.
 #[derive(Debug)]
 pub struct Worker {
     view: WorkerView,
     identity: NodeIdentity,
     membership: watch::Receiver<Membership>,
-    leaving: watch::Sender<Leaving>,
+    leaving: watch::Sender<LeaveState>,
     session: JoinHandle<()>,
     supervisor: JoinHandle<()>,
     _describing: AbortOnDropHandle<()>,
@@ -124,39 +122,44 @@ impl NodeIdentity {
 }
 
 impl Worker {
-    /// Takes up what was assigned before, and opens a session as soon as a manager answers.
+    /// Resumes the stored assignments, and opens a session as soon as a manager responds.
     ///
     /// # Errors
-    /// Where the disk or the containers of an earlier daemon cannot be read.
+    /// Fails if the stored state or the containers of an earlier daemon cannot be read.
     pub async fn start(
         config: WorkerConfig,
         runtime: Runtime,
         dial: Arc<dyn Dial>,
     ) -> Result<Self, WorkerError> {
         let boot = boot_id().await?;
-        let (disk, kept) = open_disk(config.state_dir.clone()).await?;
+        let (disk, stored) = open_disk(config.state_dir.clone()).await?;
         crash::reached("worker.open.1-disk-read");
         let description = watch::Sender::new(describe(&runtime, &config).await?);
         let storage = Storage::open(&config, &runtime, &dial, &description).await?;
         let node_runtime = Arc::new(node_runtime(&config, &runtime, &dial, &storage));
         let found = node_runtime.list().await.map_err(WorkerError::containers)?;
         crash::reached("worker.open.2-containers-listed");
-        let network = Arc::new(open_network(&config, &kept, &found, &node_runtime).await?);
+        let network = Arc::new(open_network(&config, &stored, &found, &node_runtime).await?);
         description.send_modify(|described| described.encryption = encryption(&network.status().borrow()));
         crash::reached("worker.open.3-network-open");
-        let (board, clients) = (Arc::new(Board::default()), Arc::new(Clients::default()));
+        let (board, clients) = (Arc::new(Board::default()), Arc::new(AttachedClients::default()));
         let pauses = paused(&runtime, &found);
-        let (room, tidying) = storage.maintain(&runtime, &board, &kept, config.images);
-        let (ports, describing) = describe_changes(&runtime, &network, (room.clone(), tidying), &description);
-        let (link, linked) = watch::channel(Link::Lost);
+        let (disk_problem, maintenance) = storage.maintain(&runtime, &board, &stored, config.images);
+        let (ports, describing) = describe_changes(
+            &runtime,
+            &network,
+            (disk_problem.clone(), maintenance),
+            &description,
+        );
+        let (link, linked) = watch::channel(Connectivity::Lost);
         let (contact, contacted) = watch::channel(Contact::Lost("it has only just started".to_owned()));
         let (membership, member) = watch::channel(Membership::default());
-        let (leaving, (messages, inbox)) = (watch::Sender::default(), mpsc::channel(MESSAGES));
-        let supervisor = Supervisor::new(Parts {
+        let (leaving, (messages, inbox)) = (watch::Sender::default(), mpsc::channel(SUPERVISOR_QUEUE));
+        let supervisor = Supervisor::new(SupervisorConfig {
             runtime: node_runtime,
             board: Arc::clone(&board),
             disk,
-            kept,
+            stored,
             found,
             boot,
             link: linked,
@@ -172,24 +175,24 @@ impl Worker {
             contact: contacted,
             network: network.status(),
             steps: network.steps(),
-            care: network.care(),
+            network_admin: network.admin(),
             pauses,
             storage,
-            disk: room,
+            disk: disk_problem,
         };
         let local = LocalService::new(runtime.clone(), watch::channel(Some(view.clone())).1);
         let streams = Streams::new(Arc::clone(&dial), Arc::clone(&board), clients, runtime, local);
-        let parts = SessionParts {
+        let session_context = SessionContext {
             streams: Arc::new(streams),
             dial,
             board,
             supervisor: messages,
             description: description.subscribe(),
-            in_force: Arc::new(move || network.position_in_force()),
+            applied_position: Arc::new(move || network.applied_position()),
             contact,
             membership,
             leaving: leaving.subscribe(),
-            start_is_known: Arc::default(),
+            start_reported: Arc::default(),
             resume: watch::Sender::default(),
         };
         Ok(Self {
@@ -197,13 +200,13 @@ impl Worker {
             identity: NodeIdentity(description),
             membership: member,
             leaving,
-            session: tokio::spawn(keep_open(parts, link)),
+            session: tokio::spawn(keep_open(session_context, link)),
             supervisor: tokio::spawn(supervisor.run(inbox)),
             _describing: describing,
         })
     }
 
-    /// For the local service.
+    /// Returns the view for the local service.
     pub fn view(&self) -> WorkerView {
         self.view.clone()
     }
@@ -212,43 +215,44 @@ impl Worker {
         self.identity.clone()
     }
 
-    /// Whether a session is open, and with whom.
+    /// Subscribes to the session state.
     pub fn contact(&self) -> watch::Receiver<Contact> {
         self.view.contact.clone()
     }
 
-    /// What the node says of itself.
+    /// Subscribes to the node's description.
     pub fn description(&self) -> watch::Receiver<NodeDescription> {
         self.view.description.clone()
     }
 
-    /// What the managers say of this node itself.
+    /// Subscribes to this node's membership as reported by the managers.
     pub fn membership(&self) -> watch::Receiver<Membership> {
         self.membership.clone()
     }
 
-    /// Ends all this for good. Tasks are neither begun nor reported any more while `containers` ends them; then the managers
-    /// hear that the node has left.
+    /// Stops the worker permanently. No tasks are started or reported while `containers` removes them. The
+    /// managers are then notified that the node has left.
     pub async fn leave<T>(mut self, containers: impl Future<Output = T>) -> T {
-        self.leaving.send_replace(Leaving::Quiet);
+        self.leaving.send_replace(LeaveState::StoppingTasks);
         self.supervisor.abort();
-        // Aborted, which is no news.
+        // The join error only says that the task was aborted.
         drop((&mut self.supervisor).await);
-        let ended = containers.await;
-        self.leaving.send_replace(Leaving::Goodbye);
-        if timeout(GOODBYE, &mut self.session).await.is_err() {
+        let result = containers.await;
+        self.leaving.send_replace(LeaveState::Goodbye);
+        if timeout(GOODBYE_TIMEOUT, &mut self.session).await.is_err() {
             tracing::warn!(
-                "no manager has heard that this node left: it will be down after three missed heartbeats"
+                "cannot notify a manager that this node left; it will be marked down after three \
+                 missed heartbeats"
             );
             self.session.abort();
         }
-        ended
+        result
     }
 
-    /// Ends the session and the keepers. Containers and their shims go on.
+    /// Stops the session and the task runners. Containers and their shims keep running.
     pub async fn stop(self) {
         self.session.abort();
-        // Ended by its session's end: the last sender of its messages is gone. A panic was logged when it was.
+        // The supervisor exits once the session drops the last sender. A panic has already been logged.
         drop(self.session.await);
         drop(self.supervisor.await);
     }
@@ -259,7 +263,7 @@ async fn boot_id() -> Result<String, WorkerError> {
     Ok(boot.map_err(WorkerError::Boot)?.trim().to_owned())
 }
 
-async fn open_disk(path: PathBuf) -> Result<(Disk, Kept), WorkerError> {
+async fn open_disk(path: PathBuf) -> Result<(Disk, StoredState), WorkerError> {
     let opened = tokio::task::spawn_blocking(move || Disk::open(&path)).await;
     Ok(opened.map_err(|_stopping| WorkerError::Stopped)??)
 }
@@ -273,43 +277,47 @@ fn node_runtime(
     NodeRuntime::new(
         runtime.clone(),
         config.side.host_v4().into(),
-        OtherNodes::new(Arc::clone(dial)),
-        Payloads::new(Arc::clone(dial)),
+        ImageFetcher::new(Arc::clone(dial)),
+        PayloadCache::new(Arc::clone(dial)),
         DockerSocket::new(&config.facts.run_dir),
         storage.clone(),
     )
 }
 
-/// The containers that an earlier daemon left paused.
-fn paused(runtime: &Runtime, found: &[(ContainerId, Found)]) -> Arc<Pauses> {
+/// Returns the containers that an earlier daemon left paused.
+fn paused(runtime: &Runtime, found: &[(ContainerId, ExistingContainer)]) -> Arc<PausedContainers> {
     let containers = found.iter().map(|(id, _)| id.clone());
-    Arc::new(Pauses::new(containers.filter(|id| runtime.is_paused(id))))
+    Arc::new(PausedContainers::new(
+        containers.filter(|id| runtime.is_paused(id)),
+    ))
 }
 
-/// What runs stays attached; the network has it in hand again when this returns.
+/// Opens the network. Running containers stay attached and are managed again when this returns.
 async fn open_network(
     config: &WorkerConfig,
-    kept: &Kept,
-    found: &[(ContainerId, Found)],
+    stored: &StoredState,
+    found: &[(ContainerId, ExistingContainer)],
     runtime: &NodeRuntime,
 ) -> Result<NetworkHub, WorkerError> {
     let mut attached = Vec::new();
     for (container, found) in found {
-        let task = task_of(container).and_then(|(task, _)| kept.set.tasks.get(&task));
-        let Some(task) = task.filter(|task| has_links(task) && !matches!(found, Found::Exited(_))) else {
+        let task = task_of(container).and_then(|(task, _)| stored.set.tasks.get(&task));
+        let Some(task) =
+            task.filter(|task| has_links(task) && !matches!(found, ExistingContainer::Exited(_)))
+        else {
             continue;
         };
-        // One that has ended meanwhile is seen by its keeper.
+        // If the container has exited in the meantime, its task runner handles that.
         if let Ok(namespace) = runtime.namespace(container).await {
             attached.push((task, container.clone(), namespace));
         }
     }
-    let opening = Opening {
+    let hub_config = HubConfig {
         node: config.node.clone(),
         side: config.side.clone(),
-        tables: &kept.tables,
-        at: kept.set.at,
-        failing: kept.failing(),
+        tables: &stored.tables,
+        at: stored.set.at,
+        failing: stored.failing(),
         attached,
     };
     let key = config.state_dir.join("wireguard.key");
@@ -324,31 +332,32 @@ async fn open_network(
             Ok(net)
         })
     };
-    Ok(NetworkHub::open(opening, open).await?)
+    Ok(NetworkHub::open(hub_config, open).await?)
 }
 
-/// Keeps the node's description as its host and its network are; gives the ports that others have taken.
+/// Spawns the task that keeps the node's description up to date. Returns the port conflicts and the task's
+/// handle.
 fn describe_changes(
     runtime: &Runtime,
     network: &NetworkHub,
-    (of_disk, tidying): Tidying,
+    (disk_problem, maintenance): DiskMaintenance,
     description: &watch::Sender<NodeDescription>,
-) -> (watch::Receiver<PortsTaken>, AbortOnDropHandle<()>) {
-    let (ports, taken) = watch::channel(PortsTaken::default());
-    // As it is described already, so that nothing is taken back before the first look.
-    let (host, of_host) = watch::channel(HostState {
+) -> (watch::Receiver<PortConflicts>, AbortOnDropHandle<()>) {
+    let (ports, taken) = watch::channel(PortConflicts::default());
+    // Start from the described devices, so that none is withdrawn before the first check.
+    let (host, host_state) = watch::channel(HostState {
         problems: Vec::new(),
         devices: description.borrow().devices.clone(),
     });
-    let watching = watch_host(runtime.clone(), of_disk, host);
+    let watching = watch_host(runtime.clone(), disk_problem, host);
     let watching_volumes = volumes::watch_volumes(runtime.clone(), description.clone());
-    let keeping = keep_described(network.status(), of_host, description.clone(), ports);
+    let updating = update_description(network.status(), host_state, description.clone(), ports);
     let describing = tokio::spawn(async move {
         tokio::select! {
-            () = keeping => {}
+            () = updating => {}
             () = watching => {}
             () = watching_volumes => {}
-            () = tidying => {}
+            () = maintenance => {}
         }
     });
     (taken, AbortOnDropHandle::new(describing))

@@ -1,8 +1,8 @@
-//! `cargo xtask bench`: the figures of docs/benchmarks.md, measured on this machine in one run.
+//! `cargo xtask bench`: measures the figures of docs/benchmarks.md on this machine in one run.
 //!
-//! Optimised programs, a cluster of their own in a temporary folder, many runs, median and worst. A
-//! peer is measured in the same run, interleaved, because a machine's mood changes. Nothing here decides
-//! what is good: the goals stand beside the figures and a miss is written as a miss.
+//! It uses optimized builds and a temporary cluster, and reports the median and worst of many runs.
+//! Comparisons are interleaved in the same run, because a machine's speed varies over time. Each figure is
+//! listed with its goal, and misses are reported as such.
 
 use crate::{
     build::{self, BuildArgs},
@@ -36,17 +36,17 @@ use report::Report;
 
 #[derive(Args, Default)]
 pub(crate) struct BenchArgs {
-    /// Measures only this (may be given more than once) and leaves docs/benchmarks.md as it is.
+    /// Run only this benchmark, without updating docs/benchmarks.md; may be repeated.
     #[arg(long, value_enum)]
-    only: Vec<Part>,
-    /// Uses the unoptimised programs of the tests, to try a measurement; its figures say nothing.
+    only: Vec<Benchmark>,
+    /// Use the unoptimized test builds, to try out a benchmark; the figures are meaningless.
     #[arg(long, requires = "only")]
     dev: bool,
 }
 
-/// What is measured together.
+/// A group of figures that are measured together.
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
-enum Part {
+enum Benchmark {
     Containers,
     Services,
     Stacks,
@@ -68,18 +68,18 @@ enum Part {
 }
 
 pub(crate) fn run(args: &BenchArgs) -> Result<()> {
-    let parts = match args.only.as_slice() {
-        [] => Part::value_variants(),
+    let benchmarks = match args.only.as_slice() {
+        [] => Benchmark::value_variants(),
         only => only,
     };
-    if parts.contains(&Part::Containers) {
-        containers::need_peer()?;
+    if benchmarks.contains(&Benchmark::Containers) {
+        containers::require_runc()?;
     }
-    if parts.contains(&Part::Encryption) {
+    if benchmarks.contains(&Benchmark::Encryption) {
         hosts::need_wireguard()?;
     }
-    if parts.contains(&Part::Writes) {
-        hosts::need_peer()?;
+    if benchmarks.contains(&Benchmark::Writes) {
+        hosts::require_etcd()?;
     }
     let dist = build::run(&BuildArgs {
         dev: args.dev,
@@ -87,8 +87,8 @@ pub(crate) fn run(args: &BenchArgs) -> Result<()> {
     })?;
     image::run()?;
     let mut report = Report::new()?;
-    for part in parts {
-        part.measure(&dist, &mut report)?;
+    for benchmark in benchmarks {
+        benchmark.measure(&dist, &mut report)?;
     }
     let text = report.text();
     print!("{text}");
@@ -98,7 +98,7 @@ pub(crate) fn run(args: &BenchArgs) -> Result<()> {
     Ok(())
 }
 
-impl Part {
+impl Benchmark {
     fn measure(self, dist: &Path, report: &mut Report) -> Result<()> {
         match self {
             Self::Containers => containers::measure(dist, report).context("containers"),

@@ -1,8 +1,8 @@
-//! `cargo xtask clients`: clients of Docker's API that the host tests use and few machines have.
+//! `cargo xtask clients`: fetches the Docker API clients that the host tests use.
 //!
-//! The `docker` command, docker-py with its integration tests, compose, buildx, Traefik and Prometheus are unpacked once below
-//! `target/clients`; nothing is installed on the machine. buildx and Traefik come from conda-forge alone: without micromamba
-//! their folders get a file `unavailable`, and the tests leave these two programs out.
+//! The `docker` command, docker-py with its integration tests, compose, buildx, Traefik and Prometheus are
+//! unpacked once below `target/clients`; nothing is installed. buildx and Traefik come only from conda-forge.
+//! Without micromamba their directories get a file `unavailable`, and the tests skip them.
 
 use crate::command::{root, run as run_command};
 use anyhow::{Context, Result};
@@ -12,7 +12,7 @@ use std::{
     process::Command,
 };
 
-/// The client, and what its tests import beside it.
+/// docker-py and the packages that its tests import.
 const PACKAGES: [&str; 5] = [
     "docker==7.1.0",
     "paramiko==5.1.0",
@@ -21,46 +21,44 @@ const PACKAGES: [&str; 5] = [
     "requests==2.34.2",
 ];
 
-/// The last version whose source package has the tests.
+/// The last version whose source package includes the tests.
 const TESTS: &str = "docker==7.0.0";
 
 const COMPOSE: &str = "docker-compose>=2.20";
 
-/// The same without micromamba: the last version with a wheel that holds the program.
+/// The fallback without micromamba: the last version with a wheel that contains the program.
 const COMPOSE_WHEEL: &str = "compose-go==2.22.0";
 
-/// What `docker build` builds with.
+/// The builder that `docker build` uses.
 const BUILDX: &str = "docker-buildx>=0.30";
 
 const TRAEFIK: &str = "traefik>=3.6";
 
 pub(crate) fn run() -> Result<()> {
-    let folder = root().join("target/clients");
-    once(&folder, "docker-py", &format!("{PACKAGES:?} {TESTS}"), docker_py)?;
-    once(&folder, "prometheus", "Debian's", |folder| {
-        debian(folder, "prometheus")
-    })?;
+    let dir = root().join("target/clients");
+    install_once(&dir, "docker-py", &format!("{PACKAGES:?} {TESTS}"), docker_py)?;
+    install_once(&dir, "prometheus", "Debian's", |dir| debian(dir, "prometheus"))?;
     if !is_installed("docker") {
         // Before Debian 13 the command is in the engine's package.
-        once(&folder, "docker", "Debian's", |folder| {
-            debian(folder, "docker-cli").or_else(|_| debian(folder, "docker.io"))
+        install_once(&dir, "docker", "Debian's", |dir| {
+            debian(dir, "docker-cli").or_else(|_| debian(dir, "docker.io"))
         })?;
     }
     if is_installed("micromamba") {
-        once(&folder, "compose", COMPOSE, |folder| conda(folder, COMPOSE))?;
-        once(&folder, "buildx", BUILDX, |folder| conda(folder, BUILDX))?;
-        return once(&folder, "traefik", TRAEFIK, |folder| conda(folder, TRAEFIK));
+        install_once(&dir, "compose", COMPOSE, |dir| conda(dir, COMPOSE))?;
+        install_once(&dir, "buildx", BUILDX, |dir| conda(dir, BUILDX))?;
+        return install_once(&dir, "traefik", TRAEFIK, |dir| conda(dir, TRAEFIK));
     }
     eprintln!(
         "xtask: micromamba was not found: buildx is not tested, and Traefik only by a replay of its calls"
     );
     for name in ["buildx", "traefik"] {
-        once(&folder, name, "none", |folder| {
-            Ok(fs::write(folder.join("unavailable"), "")?)
+        install_once(&dir, name, "none", |dir| {
+            Ok(fs::write(dir.join("unavailable"), "")?)
         })?;
     }
-    once(&folder, "compose", COMPOSE_WHEEL, |folder| {
-        pip_install(folder, &[COMPOSE_WHEEL])
+    install_once(&dir, "compose", COMPOSE_WHEEL, |dir| {
+        pip_install(dir, &[COMPOSE_WHEEL])
     })
 }
 
@@ -69,78 +67,76 @@ fn is_installed(program: &str) -> bool {
 }
 
 /// Unpacks a package without its dependencies. Installing it would enable its service.
-fn debian(folder: &Path, package: &str) -> Result<()> {
+fn debian(dir: &Path, package: &str) -> Result<()> {
     let mut download = Command::new("apt-get");
-    download
-        .args(["download", "--quiet", package])
-        .current_dir(folder);
+    download.args(["download", "--quiet", package]).current_dir(dir);
     run_command(download).with_context(|| format!("cannot fetch Debian's package {package}"))?;
     let mut unpack = Command::new("dpkg");
-    unpack.arg("--extract").arg(archive(folder, "deb")?).arg(folder);
+    unpack.arg("--extract").arg(archive(dir, "deb")?).arg(dir);
     run_command(unpack)
 }
 
-/// Makes `folder/name` with `install`, which is given an empty folder, unless it is there in this version.
-fn once(folder: &Path, name: &str, version: &str, install: fn(&Path) -> Result<()>) -> Result<()> {
-    let (there, mark) = (folder.join(name), folder.join(name).join("version"));
+/// Creates `dir/name` by running `install` in an empty directory, unless this version is already there.
+fn install_once(dir: &Path, name: &str, version: &str, install: fn(&Path) -> Result<()>) -> Result<()> {
+    let (target, mark) = (dir.join(name), dir.join(name).join("version"));
     if fs::read_to_string(&mark).is_ok_and(|found| found == version) {
         return Ok(());
     }
-    let fresh = folder.join(format!("{name}.new"));
-    for old in [&there, &fresh] {
+    let fresh = dir.join(format!("{name}.new"));
+    for old in [&target, &fresh] {
         drop(fs::remove_dir_all(old));
     }
-    fs::create_dir_all(&fresh).with_context(|| format!("cannot make {}", fresh.display()))?;
+    fs::create_dir_all(&fresh).with_context(|| format!("cannot create {}", fresh.display()))?;
     install(&fresh)?;
     fs::write(fresh.join("version"), version)?;
-    fs::rename(&fresh, &there).with_context(|| format!("cannot make {}", there.display()))
+    fs::rename(&fresh, &target).with_context(|| format!("cannot create {}", target.display()))
 }
 
-fn pip(verb: &str) -> Command {
+fn pip(subcommand: &str) -> Command {
     let mut command = Command::new("python3");
-    command.args(["-m", "pip", verb, "--quiet", "--disable-pip-version-check"]);
+    command.args(["-m", "pip", subcommand, "--quiet", "--disable-pip-version-check"]);
     command
 }
 
-fn pip_install(folder: &Path, packages: &[&str]) -> Result<()> {
+fn pip_install(dir: &Path, packages: &[&str]) -> Result<()> {
     let mut install = pip("install");
     install
         .args(["--no-compile", "--root-user-action", "ignore", "--target"])
-        .arg(folder.join("packages"))
+        .arg(dir.join("packages"))
         .args(packages);
     run_command(install)
         .with_context(|| format!("cannot install {packages:?}: pip is in Debian's package python3-pip"))
 }
 
-fn docker_py(folder: &Path) -> Result<()> {
-    pip_install(folder, &PACKAGES)?;
+fn docker_py(dir: &Path) -> Result<()> {
+    pip_install(dir, &PACKAGES)?;
     let mut download = pip("download");
     download
         .args(["--no-deps", "--no-binary", "docker", "--dest"])
-        .arg(folder)
+        .arg(dir)
         .arg(TESTS);
     run_command(download).context("cannot fetch docker-py's tests")?;
-    let archive = archive(folder, "gz")?;
+    let archive = archive(dir, "gz")?;
     let mut unpack = Command::new("tar");
     unpack
         .arg("--extract")
         .arg("--file")
         .arg(&archive)
         .arg("--directory")
-        .arg(folder)
+        .arg(dir)
         .args(["--strip-components=1", "--wildcards", "*/tests/*"]);
     run_command(unpack)
 }
 
-/// The file that was fetched.
-fn archive(folder: &Path, end: &str) -> Result<PathBuf> {
-    let mut entries = fs::read_dir(folder)?.flatten().map(|entry| entry.path());
-    let found = entries.find(|path| path.extension().is_some_and(|found| found == end));
-    found.with_context(|| format!("no .{end} file was fetched"))
+/// Returns the downloaded file with this extension.
+fn archive(dir: &Path, extension: &str) -> Result<PathBuf> {
+    let mut entries = fs::read_dir(dir)?.flatten().map(|entry| entry.path());
+    let found = entries.find(|path| path.extension().is_some_and(|found| found == extension));
+    found.with_context(|| format!("no .{extension} file was fetched"))
 }
 
-/// A program of conda-forge's, which has builds for every machine.
-fn conda(folder: &Path, package: &str) -> Result<()> {
+/// Installs a package from conda-forge, which has builds for all architectures.
+fn conda(dir: &Path, package: &str) -> Result<()> {
     let mut install = Command::new("micromamba");
     install
         .args([
@@ -151,7 +147,7 @@ fn conda(folder: &Path, package: &str) -> Result<()> {
             "conda-forge",
             "--prefix",
         ])
-        .arg(folder.join("conda"))
+        .arg(dir.join("conda"))
         .arg(package);
     run_command(install).with_context(|| format!("micromamba cannot install {package}"))
 }

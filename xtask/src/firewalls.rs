@@ -1,7 +1,8 @@
-//! `cargo xtask firewalls`: ufw, firewalld and Docker's engine, beside which the host tests run Shoal.
+//! `cargo xtask firewalls`: fetches ufw, firewalld and Docker's engine, which the host tests run alongside
+//! Shoal.
 //!
-//! Debian's packages are unpacked into `target/firewalls` and never installed, so no service starts and the machine's own
-//! firewall stays as it is. A test mounts the folder over the file system of its hosts.
+//! Debian's packages are unpacked into `target/firewalls` but never installed, so no service starts and the
+//! machine's firewall is untouched. Tests mount the directory over their hosts' file system.
 
 use crate::command::{root, run as run_command};
 use anyhow::{Context, Result, ensure};
@@ -9,33 +10,33 @@ use std::{collections::BTreeSet, fs, process::Command};
 
 const PACKAGES: [&str; 3] = ["ufw", "firewalld", "docker.io"];
 
-/// Some packages still have files in `/lib` and `/sbin`, which are links into `/usr`.
+/// Some packages still have files in `/lib` and `/sbin`, which are symlinks into `/usr`.
 const UNPACK: &str = "for deb in *.deb; do dpkg-deb -x $deb .; rm $deb; done
     for old in bin lib sbin; do if [ -d $old ]; then cp -a $old usr/; rm -r $old; fi; done";
 
 pub(crate) fn run() -> Result<()> {
-    let folder = root().join("target/firewalls");
+    let dir = root().join("target/firewalls");
     let needed = with_missing_dependencies()?;
-    let unpacked = fs::read_to_string(folder.join("packages")).unwrap_or_default();
+    let unpacked = fs::read_to_string(dir.join("packages")).unwrap_or_default();
     if needed
         .iter()
         .all(|package| unpacked.lines().any(|line| line == package))
     {
         return Ok(());
     }
-    drop(fs::remove_dir_all(&folder));
-    fs::create_dir_all(&folder).with_context(|| format!("cannot make {}", folder.display()))?;
+    drop(fs::remove_dir_all(&dir));
+    fs::create_dir_all(&dir).with_context(|| format!("cannot create {}", dir.display()))?;
     let mut download = Command::new("apt-get");
     download
         .args(["download", "-q", "-o", "APT::Sandbox::User=root"])
         .args(&needed)
-        .current_dir(&folder);
+        .current_dir(&dir);
     run_command(download).context("cannot fetch Debian's packages: try `apt-get update`")?;
     let mut unpack = Command::new("sh");
-    unpack.args(["-ec", UNPACK]).current_dir(&folder);
+    unpack.args(["-ec", UNPACK]).current_dir(&dir);
     run_command(unpack)?;
     Ok(fs::write(
-        folder.join("packages"),
+        dir.join("packages"),
         Vec::from_iter(needed).join("\n"),
     )?)
 }

@@ -1,7 +1,7 @@
-//! `cargo xtask image`: the images of the examples, written as `docker save` would write them.
+//! `cargo xtask image`: builds the example images, in the format of `docker save`.
 //!
-//! The demo's has one static file of this tree; those of `compose-examples/web-and-redis` have programs from Debian's
-//! packages. No registry is needed, and the same files always give the same archives.
+//! The demo image contains one static program from this tree. The images of `compose-examples/web-and-redis`
+//! use programs from Debian's packages. No registry is needed, and the archives are reproducible.
 
 use crate::{build::build_hello, command::root};
 use anyhow::{Context, Result};
@@ -16,10 +16,10 @@ mod debian;
 
 pub(crate) use archive::{Layer, saved_image};
 
-/// Debian's busybox is one static program; it finds its applets by the name it is called by.
+/// Debian's busybox is one static program that selects an applet by `argv[0]`.
 const BUSYBOX: &str = "bin/busybox";
 
-/// The applets that the page of the example and whoever looks around in its container use.
+/// The applets used by the example's page, and some for exploring its container.
 const APPLETS: [&str; 21] = [
     "sh", "cat", "env", "head", "hostname", "httpd", "ip", "ls", "nc", "netstat", "nslookup", "ping", "ps",
     "printf", "sed", "sleep", "stty", "tr", "true", "vi", "wget",
@@ -32,22 +32,22 @@ pub(crate) fn run() -> Result<()> {
     Ok(())
 }
 
-/// The demo's image alone; gives its archive.
+/// Builds only the demo image and returns its archive.
 pub(crate) fn demo() -> Result<PathBuf> {
     save("hello.tar", "hello:1", hello()?)
 }
 
 fn save(name: &str, reference: &str, (config, layer): (Value, Layer)) -> Result<PathBuf> {
-    let folder = root().join("target/dist");
-    fs::create_dir_all(&folder)?;
-    let path = folder.join(name);
+    let dir = root().join("target/dist");
+    fs::create_dir_all(&dir)?;
+    let path = dir.join(name);
     fs::write(&path, saved_image(reference, &config, &[layer])?)
         .with_context(|| format!("cannot write {}", path.display()))?;
     println!("{}", path.display());
     Ok(path)
 }
 
-/// The demo's: its program and nothing else.
+/// The demo image, which contains only its program.
 fn hello() -> Result<(Value, Layer)> {
     let mut layer = Layer::default();
     layer.file("hello", 0o755, read(&build_hello()?)?);
@@ -62,7 +62,7 @@ fn web() -> Result<(Value, Layer)> {
     let package = debian::unpacked("busybox-static")?;
     layer.file(BUSYBOX, 0o755, read(&package.join(BUSYBOX))?);
     for applet in APPLETS {
-        layer.link(&format!("bin/{applet}"), "busybox");
+        layer.symlink(&format!("bin/{applet}"), "busybox");
     }
     let page = root().join("compose-examples/web-and-redis/web/index.cgi");
     layer.file("www/cgi-bin/index.cgi", 0o755, read(&page)?);
@@ -70,26 +70,26 @@ fn web() -> Result<(Value, Layer)> {
         "Cmd": ["httpd", "-f", "-p", "80", "-h", "/www"],
         "Env": ["PATH=/bin"],
         "ExposedPorts": { "80/tcp": {} },
-        // It keeps nothing, and process 1 has no default action for SIGTERM.
+        // The server has no state, and PID 1 has no default action for SIGTERM.
         "StopSignal": "SIGKILL",
     });
     Ok((config, layer))
 }
 
-/// The counter.
+/// Redis, which stores the visit counter.
 fn redis() -> Result<(Value, Layer)> {
     let mut layer = Layer::default();
     accounts(&mut layer);
-    layer.folder("data");
+    layer.dir("data");
     let package = debian::unpacked("redis-tools")?;
     for program in ["usr/bin/redis-check-rdb", "usr/bin/redis-cli"] {
         debian::add_program(&mut layer, &package, program)?;
     }
-    // One program under several names; which it is, it reads from its own.
-    layer.link("usr/bin/redis-server", "redis-check-rdb");
+    // One program with several names; it selects its mode by `argv[0]`.
+    layer.symlink("usr/bin/redis-server", "redis-check-rdb");
     let config = json!({
         "Entrypoint": ["redis-server"],
-        // Whoever can reach it may use it: its network says who that is.
+        // No authentication: the network controls who can reach it.
         "Cmd": ["--protected-mode", "no", "--dir", "/data"],
         "Env": ["PATH=/usr/bin"],
         "ExposedPorts": { "6379/tcp": {} },

@@ -1,6 +1,8 @@
-//! `cargo xtask soak`: users of a cluster on real hosts, whose members fail, for minutes instead of seconds.
+//! `cargo xtask soak`: runs the soak test, in which clients use a cluster on real hosts while its members
+//! fail, for minutes instead of seconds.
 //!
-//! The test `soak` of the package `shoal-tests` does all of it and says what a failure is; here is only its duration.
+//! The `soak` test in `shoal-tests` does the work and defines failure. This command only sets its duration
+//! and seed.
 
 use crate::{
     build::{self, BuildArgs},
@@ -12,10 +14,10 @@ use clap::Args;
 
 #[derive(Args)]
 pub(crate) struct SoakArgs {
-    /// Duration, without the cluster's start and end
+    /// Duration in minutes, excluding cluster startup and teardown
     #[arg(long, default_value_t = 10)]
     minutes: u64,
-    /// Chooses the faults and what users ask for
+    /// Seed for the faults and the clients' requests
     #[arg(long, default_value_t = 1)]
     seed: u64,
 }

@@ -1,8 +1,7 @@
-//! `cargo xtask tidy`: the rules of the house that no lint can check.
+//! `cargo xtask tidy`: checks the project's conventions that no lint covers.
 //!
-//! File sizes, module headers, the direction of dependencies, programs that the network may run, the paths that
-//! documents name.
-//! Each rule is a file that returns what it found; a finding names the place and what to do.
+//! These are file sizes, module headers, the direction of dependencies, the programs that the network may
+//! run, and the paths in documents. Each module returns findings with a location and a message.
 
 use crate::command::root;
 use anyhow::{Result, bail};
@@ -13,11 +12,11 @@ mod edges;
 mod files;
 mod programs;
 
-/// A broken rule.
+/// A violation of a rule.
 pub(crate) struct Finding {
-    pub(crate) place: String,
-    pub(crate) what: String,
-    /// A warning is shown and passes.
+    pub(crate) location: String,
+    pub(crate) message: String,
+    /// Whether the check fails. Otherwise the finding is only a warning.
     pub(crate) fatal: bool,
 }
 
@@ -28,20 +27,20 @@ pub(crate) fn run() -> Result<()> {
     findings.extend(edges::check()?);
     findings.extend(documents::check()?);
     for finding in &findings {
-        let weight = if finding.fatal { "error" } else { "warning" };
-        println!("{weight}: {}: {}", finding.place, finding.what);
+        let severity = if finding.fatal { "error" } else { "warning" };
+        println!("{severity}: {}: {}", finding.location, finding.message);
     }
     let fatal = findings.iter().filter(|finding| finding.fatal).count();
     if fatal > 0 {
-        bail!("{fatal} rule(s) of the house broken in {} files", sources.len());
+        bail!("{fatal} rule violation(s) in {} files", sources.len());
     }
     println!("tidy: {} files, {} warning(s)", sources.len(), findings.len());
     Ok(())
 }
 
-/// A Rust source file of the tree.
+/// A Rust source file in the repository.
 pub(crate) struct Source {
-    /// Relative to the root.
+    /// The path relative to the repository root.
     pub(crate) path: String,
     pub(crate) text: String,
 }
@@ -49,8 +48,8 @@ pub(crate) struct Source {
 fn sources() -> Result<Vec<Source>> {
     let mut found = Vec::new();
     let mut open = vec![root()];
-    while let Some(folder) = open.pop() {
-        for entry in fs::read_dir(&folder)? {
+    while let Some(dir) = open.pop() {
+        for entry in fs::read_dir(&dir)? {
             let path = entry?.path();
             let name = path
                 .file_name()

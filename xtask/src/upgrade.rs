@@ -18,10 +18,10 @@ const RELEASE: &str = "78e668e8";
 
 #[derive(Args)]
 pub(crate) struct UpgradeArgs {
-    /// Folder of the old programs [default: builds the last release]
+    /// Directory of the old programs [default: builds the last release]
     #[arg(long, value_name = "FOLDER")]
     from: Option<PathBuf>,
-    /// Folder of the new programs [default: builds this tree and the demo's image]
+    /// Directory of the new programs [default: builds this tree and the demo image]
     #[arg(long, value_name = "FOLDER")]
     to: Option<PathBuf>,
 }

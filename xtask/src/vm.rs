@@ -1,8 +1,9 @@
-//! `cargo xtask vm`: the demo and a smoke test on a second kernel, Debian's, with cgroup v2 alone, in an emulated machine.
+//! `cargo xtask vm`: runs the demo and a smoke test in an emulated machine, on Debian's kernel with only
+//! cgroup v2.
 //!
-//! The packages of the kernel and of AppArmor are downloaded and unpacked below `target/vm`, never installed. The machine's
-//! disk is one archive of the six programs, what the demo needs, busybox and the scripts of `tests/vm`; what
-//! they print is what is judged.
+//! The kernel and AppArmor packages are unpacked below `target/vm`, never installed. The machine boots from
+//! one archive with the six programs, the demo's dependencies, busybox and the scripts of `tests/vm`. Their
+//! console output decides the result.
 
 use crate::{
     build::{self, BuildArgs, PROGRAMS},
@@ -19,22 +20,22 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// What it is to take at most, from the emulator's start to its end, to stay among the tests before every change. More is
-/// said aloud and no failure: emulation is as slow as the machine that emulates.
+/// Target duration of the emulation, for it to stay among the pre-merge tests. Exceeding it is reported but
+/// does not fail, because emulation speed depends on the host.
 const GOAL: Duration = Duration::from_secs(300);
-/// When it is ended: something in it hangs.
-const LONGEST: Duration = Duration::from_secs(1200);
+/// Timeout after which the machine is assumed to hang and is killed.
+const TIMEOUT: Duration = Duration::from_secs(1200);
 
-/// Where the machine has its part of this tree, which is laid out as it is here.
+/// The directory in the machine that mirrors part of this repository's layout.
 const TREE: &str = "opt/shoal";
 
-/// Programs of which the demo asks what busybox does not do.
+/// Programs for which the demo needs more than busybox provides.
 const DEMO_PROGRAMS: [&str; 4] = ["bash", "pgrep", "ps", "timeout"];
-/// busybox's cannot make links between namespaces.
+/// Needed because busybox's `ip` cannot create links between namespaces.
 const IP: &str = "ip";
 
-/// Single modules that the test needs, and folders of which it needs those of nftables and its connection tracking. The
-/// kernel asks for them by itself. Whatever else it needs is in Debian's kernel itself.
+/// Kernel modules that the test needs, and directories from which it needs the nftables and conntrack
+/// modules. The kernel loads them on demand. Everything else is built into Debian's kernel.
 const MODULES: [&str; 17] = [
     "kernel/fs/overlayfs/overlay.ko",
     "kernel/drivers/net/veth.ko",
@@ -54,7 +55,7 @@ const MODULES: [&str; 17] = [
     "kernel/net/ipv4/tcp_diag.ko",
     "kernel/net/ipv4/udp_diag.ko",
 ];
-const MODULE_FOLDERS: [&str; 3] = [
+const MODULE_DIRS: [&str; 3] = [
     "kernel/net/netfilter",
     "kernel/net/ipv4/netfilter",
     "kernel/net/ipv6/netfilter",
@@ -64,7 +65,7 @@ const PASSED: &str = "vm: passed";
 
 #[derive(Args)]
 pub(crate) struct VmArgs {
-    /// With the unoptimised programs of `cargo xtask build --dev`.
+    /// Use the unoptimized programs of `cargo xtask build --dev`.
     #[arg(long)]
     pub(crate) dev: bool,
 }
@@ -75,19 +76,19 @@ pub(crate) fn run(args: &VmArgs) -> Result<()> {
         ..BuildArgs::default()
     })?;
     let hello = image::demo()?;
-    let folder = root().join("target/vm");
-    let kernel = kernel(&folder)?;
-    let apparmor = unpacked(&folder, "apparmor", "apparmor")?;
-    let tree = folder.join("root");
-    let busybox = empty_root(&tree)?;
+    let dir = root().join("target/vm");
+    let kernel = kernel(&dir)?;
+    let apparmor = unpacked(&dir, "apparmor", "apparmor")?;
+    let tree = dir.join("root");
+    let busybox = create_root(&tree)?;
     add_demo(&tree, &dist, &hello)?;
     add_apparmor(&tree, &apparmor)?;
     copy_modules(&kernel, &tree, &busybox)?;
-    boot(&folder, &kernel, &packed(&folder, &tree)?)
+    boot(&dir, &kernel, &pack_initramfs(&dir, &tree)?)
 }
 
-/// The kernel's unpacked package: `boot/vmlinuz-*` and `lib/modules/*`.
-fn kernel(folder: &Path) -> Result<PathBuf> {
+/// Returns the unpacked kernel package, with `boot/vmlinuz-*` and `lib/modules/*`.
+fn kernel(dir: &Path) -> Result<PathBuf> {
     let depends = Command::new("apt-cache")
         .args(["depends", "linux-image-cloud-amd64"])
         .output()
@@ -97,22 +98,22 @@ fn kernel(folder: &Path) -> Result<PathBuf> {
         .split_whitespace()
         .find(|word| word.starts_with("linux-image-") && *word != "linux-image-cloud-amd64")
         .context("no package of Debian's cloud kernel is known: run `apt-get update`")?;
-    // Its name has the version: a newer one is fetched again.
-    unpacked(folder, package, package)
+    // The package name includes the version, so a newer kernel is fetched automatically.
+    unpacked(dir, package, package)
 }
 
-/// The files of a package, below a folder of this name.
-fn unpacked(folder: &Path, package: &str, name: &str) -> Result<PathBuf> {
-    let unpacked = folder.join(name);
+/// Unpacks a package into the subdirectory `name`, unless it exists, and returns its path.
+fn unpacked(dir: &Path, package: &str, name: &str) -> Result<PathBuf> {
+    let unpacked = dir.join(name);
     if unpacked.is_dir() {
         return Ok(unpacked);
     }
-    fs::create_dir_all(folder)?;
+    fs::create_dir_all(dir)?;
     let mut download = Command::new("apt-get");
-    download.args(["download", "-q", package]).current_dir(folder);
+    download.args(["download", "-q", package]).current_dir(dir);
     run_command(download)?;
-    let archive = only(folder, &format!("{package}_"))?;
-    let staged = folder.join(format!("{name}.new"));
+    let archive = find_by_prefix(dir, &format!("{package}_"))?;
+    let staged = dir.join(format!("{name}.new"));
     let mut unpack = Command::new("dpkg-deb");
     unpack.arg("-x").arg(&archive).arg(&staged);
     run_command(unpack)?;
@@ -120,25 +121,26 @@ fn unpacked(folder: &Path, package: &str, name: &str) -> Result<PathBuf> {
     Ok(unpacked)
 }
 
-/// What is in the folder under a name that begins so.
-fn only(folder: &Path, prefix: &str) -> Result<PathBuf> {
+/// Returns the first entry in `dir` whose name starts with `prefix`.
+fn find_by_prefix(dir: &Path, prefix: &str) -> Result<PathBuf> {
     let begins = |entry: &fs::DirEntry| entry.file_name().to_string_lossy().starts_with(prefix);
-    fs::read_dir(folder)?
+    fs::read_dir(dir)?
         .filter_map(Result::ok)
         .find(begins)
         .map(|entry| entry.path())
-        .with_context(|| format!("there is no {prefix}* in {}", folder.display()))
+        .with_context(|| format!("there is no {prefix}* in {}", dir.display()))
 }
 
-/// Folders, busybox, which is given, and the scripts that it runs.
-fn empty_root(tree: &Path) -> Result<PathBuf> {
+/// Creates the root file system with its directories, busybox and the scripts. Returns the path of the host's
+/// busybox.
+fn create_root(tree: &Path) -> Result<PathBuf> {
     if tree.exists() {
         fs::remove_dir_all(tree)?;
     }
     for name in ["bin", "dev", "proc", "sys", "run", "tmp", "etc", "opt", "newroot"] {
         fs::create_dir_all(tree.join(name))?;
     }
-    // The kernel runs the program for a module that it lacks from there.
+    // The kernel runs `/sbin/modprobe` to load a missing module.
     symlink("bin", tree.join("sbin"))?;
     let busybox = ["/bin/busybox", "/usr/bin/busybox"].map(PathBuf::from);
     let busybox = busybox
@@ -154,7 +156,7 @@ fn empty_root(tree: &Path) -> Result<PathBuf> {
     Ok(busybox)
 }
 
-/// The product and its demo, where the demo looks for them, and the programs that it runs.
+/// Adds Shoal and its demo at the paths that the demo expects, and the programs that the demo runs.
 fn add_demo(tree: &Path, dist: &Path, hello: &Path) -> Result<()> {
     let to = tree.join(TREE);
     for name in PROGRAMS {
@@ -169,7 +171,7 @@ fn add_demo(tree: &Path, dist: &Path, hello: &Path) -> Result<()> {
     let programs = tree.join("opt/demo");
     copy(&root().join("tests/vm/curl"), &programs.join("curl"))?;
     for name in DEMO_PROGRAMS.into_iter().chain([IP]) {
-        let found = ["/bin", "/usr/bin", "/sbin", "/usr/sbin"].map(|folder| Path::new(folder).join(name));
+        let found = ["/bin", "/usr/bin", "/sbin", "/usr/sbin"].map(|dir| Path::new(dir).join(name));
         let found = found.into_iter().find(|path| path.exists());
         let found = found.with_context(|| format!("the demo needs {name}, which this machine lacks"))?;
         copy_libraries(&found, tree)?;
@@ -178,16 +180,16 @@ fn add_demo(tree: &Path, dist: &Path, hello: &Path) -> Result<()> {
     Ok(())
 }
 
-/// The daemon runs its parser: profiles are compiled before they are loaded.
+/// Adds `apparmor_parser`, which the daemon runs to compile profiles.
 fn add_apparmor(tree: &Path, apparmor: &Path) -> Result<()> {
     let parser = apparmor.join("sbin/apparmor_parser");
     copy_libraries(&parser, tree)?;
     copy(&parser, &tree.join("bin/apparmor_parser"))
 }
 
-/// The initial root file system as an archive; not compressed, since the emulator would have to undo that.
-fn packed(folder: &Path, tree: &Path) -> Result<PathBuf> {
-    let archive = folder.join("initial.cpio");
+/// Packs the initramfs. It is uncompressed, because decompression is slow under emulation.
+fn pack_initramfs(dir: &Path, tree: &Path) -> Result<PathBuf> {
+    let archive = dir.join("initial.cpio");
     let mut pack = Command::new("sh");
     pack.args(["-c", "find . | cpio -o -H newc --quiet > \"$0\""])
         .arg(&archive)
@@ -197,29 +199,29 @@ fn packed(folder: &Path, tree: &Path) -> Result<PathBuf> {
 }
 
 fn copy(from: &Path, to: &Path) -> Result<()> {
-    fs::create_dir_all(to.parent().context("a file's folder")?)?;
+    fs::create_dir_all(to.parent().context("the path has no parent directory")?)?;
     fs::copy(from, to).with_context(|| format!("cannot copy {}", from.display()))?;
     Ok(())
 }
 
-/// Without symbols, which only make the archive longer to unpack.
+/// Copies a program without its symbols, which only slow down unpacking.
 fn copy_stripped(from: &Path, to: &Path) -> Result<()> {
-    fs::create_dir_all(to.parent().context("a file's folder")?)?;
+    fs::create_dir_all(to.parent().context("the path has no parent directory")?)?;
     let mut strip = Command::new("strip");
     strip.arg("-o").args([to, from]);
     run_command(strip)
 }
 
-/// The modules with the tables by which they are found.
+/// Copies the kernel modules and generates their dependency tables.
 fn copy_modules(kernel: &Path, tree: &Path, busybox: &Path) -> Result<()> {
-    let from = only(&kernel.join("lib/modules"), "")?;
+    let from = find_by_prefix(&kernel.join("lib/modules"), "")?;
     let version = from.file_name().context("a version")?.to_owned();
     let mut modules: Vec<PathBuf> = MODULES.iter().map(PathBuf::from).collect();
-    for folder in MODULE_FOLDERS {
-        for entry in fs::read_dir(from.join(folder))? {
+    for dir in MODULE_DIRS {
+        for entry in fs::read_dir(from.join(dir))? {
             let name = entry?.file_name();
             if name.to_string_lossy().starts_with("nf") {
-                modules.push(Path::new(folder).join(name));
+                modules.push(Path::new(dir).join(name));
             }
         }
     }
@@ -232,41 +234,44 @@ fn copy_modules(kernel: &Path, tree: &Path, busybox: &Path) -> Result<()> {
     run_command(tables)
 }
 
-/// The shared libraries of a program, under their own paths; a static one has none.
+/// Copies a program's shared libraries to the same paths in `tree`.
 fn copy_libraries(program: &Path, tree: &Path) -> Result<()> {
     let listed = Command::new("ldd").arg(program).output().context("ldd")?;
     let listed = String::from_utf8(listed.stdout)?;
     for path in listed.split_whitespace().filter(|word| word.starts_with('/')) {
         copy(Path::new(path), &tree.join(path.trim_start_matches('/')))?;
     }
-    // Where the distribution has merged `/usr`, the loader is named by its old path.
+    // With a merged `/usr`, programs still name the loader by its old path.
     if !tree.join("lib64").exists() {
         symlink("lib/x86_64-linux-gnu", tree.join("lib64"))?;
     }
     Ok(())
 }
 
-fn boot(folder: &Path, kernel: &Path, initial: &Path) -> Result<()> {
-    let log = folder.join("console.log");
-    let begun = Instant::now();
-    let ended = run_command(machine(kernel, initial, File::create(&log)?)?);
-    let took = begun.elapsed();
-    let said = String::from_utf8_lossy(&fs::read(&log)?).into_owned();
-    let lines: Vec<&str> = said.lines().map(|line| line.trim_end_matches('\r')).collect();
+fn boot(dir: &Path, kernel: &Path, initial: &Path) -> Result<()> {
+    let log = dir.join("console.log");
+    let start = Instant::now();
+    let result = run_command(qemu_command(kernel, initial, File::create(&log)?)?);
+    let took = start.elapsed();
+    let console_output = String::from_utf8_lossy(&fs::read(&log)?).into_owned();
+    let lines: Vec<&str> = console_output
+        .lines()
+        .map(|line| line.trim_end_matches('\r'))
+        .collect();
     for line in lines.iter().filter(|line| line.contains(": ")) {
         println!("{line}");
     }
-    let all = format!("{} has all that it said", log.display());
-    let last = lines.last().context("the machine said nothing")?;
+    let all = format!("see {} for the full console output", log.display());
+    let last = lines.last().context("the machine produced no output")?;
     ensure!(
-        took < LONGEST,
-        "the machine was ended after {} s; its last words were {last:?}, and {all}",
-        LONGEST.as_secs()
+        took < TIMEOUT,
+        "the machine was killed after {} s; its last line was {last:?}; {all}",
+        TIMEOUT.as_secs()
     );
-    ended?;
+    result?;
     ensure!(lines.contains(&PASSED), "the smoke test did not pass: {all}");
     println!(
-        "vm: {:.0} s from switching it on to switching it off, {} the {} s that it is to take",
+        "vm: {:.0} s from power-on to power-off, {} the goal of {} s",
         took.as_secs_f64(),
         if took < GOAL { "within" } else { "MORE than" },
         GOAL.as_secs()
@@ -274,25 +279,25 @@ fn boot(folder: &Path, kernel: &Path, initial: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Emulated, so that it needs nothing of the machine it runs on.
-fn machine(kernel: &Path, initial: &Path, console: File) -> Result<Command> {
+/// Returns the QEMU command. It uses emulation, so the host needs no virtualization support.
+fn qemu_command(kernel: &Path, initial: &Path, console: File) -> Result<Command> {
     let mut machine = Command::new("timeout");
     machine
-        .arg(LONGEST.as_secs().to_string())
+        .arg(TIMEOUT.as_secs().to_string())
         .arg("qemu-system-x86_64");
     machine.args(["-M", "q35", "-accel", "tcg", "-smp", "2", "-m", "2500"]);
-    // Told that copying byte by byte is fast, the kernel does so, and the emulator takes a step for each. A fifth level of page
-    // tables is one more step for each page.
+    // Disable the fast string instructions, with which the kernel would copy byte by byte at one emulator
+    // step each. Five-level paging would add a step for each page.
     machine.args(["-cpu", "max,-erms,-fsrm,-la57"]);
     machine.args(["-nographic", "-no-reboot", "-nic", "none"]);
-    // The emulator translates code once for each address that it is loaded at.
+    // Disable address randomization, because the emulator translates code once per load address.
     machine.args([
         "-append",
         "console=ttyS0 quiet panic=-1 rdinit=/init norandmaps mitigations=off",
     ]);
     machine
         .arg("-kernel")
-        .arg(only(&kernel.join("boot"), "vmlinuz-")?);
+        .arg(find_by_prefix(&kernel.join("boot"), "vmlinuz-")?);
     machine.arg("-initrd").arg(initial);
     machine.stdin(Stdio::null()).stdout(console);
     Ok(machine)

@@ -43,8 +43,8 @@ pub(super) fn args(spec: &ContainerSpec, image: &ImageConfig) -> Result<Vec<Stri
     Ok(entrypoint)
 }
 
-/// Builds the environment from Docker's defaults, the image and the spec, in that order. Adds `HOME` if it is
-/// still unset.
+/// Builds the environment from Docker's defaults, the image and the spec, in that order. Adds `HOME_FILE` if
+/// it is still unset.
 pub(super) fn env(
     spec: &ContainerSpec,
     image: &ImageConfig,
@@ -70,7 +70,7 @@ pub(super) fn env(
     Ok(all)
 }
 
-/// Sets `HOME` to `home` unless it already has a non-empty value.
+/// Sets `HOME_FILE` to `home` unless it already has a non-empty value.
 pub(super) fn set_home(env: &mut Vec<String>, home: &str) {
     if !env
         .iter()

@@ -327,7 +327,7 @@ fn change_capabilities(list: &mut Vec<String>, named: &[String], opposite: &[Str
     list.extend(new.cloned());
 }
 
-/// Returns the keys of values that are `KEY` or `KEY=VALUE`: Docker removes by either.
+/// Returns the keys of values that are `KEY_FILE` or `KEY=VALUE`: Docker removes by either.
 fn keys(values: &[String]) -> impl Iterator<Item = &str> {
     values.iter().filter_map(|text| text.split('=').next())
 }

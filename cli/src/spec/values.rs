@@ -5,7 +5,7 @@
 use shoal_core::model::{Preference, Ulimit};
 use std::net::IpAddr;
 
-/// `KEY=value` with a key; `KEY` alone is the caller's own variable (for `--env`).
+/// `KEY=value` with a key; `KEY_FILE` alone is the caller's own variable (for `--env`).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Pair {
     pub(crate) key: String,

@@ -121,7 +121,7 @@ impl Term {
     }
 }
 
-/// `KEY` or `KEY=VALUE`.
+/// `KEY_FILE` or `KEY=VALUE`.
 fn has_label(labels: &Labels, wanted: &str) -> bool {
     match wanted.split_once('=') {
         Some((key, value)) => labels.get(key).is_some_and(|found| found == value),

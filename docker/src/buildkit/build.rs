@@ -1,6 +1,7 @@
-//! One build of a client of BuildKit, between the calls that are about it.
+//! State of one BuildKit build, shared by the RPCs that refer to it.
 //!
-//! `control` begins it and waits for its end, `gateway` carries it out and says when the client is done with it.
+//! `control` starts the build and waits for its result. `gateway` runs it and signals when the client has
+//! finished.
 
 use shoal_api::{
     buildkit::control::{SolveRequest, StatusResponse},
@@ -10,51 +11,60 @@ use std::sync::{Mutex as Lock, PoisonError};
 use tokio::sync::{Mutex, mpsc, oneshot};
 use tonic::Status;
 
-/// Messages that wait for a client; what builds goes on meanwhile.
-const QUEUE: usize = 256;
+/// Number of progress messages buffered for a slow client.
+const PROGRESS_QUEUE_LEN: usize = 256;
 
-/// What is to come of a build.
+/// Validated options of a solve request.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Order {
-    /// The session of the client that serves its files.
+pub(super) struct SolveOptions {
+    /// Id of the client session that serves the files.
     pub(super) session: String,
-    /// Names of the image. Without any it has its id alone.
+    /// Image names. If empty, the image has only an id.
     pub(super) names: Vec<String>,
 }
 
-type Ending = Result<Option<v1::ImageDone>, Status>;
+type BuildResult = Result<Option<v1::ImageDone>, Status>;
 
 #[derive(Debug)]
 pub(super) struct Build {
-    pub(super) order: Order,
-    /// Why it is not carried out: whoever asks for it hears that at once.
-    pub(super) refusal: Option<Status>,
-    said: Mutex<Option<mpsc::Sender<Result<StatusResponse, Status>>>>,
-    heard: Mutex<Option<mpsc::Receiver<Result<StatusResponse, Status>>>>,
+    pub(super) options: SolveOptions,
+    /// Set if the build was rejected. Related RPCs return this error immediately.
+    pub(super) rejection: Option<Status>,
+    progress_tx: Mutex<Option<mpsc::Sender<Result<StatusResponse, Status>>>>,
+    progress_rx: Mutex<Option<mpsc::Receiver<Result<StatusResponse, Status>>>>,
     image: Lock<Option<v1::ImageDone>>,
-    end: Lock<Option<oneshot::Sender<Ending>>>,
+    result_tx: Lock<Option<oneshot::Sender<BuildResult>>>,
 }
 
-impl Order {
-    /// Refuses what is asked for and not carried out.
-    pub(super) fn read(request: SolveRequest) -> Result<Self, Status> {
-        let refused = |what: &str| Err(Status::unimplemented(format!("{what} is not supported by Shoal")));
+impl SolveOptions {
+    /// Parses a solve request, rejecting unsupported options.
+    pub(super) fn parse(request: SolveRequest) -> Result<Self, Status> {
+        let unsupported = |feature: &str| {
+            Err(Status::unimplemented(format!(
+                "{feature} is not supported by Shoal"
+            )))
+        };
         if request.source_policy.is_some() {
-            return refused("a source policy");
+            return unsupported("a source policy");
         }
-        if let Some(other) = request.entitlements.iter().find(|right| *right != "network.host") {
-            return refused(&format!("--allow {other}"));
+        if let Some(other) = request
+            .entitlements
+            .iter()
+            .find(|entitlement| *entitlement != "network.host")
+        {
+            return unsupported(&format!("--allow {other}"));
         }
         let caches = request.cache.unwrap_or_default().exports;
         if let Some(other) = caches.iter().find(|cache| cache.r#type != "inline") {
-            return refused(&format!("--cache-to type={}", other.r#type));
+            return unsupported(&format!("--cache-to type={}", other.r#type));
         }
         let mut names = Vec::new();
         for exporter in &request.exporters {
             if exporter.r#type != "moby" {
                 let kind = &exporter.r#type;
-                return refused(&format!(
-                    "--output type={kind}: an image of this node can be made, and copied from; it"
+                return unsupported(&format!(
+                    "--output type={kind}: only an image on this node can be built, and files copied \
+                     from it; this output"
                 ));
             }
             let named = exporter
@@ -72,59 +82,63 @@ impl Order {
 }
 
 impl Build {
-    /// The build, and what comes of it.
-    pub(super) fn begin(order: Order) -> (Self, oneshot::Receiver<Ending>) {
-        let (said, heard) = mpsc::channel(QUEUE);
-        let (end, ended) = oneshot::channel();
+    /// Creates a build and the receiver of its result.
+    pub(super) fn new(options: SolveOptions) -> (Self, oneshot::Receiver<BuildResult>) {
+        let (progress_tx, progress_rx) = mpsc::channel(PROGRESS_QUEUE_LEN);
+        let (result_tx, result_rx) = oneshot::channel();
         let build = Self {
-            order,
-            refusal: None,
-            said: Mutex::new(Some(said)),
-            heard: Mutex::new(Some(heard)),
+            options,
+            rejection: None,
+            progress_tx: Mutex::new(Some(progress_tx)),
+            progress_rx: Mutex::new(Some(progress_rx)),
             image: Lock::default(),
-            end: Lock::new(Some(end)),
+            result_tx: Lock::new(Some(result_tx)),
         };
-        (build, ended)
+        (build, result_rx)
     }
 
-    /// A build that was refused, in which nothing happens.
-    pub(super) async fn refused(refusal: Status) -> Self {
-        let (build, _nobody_waits) = Self::begin(Order::default());
+    /// Creates a rejected build, which reports no progress.
+    pub(super) async fn rejected(rejection: Status) -> Self {
+        let (build, _result_rx) = Self::new(SolveOptions::default());
         build.close().await;
         Self {
-            refusal: Some(refusal),
+            rejection: Some(rejection),
             ..build
         }
     }
 
-    /// What happens in the build, for the first who asks.
-    pub(super) async fn news(&self) -> Option<mpsc::Receiver<Result<StatusResponse, Status>>> {
-        self.heard.lock().await.take()
+    /// Takes the progress receiver. Only the first caller gets it.
+    pub(super) async fn take_progress(&self) -> Option<mpsc::Receiver<Result<StatusResponse, Status>>> {
+        self.progress_rx.lock().await.take()
     }
 
-    pub(super) async fn tell(&self, news: StatusResponse) {
-        if let Some(said) = &*self.said.lock().await {
-            // Who does not listen misses it.
-            drop(said.send(Ok(news)).await);
+    pub(super) async fn send_progress(&self, progress: StatusResponse) {
+        if let Some(progress_tx) = &*self.progress_tx.lock().await {
+            // The client may have stopped listening.
+            drop(progress_tx.send(Ok(progress)).await);
         }
     }
 
-    /// Nothing more happens.
+    /// Ends the progress stream.
     pub(super) async fn close(&self) {
-        self.said.lock().await.take();
+        self.progress_tx.lock().await.take();
     }
 
-    pub(super) fn made(&self, image: v1::ImageDone) {
+    pub(super) fn set_image(&self, image: v1::ImageDone) {
         *self.image.lock().unwrap_or_else(PoisonError::into_inner) = Some(image);
     }
 
-    /// The client is done with it, or has given up for a reason.
-    pub(super) fn end(&self, problem: Option<Status>) {
+    /// Completes the build with its image, or with the client's error.
+    pub(super) fn finish(&self, error: Option<Status>) {
         let image = self.image.lock().unwrap_or_else(PoisonError::into_inner).take();
-        let end = self.end.lock().unwrap_or_else(PoisonError::into_inner).take();
-        if let Some(end) = end {
-            // Who waited may have left.
-            drop(end.send(problem.map_or(Ok(image), Err)));
+        let result_tx = self
+            .result_tx
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .take();
+        if let Some(result_tx) = result_tx {
+            // The receiver may have been dropped.
+            drop(result_tx.send(error.map_or(Ok(image), Err)));
         }
     }
 }
@@ -135,7 +149,7 @@ mod tests {
     use shoal_api::buildkit::control::{CacheOptions, CacheOptionsEntry, Exporter, SourcePolicy};
 
     #[test]
-    fn images_are_made_and_nothing_else() {
+    fn rejects_everything_but_image_output() {
         let exporter = |kind: &str| Exporter {
             r#type: kind.to_owned(),
             attrs: [("name".to_owned(), "app:1,app:2".to_owned())].into(),
@@ -144,7 +158,10 @@ mod tests {
             exporters: vec![exporter(kind)],
             ..SolveRequest::default()
         };
-        assert_eq!(Order::read(with("moby")).unwrap().names, ["app:1", "app:2"]);
+        assert_eq!(
+            SolveOptions::parse(with("moby")).unwrap().names,
+            ["app:1", "app:2"]
+        );
         let cache = CacheOptions {
             exports: vec![CacheOptionsEntry {
                 r#type: "registry".to_owned(),
@@ -174,17 +191,17 @@ mod tests {
                 "--allow security.insecure",
             ),
         ] {
-            let refusal = Order::read(request).unwrap_err();
-            assert!(refusal.message().starts_with(expect), "{refusal}");
+            let rejection = SolveOptions::parse(request).unwrap_err();
+            assert!(rejection.message().starts_with(expect), "{rejection}");
         }
     }
 
     #[tokio::test]
-    async fn a_build_ends_once_its_client_says_so() {
-        let (build, end) = Build::begin(Order::default());
-        build.made(v1::ImageDone::default());
-        build.end(None);
-        build.end(Some(Status::unknown("late")));
-        assert_eq!(end.await.unwrap().unwrap(), Some(v1::ImageDone::default()));
+    async fn build_finishes_once() {
+        let (build, result_tx) = Build::new(SolveOptions::default());
+        build.set_image(v1::ImageDone::default());
+        build.finish(None);
+        build.finish(Some(Status::unknown("late")));
+        assert_eq!(result_tx.await.unwrap().unwrap(), Some(v1::ImageDone::default()));
     }
 }

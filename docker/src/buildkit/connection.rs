@@ -1,8 +1,8 @@
-//! A connection that a client takes over for HTTP/2, in either direction.
+//! A client connection upgraded to HTTP/2.
 //!
-//! By `/grpc` the client asks, by `/session` it is asked.
+//! On `/grpc` the client sends RPCs; on `/session` it serves them.
 
-use crate::{answer::Answer, refusal::Refusal, request::Request, session::switched};
+use crate::{error::ApiError, request::Request, response::HttpResponse, session::switching_protocols};
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
 use std::{
@@ -14,39 +14,46 @@ use std::{
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tonic::transport::server::Connected;
 
-/// What clients call HTTP/2 without TLS.
+/// Upgrade token for HTTP/2 without TLS.
 const PROTOCOL: &str = "h2c";
 
 pub(super) struct Connection {
     io: TokioIo<Upgraded>,
-    /// Dropped with the connection.
-    _end: Option<Box<dyn Any + Send>>,
+    /// Guard that is dropped with the connection.
+    _guard: Option<Box<dyn Any + Send>>,
 }
 
-/// The answer that gives the client its connection, and the connection once the answer is sent.
-pub(super) fn taken(
+/// Returns the 101 response and a future that yields the connection once that response is sent.
+pub(super) fn accept_upgrade(
     request: &mut Request,
-) -> Result<(Answer, impl Future<Output = Option<Connection>> + Send + 'static), Refusal> {
-    let asked = request.headers.get(http::header::UPGRADE);
+) -> Result<
+    (
+        HttpResponse,
+        impl Future<Output = Option<Connection>> + Send + 'static,
+    ),
+    ApiError,
+> {
+    let requested = request.headers.get(http::header::UPGRADE);
     let upgrade = request
         .upgrade
         .take()
-        .filter(|_| asked.is_some_and(|asked| asked == PROTOCOL));
-    let upgrade = upgrade.ok_or_else(|| Refusal::bad(format!("expected the header Upgrade: {PROTOCOL}")))?;
+        .filter(|_| requested.is_some_and(|requested| requested == PROTOCOL));
+    let upgrade =
+        upgrade.ok_or_else(|| ApiError::bad_request(format!("expected the header Upgrade: {PROTOCOL}")))?;
     let connection = async {
         Some(Connection {
             io: TokioIo::new(upgrade.await.ok()?),
-            _end: None,
+            _guard: None,
         })
     };
-    Ok((switched(PROTOCOL, None), connection))
+    Ok((switching_protocols(PROTOCOL, None), connection))
 }
 
 impl Connection {
-    /// The same, which drops the value when it ends.
-    pub(super) fn until_dropped(self, end: impl Any + Send) -> Self {
+    /// Attaches a guard that is dropped when the connection closes.
+    pub(super) fn with_guard(self, guard: impl Any + Send) -> Self {
         Self {
-            _end: Some(Box::new(end)),
+            _guard: Some(Box::new(guard)),
             ..self
         }
     }

@@ -1,10 +1,10 @@
-//! What clients of BuildKit ask of its daemon: who builds, what happens in a build, and what came of it.
+//! BuildKit's `Control` service: workers, build progress and build results.
 //!
-//! A build begins here and is steered by `gateway`; both know it by the name that the client gave it.
+//! A build starts here and is driven through `gateway`. Both identify it by the name that the client chose.
 
 use super::{
-    build::{Build, Order},
-    waiting::PATIENCE,
+    build::{Build, SolveOptions},
+    wait_map::LOOKUP_TIMEOUT,
 };
 use crate::{builds::prune_cache, calls::App};
 use futures::{
@@ -20,8 +20,8 @@ use std::{collections::BTreeMap, sync::Arc};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
-/// Clients ask for the address of `host-gateway` here. This one, which nobody has (RFC 5737), stands for it in what they send
-/// back.
+/// Stand-in address for `host-gateway`. Clients read it from the worker's labels and send it back in build
+/// options. It is a documentation address (RFC 5737), so no real host has it.
 pub(super) const HOST_GATEWAY: &str = "192.0.2.254";
 
 pub(super) struct Daemon {
@@ -29,19 +29,20 @@ pub(super) struct Daemon {
 }
 
 impl Daemon {
-    /// The client's other calls about this build are on their way: they are answered too, and do not wait for it.
-    async fn refuse(&self, name: &str, refusal: Status) {
+    /// Registers a rejected build for a while, so that the client's concurrent RPCs fail at once instead of
+    /// timing out.
+    async fn reject(&self, name: &str, rejection: Status) {
         let builds = &self.app.buildkit.builds;
-        builds.put(name, Arc::new(Build::refused(refusal).await));
-        let end = builds.forget_at_end(name);
+        builds.insert(name, Arc::new(Build::rejected(rejection).await));
+        let guard = builds.remove_on_drop(name);
         tokio::spawn(async move {
-            tokio::time::sleep(PATIENCE).await;
-            drop(end);
+            tokio::time::sleep(LOOKUP_TIMEOUT).await;
+            drop(guard);
         });
     }
 }
 
-/// This node's platform, in Go's words.
+/// Returns this node's platform, using Go's architecture names.
 pub(super) fn platform() -> Platform {
     let arch = match std::env::consts::ARCH {
         "x86_64" => "amd64",
@@ -70,27 +71,27 @@ impl Control for Daemon {
     async fn solve(&self, request: Request<SolveRequest>) -> Result<Response<SolveResponse>, Status> {
         let request = request.into_inner();
         let name = request.r#ref.clone();
-        let order = match Order::read(request) {
-            Ok(order) => order,
-            Err(refusal) => {
-                self.refuse(&name, refusal.clone()).await;
-                return Err(refusal);
+        let options = match SolveOptions::parse(request) {
+            Ok(options) => options,
+            Err(rejection) => {
+                self.reject(&name, rejection.clone()).await;
+                return Err(rejection);
             }
         };
-        let (build, end) = Build::begin(order);
+        let (build, result_rx) = Build::new(options);
         let build = Arc::new(build);
         let builds = &self.app.buildkit.builds;
-        let _forgotten = builds.forget_at_end(&name);
-        builds.put(&name, Arc::clone(&build));
-        let ended = end.await;
+        let _guard = builds.remove_on_drop(&name);
+        builds.insert(&name, Arc::clone(&build));
+        let result = result_rx.await;
         build.close().await;
-        let image = ended.map_err(|_gone| Status::cancelled("the build was given up"))??;
+        let image = result.map_err(|_gone| Status::cancelled("the build was cancelled"))??;
         let mut response = BTreeMap::new();
         if let Some(image) = image {
             for (key, value) in [
                 ("containerimage.config.digest", image.id),
                 ("containerimage.digest", image.digest),
-                ("image.name", build.order.names.join(",")),
+                ("image.name", build.options.names.join(",")),
             ] {
                 response.insert(key.to_owned(), value);
             }
@@ -104,9 +105,10 @@ impl Control for Daemon {
         let name = request.into_inner().r#ref;
         let build = self.app.buildkit.builds.get(&name).await;
         let build = build.ok_or_else(|| Status::not_found(format!("there is no build {name}")))?;
-        let news = build.news().await;
-        let news = news.ok_or_else(|| Status::already_exists("somebody listens to this build already"))?;
-        Ok(Response::new(ReceiverStream::new(news)))
+        let progress = build.take_progress().await;
+        let progress = progress
+            .ok_or_else(|| Status::already_exists("another client is already following this build"))?;
+        Ok(Response::new(ReceiverStream::new(progress)))
     }
 
     async fn list_workers(
@@ -129,11 +131,12 @@ impl Control for Daemon {
         request.filter.retain(|filter| !filter.is_empty());
         if request != PruneRequest::default() {
             return Err(Status::invalid_argument(
-                "--filter and limits of space are not supported by Shoal: prune the whole cache",
+                "--filter and space limits are not supported by Shoal: prune the whole cache",
             ));
         }
         let (removed, mut bytes) = prune_cache(&self.app).await?;
-        // Steps share layers, so only the sum is known. Clients add the sizes up: the first record has all of it.
+        // Steps share layers, so only the total size is known. Clients sum the records, so the first one
+        // carries the total.
         let records = removed.into_iter().map(move |id| UsageRecord {
             id,
             size: i64::try_from(std::mem::take(&mut bytes)).unwrap_or(i64::MAX),

@@ -1,6 +1,6 @@
-//! Files of a client, by the protocol of BuildKit's clients: all are listed first, and those that are asked for are sent.
+//! BuildKit's file sync protocol: the client lists all files, then sends those that are requested.
 //!
-//! They go on as a tar archive, which is what a build takes.
+//! The files are forwarded as a tar archive, the format that a build accepts.
 
 use bytes::Bytes;
 use sha2::{Digest, Sha256};
@@ -16,26 +16,26 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Status, Streaming, metadata::MetadataValue, transport::Channel};
 
-/// Files that are asked for ahead of the one that is sent on, and their bytes: these wait here.
-const AHEAD: usize = 64;
-const AHEAD_BYTES: u64 = 4 << 20;
+/// Limits on the number and total size of files that are prefetched and buffered.
+const MAX_PREFETCH_FILES: usize = 64;
+const MAX_PREFETCH_BYTES: u64 = 4 << 20;
 
-/// Files of one context, as a bound: their list is held in memory.
+/// Maximum number of files in a context, since the listing is held in memory.
 const MAX_FILES: usize = 4 << 20;
 
-/// The kinds of files in Go's modes.
+/// File type bits of Go's `FileMode`.
 const DIRECTORY: u32 = 1 << 31;
-const LINK: u32 = 1 << 27;
-/// Of everything that is no regular file.
-const ANY_KIND: u32 = DIRECTORY | LINK | 1 << 26 | 1 << 25 | 1 << 24 | 1 << 21 | 1 << 19;
-/// The bits of Go's modes that stand elsewhere in a file's own.
-const SPECIAL: [(u32, u32); 3] = [(1 << 23, 0o4000), (1 << 22, 0o2000), (1 << 20, 0o1000)];
+const SYMLINK: u32 = 1 << 27;
+/// Mask of all non-regular file types.
+const TYPE_MASK: u32 = DIRECTORY | SYMLINK | 1 << 26 | 1 << 25 | 1 << 24 | 1 << 21 | 1 << 19;
+/// Setuid, setgid and sticky bits, as (Go bit, Unix bit).
+const SPECIAL_BITS: [(u32, u32); 3] = [(1 << 23, 0o4000), (1 << 22, 0o2000), (1 << 20, 0o1000)];
 
-/// All files of a directory, none of which was sent yet.
+/// The file list of a client directory, before any content is transferred.
 pub(super) struct Listing {
     files: Vec<Stat>,
-    asks: mpsc::Sender<Packet>,
-    answers: Streaming<Packet>,
+    requests: mpsc::Sender<Packet>,
+    responses: Streaming<Packet>,
 }
 
 impl Listing {
@@ -44,21 +44,21 @@ impl Listing {
         directory: &str,
         options: &[(&'static str, &[String])],
     ) -> Result<Self, Status> {
-        let (asks, questions) = mpsc::channel(AHEAD);
-        let mut request = Request::new(ReceiverStream::new(questions));
+        let (requests, request_rx) = mpsc::channel(MAX_PREFETCH_FILES);
+        let mut request = Request::new(ReceiverStream::new(request_rx));
         let name = [directory.to_owned()];
         for (key, values) in options.iter().copied().chain([("dir-name", &name[..])]) {
-            put(&mut request, key, values)?;
+            append_metadata(&mut request, key, values)?;
         }
         let client = FileSyncClient::new(channel);
-        let answers = client
+        let responses = client
             .max_decoding_message_size(super::MAX_MESSAGE_BYTES)
             .diff_copy(request)
             .await?;
         let mut listing = Self {
             files: Vec::new(),
-            asks,
-            answers: answers.into_inner(),
+            requests,
+            responses: responses.into_inner(),
         };
         while let Some(stat) = listing.next().await?.stat {
             if listing.files.len() == MAX_FILES {
@@ -72,7 +72,7 @@ impl Listing {
     }
 
     async fn next(&mut self) -> Result<Packet, Status> {
-        match self.answers.message().await? {
+        match self.responses.message().await? {
             Some(packet) if packet.r#type() == PacketType::PacketErr => Err(Status::unknown(
                 String::from_utf8_lossy(&packet.data).into_owned(),
             )),
@@ -81,20 +81,20 @@ impl Listing {
         }
     }
 
-    /// Stands for the files as they are listed: another size or time of one makes it another.
+    /// Returns a cache key for the listing. It changes with any file's path, mode, size or modification time.
     pub(super) fn key(&self) -> String {
         key(&self.files)
     }
 
-    /// The contents of some of the files.
+    /// Reads the contents of the named files.
     pub(super) async fn read(mut self, names: &[String]) -> Result<Vec<(String, Vec<u8>)>, Status> {
-        let mut found = Vec::new();
+        let mut contents = Vec::new();
         let files = std::mem::take(&mut self.files);
         for (id, file) in (0..).zip(files) {
             if !names.contains(&file.path) || !has_data(&file) {
                 continue;
             }
-            self.ask(id).await?;
+            self.request_file(id).await?;
             let mut content = Vec::new();
             loop {
                 let packet = self.next().await?;
@@ -106,39 +106,39 @@ impl Listing {
                     return Err(Status::resource_exhausted(format!("{} is too large", file.path)));
                 }
             }
-            found.push((file.path, content));
+            contents.push((file.path, content));
         }
-        Ok(found)
+        Ok(contents)
     }
 
-    async fn ask(&self, id: u32) -> Result<(), Status> {
+    async fn request_file(&self, id: u32) -> Result<(), Status> {
         let packet = Packet {
             r#type: PacketType::PacketReq.into(),
             id,
             ..Packet::default()
         };
-        let asked = self.asks.send(packet).await;
-        asked.map_err(|_gone| Status::unavailable("the client stopped sending its files"))
+        let sent = self.requests.send(packet).await;
+        sent.map_err(|_gone| Status::unavailable("the client stopped sending its files"))
     }
 
-    /// Sends all files on as an archive, and says when that is whole.
+    /// Streams all files to `out` as a tar archive, then sends the client the final packet.
     pub(super) async fn archive(mut self, out: &mpsc::Sender<Vec<u8>>) -> Result<(), Status> {
         let files = std::mem::take(&mut self.files);
-        let mut waiting = Ahead::of(&files);
+        let mut prefetch = Prefetch::new(&files);
         for (id, file) in (0..).zip(&files) {
-            send(out, header(file).map_err(|error| unfit(file, &error))?).await?;
+            send(out, header(file).map_err(|error| archive_error(file, &error))?).await?;
             if !has_data(file) {
                 continue;
             }
             let size = u64::try_from(file.size).unwrap_or(0);
             let mut sent = 0;
             loop {
-                while let Some(next) = waiting.next(id) {
-                    self.ask(next).await?;
+                while let Some(next) = prefetch.next(id) {
+                    self.request_file(next).await?;
                 }
-                let Some(data) = waiting.take(id) else {
+                let Some(data) = prefetch.take(id) else {
                     let packet = self.next().await?;
-                    waiting.put(packet);
+                    prefetch.put(packet);
                     continue;
                 };
                 if data.is_empty() {
@@ -148,25 +148,25 @@ impl Listing {
                 if sent > size {
                     break;
                 }
-                for piece in data.chunks(CHUNK_BYTES) {
-                    send(out, piece.to_vec()).await?;
+                for chunk in data.chunks(CHUNK_BYTES) {
+                    send(out, chunk.to_vec()).await?;
                 }
             }
             if sent != size {
                 let text = format!("{} changed while it was sent: build again", file.path);
                 return Err(Status::aborted(text));
             }
-            waiting.done(file);
+            prefetch.done(file);
             let padding = (512 - size % 512) % 512;
             send(out, vec![0; usize::try_from(padding).unwrap_or(0)]).await?;
         }
         send(out, vec![0; 1024]).await?;
-        // The client ends the call by itself once it has heard this.
+        // The client closes the stream when it receives this packet.
         let end = Packet {
             r#type: PacketType::PacketFin.into(),
             ..Packet::default()
         };
-        drop(self.asks.send(end).await);
+        drop(self.requests.send(end).await);
         Ok(())
     }
 }
@@ -186,8 +186,9 @@ fn key(files: &[Stat]) -> String {
     digits.concat()
 }
 
-/// Headers are ASCII; other texts are encoded as in an address, and marked.
-fn put<T>(request: &mut Request<T>, key: &'static str, values: &[String]) -> Result<(), Status> {
+/// Adds request metadata. Values must be ASCII, so others are percent-encoded and flagged with a `-encoded`
+/// key.
+fn append_metadata<T>(request: &mut Request<T>, key: &'static str, values: &[String]) -> Result<(), Status> {
     let encode = values
         .iter()
         .any(|value| !value.bytes().all(|byte| (b' '..=b'~').contains(&byte)));
@@ -220,43 +221,44 @@ async fn send(out: &mpsc::Sender<Vec<u8>>, bytes: Vec<u8>) -> Result<(), Status>
     sent.map_err(|_gone| Status::cancelled("the build has ended"))
 }
 
-/// Whether the file's contents are to be asked for. A further name of an earlier file has none.
+/// Returns whether the file has content to request. A hard link to an earlier file has none.
 fn has_data(file: &Stat) -> bool {
-    file.mode & ANY_KIND == 0 && file.link.is_empty()
+    file.mode & TYPE_MASK == 0 && file.link.is_empty()
 }
 
-/// Files that are asked for before their turn, so that small ones need no turn of their own on the connection.
-struct Ahead {
-    /// Files with contents: id and size.
-    rest: VecDeque<(u32, u64)>,
-    open: usize,
-    open_bytes: u64,
+/// Prefetch window, which avoids one round trip per small file.
+struct Prefetch {
+    /// Id and size of the files not yet requested.
+    pending: VecDeque<(u32, u64)>,
+    in_flight: usize,
+    in_flight_bytes: u64,
     data: HashMap<u32, VecDeque<Bytes>>,
 }
 
-impl Ahead {
-    fn of(files: &[Stat]) -> Self {
-        let rest = (0..).zip(files).filter(|(_, file)| has_data(file));
+impl Prefetch {
+    fn new(files: &[Stat]) -> Self {
+        let pending = (0..).zip(files).filter(|(_, file)| has_data(file));
         Self {
-            rest: rest
+            pending: pending
                 .map(|(id, file)| (id, u64::try_from(file.size).unwrap_or(0)))
                 .collect(),
-            open: 0,
-            open_bytes: 0,
+            in_flight: 0,
+            in_flight_bytes: 0,
             data: HashMap::new(),
         }
     }
 
-    /// The next file to ask for while this one is sent on, if there is room for it.
+    /// Returns the next file to request while `current` is forwarded, if the window has room.
     fn next(&mut self, current: u32) -> Option<u32> {
-        let (id, size) = *self.rest.front()?;
-        let has_room = self.open < AHEAD && self.open_bytes.saturating_add(size) <= AHEAD_BYTES;
+        let (id, size) = *self.pending.front()?;
+        let has_room = self.in_flight < MAX_PREFETCH_FILES
+            && self.in_flight_bytes.saturating_add(size) <= MAX_PREFETCH_BYTES;
         if id != current && !has_room {
             return None;
         }
-        self.rest.pop_front();
-        self.open += 1;
-        self.open_bytes = self.open_bytes.saturating_add(size);
+        self.pending.pop_front();
+        self.in_flight += 1;
+        self.in_flight_bytes = self.in_flight_bytes.saturating_add(size);
         Some(id)
     }
 
@@ -269,20 +271,20 @@ impl Ahead {
     }
 
     fn done(&mut self, file: &Stat) {
-        self.open -= 1;
-        self.open_bytes -= u64::try_from(file.size).unwrap_or(0);
-        self.data.retain(|_, pieces| !pieces.is_empty());
+        self.in_flight -= 1;
+        self.in_flight_bytes -= u64::try_from(file.size).unwrap_or(0);
+        self.data.retain(|_, chunks| !chunks.is_empty());
     }
 }
 
-fn unfit(file: &Stat, error: &io::Error) -> Status {
+fn archive_error(file: &Stat, error: &io::Error) -> Status {
     Status::invalid_argument(format!("{} cannot be sent to a build: {error}", file.path))
 }
 
-/// What stands before a file's contents in an archive.
+/// Returns the tar header of a file.
 fn header(file: &Stat) -> io::Result<Vec<u8>> {
     let mut header = tar::Header::new_gnu();
-    let special = SPECIAL.iter().filter(|(go, _)| file.mode & go != 0);
+    let special = SPECIAL_BITS.iter().filter(|(go, _)| file.mode & go != 0);
     header.set_mode(file.mode & 0o777 | special.fold(0, |mode, (_, bit)| mode | bit));
     header.set_uid(file.uid.into());
     header.set_gid(file.gid.into());
@@ -292,17 +294,17 @@ fn header(file: &Stat) -> io::Result<Vec<u8>> {
     if file.mode & DIRECTORY != 0 {
         header.set_entry_type(tar::EntryType::Directory);
         archive.append_data(&mut header, format!("{}/", file.path), io::empty())?;
-    } else if file.mode & LINK != 0 {
+    } else if file.mode & SYMLINK != 0 {
         header.set_entry_type(tar::EntryType::Symlink);
         archive.append_link(&mut header, &file.path, &file.link)?;
-    } else if file.mode & ANY_KIND != 0 {
-        // Devices, pipes and sockets are nothing that a build copies.
+    } else if file.mode & TYPE_MASK != 0 {
+        // Devices, pipes and sockets are skipped.
     } else if !file.link.is_empty() {
         header.set_entry_type(tar::EntryType::Link);
         archive.append_link(&mut header, &file.path, &file.link)?;
     } else {
         header.set_size(u64::try_from(file.size).unwrap_or(0));
-        // The contents follow by themselves.
+        // The caller appends the content.
         archive.append_data(&mut header, &file.path, io::empty())?;
     }
     Ok(std::mem::take(archive.get_mut()))
@@ -330,7 +332,7 @@ mod tests {
         let files = [
             stat("d", DIRECTORY | 0o755, 0, ""),
             stat(&long, 0o644 | 1 << 23, 3, ""),
-            stat("link", LINK | 0o777, 0, "d/f"),
+            stat("link", SYMLINK | 0o777, 0, "d/f"),
             stat("pipe", 1 << 25 | 0o600, 0, ""),
         ];
         let mut archive = Vec::new();
@@ -341,44 +343,44 @@ mod tests {
                 archive.extend([0; 509]);
             }
         }
-        let mut found = Vec::new();
+        let mut contents = Vec::new();
         for entry in tar::Archive::new(&archive[..]).entries().unwrap() {
             let mut entry = entry.unwrap();
             let mut content = String::new();
             entry.read_to_string(&mut content).unwrap();
             let path = entry.path().unwrap().display().to_string();
-            found.push((path, entry.header().mode().unwrap(), content));
+            contents.push((path, entry.header().mode().unwrap(), content));
         }
         let expect = [("d/", 0o755, ""), (&long, 0o4644, "abc"), ("link", 0o777, "")];
         assert_eq!(
-            found,
+            contents,
             expect.map(|(path, mode, text)| (path.to_owned(), mode, text.to_owned()))
         );
     }
 
     #[test]
-    fn small_files_are_asked_for_ahead_and_large_ones_in_their_turn() {
-        let large = i64::try_from(AHEAD_BYTES).unwrap() + 1;
+    fn prefetches_small_files_only() {
+        let large = i64::try_from(MAX_PREFETCH_BYTES).unwrap() + 1;
         let files = [
             stat("a", 0o644, 1, ""),
             stat("b", 0o644, large, ""),
             stat("c", 0o644, 1, ""),
         ];
-        let mut ahead = Ahead::of(&files);
-        assert_eq!((ahead.next(0), ahead.next(0)), (Some(0), None));
-        ahead.done(&files[0]);
-        assert_eq!((ahead.next(1), ahead.next(1)), (Some(1), None));
-        ahead.put(Packet {
+        let mut prefetch = Prefetch::new(&files);
+        assert_eq!((prefetch.next(0), prefetch.next(0)), (Some(0), None));
+        prefetch.done(&files[0]);
+        assert_eq!((prefetch.next(1), prefetch.next(1)), (Some(1), None));
+        prefetch.put(Packet {
             id: 1,
             data: Bytes::from_static(b"x"),
             ..Packet::default()
         });
-        assert_eq!(ahead.take(1).as_deref(), Some(&b"x"[..]));
-        assert_eq!(ahead.take(1), None);
+        assert_eq!(prefetch.take(1).as_deref(), Some(&b"x"[..]));
+        assert_eq!(prefetch.take(1), None);
     }
 
     #[test]
-    fn another_time_makes_other_files() {
+    fn key_depends_on_mtime() {
         let (one, mut other) = (stat("a", 0o644, 1, ""), stat("a", 0o644, 1, ""));
         other.modified += 1;
         assert_ne!(key(&[one]), key(&[other]));

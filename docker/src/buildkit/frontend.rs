@@ -1,17 +1,17 @@
-//! What a Dockerfile is to be built with, in the words of BuildKit's frontend.
+//! Parses the options of BuildKit's Dockerfile frontend.
 //!
-//! Each of them is carried out, or refused under the name of the flag that it comes from.
+//! An unsupported option is rejected under the name of the CLI flag that sets it.
 
 use super::control::HOST_GATEWAY;
 use shoal_api::v1;
 use std::collections::BTreeMap;
 use tonic::Status;
 
-/// The frontends whose Dockerfiles are read here, as `# syntax=` and clients name them.
+/// Frontend images that Shoal's own Dockerfile parser stands in for, as named by `# syntax=` and by clients.
 const FRONTENDS: [&str; 2] = ["docker/dockerfile", "docker/dockerfile-upstream"];
 
-/// Words that say nothing of what is built.
-const PASSED_OVER: [&str; 7] = [
+/// Options that do not affect the build result.
+const IGNORED: [&str; 7] = [
     "cache-from",
     "cache-imports",
     "cmdline",
@@ -21,8 +21,8 @@ const PASSED_OVER: [&str; 7] = [
     "multi-platform",
 ];
 
-/// The flags of words that are not carried out.
-const REFUSED: [(&str, &str); 13] = [
+/// Unsupported options, with the flag to name in the error.
+const UNSUPPORTED: [(&str, &str); 13] = [
     ("cgroup-parent", "--cgroup-parent"),
     ("cpuperiod", "--cpu-period"),
     ("cpuquota", "--cpu-quota"),
@@ -34,40 +34,40 @@ const REFUSED: [(&str, &str); 13] = [
     ("no-cache", "--no-cache-filter"),
     ("requestid", "--check and --call"),
     ("ulimit", "--ulimit"),
-    ("context", "a context that is an address"),
-    ("source", "another frontend than docker/dockerfile"),
+    ("context", "a URL as the context"),
+    ("source", "a frontend other than docker/dockerfile"),
 ];
 
-/// A build without its Dockerfile and files.
+/// Build options, without the Dockerfile and the context.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(super) struct Wanted {
+pub(super) struct FrontendOptions {
     pub(super) options: v1::ImageBuildOptions,
-    /// The sessions of clients that serve these directories, where that is another one than the build's.
+    /// Session id by directory name, for directories not served by the build's own session.
     pub(super) sessions: BTreeMap<String, String>,
 }
 
-fn unsupported(what: &str) -> Status {
-    Status::unimplemented(format!("{what} is not supported by Shoal"))
+fn unsupported(feature: &str) -> Status {
+    Status::unimplemented(format!("{feature} is not supported by Shoal"))
 }
 
-pub(super) fn read(frontend: &str, words: BTreeMap<String, String>) -> Result<Wanted, Status> {
+pub(super) fn parse(frontend: &str, pairs: BTreeMap<String, String>) -> Result<FrontendOptions, Status> {
     if !matches!(frontend, "dockerfile.v0" | "gateway.v0") {
         return Err(unsupported(&format!("the frontend {frontend:?}")));
     }
-    let mut wanted = Wanted::default();
-    wanted.options.file = "Dockerfile".to_owned();
-    for (word, value) in words {
-        wanted.take(&word, value)?;
+    let mut parsed = FrontendOptions::default();
+    parsed.options.file = "Dockerfile".to_owned();
+    for (key, value) in pairs {
+        parsed.set(&key, value)?;
     }
-    Ok(wanted)
+    Ok(parsed)
 }
 
-impl Wanted {
-    fn take(&mut self, word: &str, value: String) -> Result<(), Status> {
+impl FrontendOptions {
+    fn set(&mut self, key: &str, value: String) -> Result<(), Status> {
         let options = &mut self.options;
-        if let Some((kind, name)) = word.split_once(':') {
+        if let Some((kind, name)) = key.split_once(':') {
             match kind {
-                // Those of BuildKit's own are no arguments of the file.
+                // `BUILDKIT_*` arguments configure BuildKit and are not passed to the Dockerfile.
                 "build-arg" if !name.starts_with("BUILDKIT_") => {
                     options.arguments.insert(name.to_owned(), value);
                 }
@@ -80,18 +80,18 @@ impl Wanted {
                 "context" => return Err(unsupported(&format!("--build-context {name}"))),
                 "attest" => return Err(unsupported(&format!("--attest type={name}"))),
                 "build-arg" | "sharedkey" | "vcs" => {}
-                _ => return Err(unsupported(&format!("the option {word:?}"))),
+                _ => return Err(unsupported(&format!("the option {key:?}"))),
             }
             return Ok(());
         }
-        match word {
+        match key {
             "filename" => options.file = value,
             "target" => options.target = value,
             "platform" => options.platform = value,
             "no-cache" if value.is_empty() => options.no_cache = true,
             "image-resolve-mode" => options.pull = value == "pull",
             "force-network-mode" => options.network = value,
-            "add-hosts" => options.hosts = value.split(',').map(host).collect::<Result<_, _>>()?,
+            "add-hosts" => options.hosts = value.split(',').map(parse_host).collect::<Result<_, _>>()?,
             "shm-size" => {
                 let size = value.parse();
                 let size =
@@ -99,12 +99,12 @@ impl Wanted {
                 options.shm_bytes = Some(size);
             }
             "source" if FRONTENDS.contains(&value.split([':', '@']).next().unwrap_or_default()) => {}
-            _ if PASSED_OVER.contains(&word) => {}
+            _ if IGNORED.contains(&key) => {}
             _ => {
-                let flag = REFUSED.iter().find(|(known, _)| *known == word);
+                let flag = UNSUPPORTED.iter().find(|(known, _)| *known == key);
                 return Err(match flag {
                     Some((_, flag)) => unsupported(flag),
-                    None => unsupported(&format!("the option {word:?}")),
+                    None => unsupported(&format!("the option {key:?}")),
                 });
             }
         }
@@ -112,7 +112,7 @@ impl Wanted {
     }
 }
 
-fn host(text: &str) -> Result<v1::ImageBuildHost, Status> {
+fn parse_host(text: &str) -> Result<v1::ImageBuildHost, Status> {
     let (name, address) = text.split_once('=').ok_or_else(|| {
         Status::invalid_argument(format!("--add-host: expected NAME=ADDRESS, found {text:?}"))
     })?;
@@ -130,16 +130,16 @@ fn host(text: &str) -> Result<v1::ImageBuildHost, Status> {
 mod tests {
     use super::*;
 
-    fn of(words: &[(&str, &str)]) -> Result<Wanted, Status> {
-        let words = words
+    fn parse_pairs(pairs: &[(&str, &str)]) -> Result<FrontendOptions, Status> {
+        let pairs = pairs
             .iter()
-            .map(|(word, value)| ((*word).to_owned(), (*value).to_owned()));
-        read("dockerfile.v0", words.collect())
+            .map(|(key, value)| ((*key).to_owned(), (*value).to_owned()));
+        parse("dockerfile.v0", pairs.collect())
     }
 
     #[test]
-    fn what_buildx_sends() {
-        let wanted = of(&[
+    fn parses_buildx_options() {
+        let parsed = parse_pairs(&[
             ("filename", "Other"),
             ("build-arg:V", "7"),
             ("build-arg:BUILDKIT_INLINE_CACHE", "1"),
@@ -152,36 +152,36 @@ mod tests {
             ("local-sessionid:context", "s1"),
             ("shm-size", "64"),
         ]);
-        let wanted = wanted.unwrap();
-        let options = &wanted.options;
+        let parsed = parsed.unwrap();
+        let options = &parsed.options;
         assert_eq!((options.file.as_str(), options.arguments.len()), ("Other", 1));
         assert!(options.no_cache && !options.pull && options.labels["a"] == "b");
-        let hosts: Vec<&str> = options.hosts.iter().map(|host| host.address.as_str()).collect();
+        let hosts: Vec<&str> = options
+            .hosts
+            .iter()
+            .map(|parse_host| parse_host.address.as_str())
+            .collect();
         assert_eq!(hosts, ["10.0.0.1", "host-gateway"]);
         assert_eq!(
-            (wanted.sessions["context"].as_str(), options.shm_bytes),
+            (parsed.sessions["context"].as_str(), options.shm_bytes),
             ("s1", Some(64))
         );
     }
 
     #[test]
-    fn what_is_not_carried_out_is_named_by_its_flag() {
-        for (word, value, expect) in [
+    fn unsupported_option_names_its_flag() {
+        for (key, value, expect) in [
             ("no-cache", "stage", "--no-cache-filter is"),
             ("requestid", "frontend.lint", "--check"),
             ("context:other", "local:other", "--build-context other is"),
-            (
-                "context",
-                "https://example.invalid/a.git",
-                "a context that is an address",
-            ),
-            ("source", "example/frontend:1", "another frontend"),
+            ("context", "https://example.invalid/a.git", "a URL as the context"),
+            ("source", "example/frontend:1", "a frontend other"),
             ("unheard-of", "1", "the option \"unheard-of\" is"),
         ] {
-            let refusal = of(&[(word, value)]).unwrap_err();
-            assert!(refusal.message().starts_with(expect), "{refusal}");
+            let error = parse_pairs(&[(key, value)]).unwrap_err();
+            assert!(error.message().starts_with(expect), "{error}");
         }
-        assert!(of(&[("source", "docker/dockerfile:1")]).is_ok());
-        assert!(read("other.v0", BTreeMap::new()).is_err());
+        assert!(parse_pairs(&[("source", "docker/dockerfile:1")]).is_ok());
+        assert!(parse("other.v0", BTreeMap::new()).is_err());
     }
 }

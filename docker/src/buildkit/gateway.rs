@@ -1,16 +1,17 @@
-//! A client steers its build: it says what a Dockerfile is built with, and later that it is done with the result.
+//! BuildKit's gateway service, through which a client passes the frontend options and later returns the
+//! result.
 //!
-//! Here the build is carried out, by `shoald`; the client's Dockerfile, files, logins and secrets come over its session.
+//! The build runs in `shoald`. The Dockerfile, files, credentials and secrets come from the client's session.
 
 use super::{
     build::Build,
     control,
     files::Listing,
-    frontend::{self, Wanted},
+    frontend::{self, FrontendOptions},
     progress::Steps,
     session::Session,
 };
-use crate::{calls::App, refusal::Refusal};
+use crate::{calls::App, error::ApiError};
 use futures::stream;
 use shoal_api::{
     buildkit::gateway::{
@@ -26,13 +27,13 @@ use tokio::sync::mpsc;
 use tokio_stream::{StreamExt, wrappers::ReceiverStream};
 use tonic::{Code, Request, Response, Status};
 
-/// What a client may count on: that it asks for a result, and says when it is done with it.
+/// Advertised capabilities: solving, and returning a result.
 const CAPABILITIES: [&str; 4] = ["solve.base", "return", "returnmap", "proto.refarray"];
 
-/// Pieces of files that wait for the daemon.
-const QUEUE: usize = 16;
+/// Number of archive chunks buffered for `shoald`.
+const CHUNK_QUEUE_LEN: usize = 16;
 
-/// The directories of a client, by the names that it gives them.
+/// Names under which a client serves its directories.
 const CONTEXT: &str = "context";
 const DOCKERFILE: &str = "dockerfile";
 
@@ -41,7 +42,7 @@ pub(super) struct Gateway {
 }
 
 impl Gateway {
-    /// The build that a call is about.
+    /// Returns the build named in the request metadata.
     async fn build<T>(&self, request: &Request<T>) -> Result<(String, Arc<Build>), Status> {
         let name = request.metadata().get("buildkit-controlapi-buildid");
         let name = name
@@ -50,7 +51,7 @@ impl Gateway {
             .to_owned();
         let build = self.app.buildkit.builds.get(&name).await;
         let build = build.ok_or_else(|| Status::not_found(format!("there is no build {name:?}")))?;
-        match &build.refusal {
+        match &build.rejection {
             Some(refusal) => Err(refusal.clone()),
             None => Ok((name, build)),
         }
@@ -58,7 +59,8 @@ impl Gateway {
 
     async fn session(&self, name: &str) -> Result<Session, Status> {
         let session = self.app.buildkit.sessions.get(name).await;
-        session.ok_or_else(|| Status::unavailable("the client serves no files: its session did not begin"))
+        session
+            .ok_or_else(|| Status::unavailable("cannot read the client's files: its session did not start"))
     }
 }
 
@@ -87,15 +89,18 @@ impl LlbBridge for Gateway {
                 "building from anything but a Dockerfile and local files is not supported by Shoal",
             ));
         }
-        let mut wanted = frontend::read(&request.frontend, request.options)?;
-        wanted.options.references.clone_from(&build.order.names);
-        let mut steps = Steps::of(&name);
-        let made = self.carry_out(&build, wanted, &mut steps).await;
-        let problem = made.as_ref().map_or_else(|status| status.message(), |_| "");
-        build.tell(steps.end(problem)).await;
-        let image = made?;
+        let mut frontend_options = frontend::parse(&request.frontend, request.options)?;
+        frontend_options
+            .options
+            .references
+            .clone_from(&build.options.names);
+        let mut steps = Steps::new(&name);
+        let result = self.run_build(&build, frontend_options, &mut steps).await;
+        let error = result.as_ref().map_or_else(|status| status.message(), |_| "");
+        build.send_progress(steps.end(error)).await;
+        let image = result?;
         let id = image.id.clone();
-        build.made(image);
+        build.set_image(image);
         Ok(Response::new(SolveResponse {
             result: Some(shoal_api::buildkit::gateway::Result {
                 result: Some(result::Result::Reference(Reference { id })),
@@ -106,33 +111,33 @@ impl LlbBridge for Gateway {
 
     async fn r#return(&self, request: Request<ReturnRequest>) -> Result<Response<ReturnResponse>, Status> {
         let (_, build) = self.build(&request).await?;
-        let problem = request.into_inner().error;
-        build.end(problem.map(|problem| Status::new(Code::from_i32(problem.code), problem.message)));
+        let error = request.into_inner().error;
+        build.finish(error.map(|error| Status::new(Code::from_i32(error.code), error.message)));
         Ok(Response::new(ReturnResponse {}))
     }
 }
 
-/// An answer of `shoald`'s in the words that its users read.
-fn readable(status: Status) -> Status {
-    Status::unknown(Refusal::from(status).message)
+/// Converts an error from `shoald` into a status with a user-readable message.
+fn to_user_status(status: Status) -> Status {
+    Status::unknown(ApiError::from(status).message)
 }
 
 impl Gateway {
-    async fn carry_out(
+    async fn run_build(
         &self,
         build: &Build,
-        wanted: Wanted,
+        frontend_options: FrontendOptions,
         steps: &mut Steps,
     ) -> Result<v1::ImageDone, Status> {
-        let Wanted {
+        let FrontendOptions {
             mut options,
             sessions,
-        } = wanted;
-        let session_of = |directory: &str| sessions.get(directory).unwrap_or(&build.order.session);
-        let session = self.session(&build.order.session).await?;
+        } = frontend_options;
+        let session_of = |directory: &str| sessions.get(directory).unwrap_or(&build.options.session);
+        let session = self.session(&build.options.session).await?;
         let files = self.session(session_of(CONTEXT)).await?;
-        let beside = self.session(session_of(DOCKERFILE)).await?;
-        let ignored = read_dockerfile(&mut options, &beside, &files).await?;
+        let dockerfile_session = self.session(session_of(DOCKERFILE)).await?;
+        let ignored = read_dockerfile(&mut options, &dockerfile_session, &files).await?;
         let plan = plan(&options)?;
         for registry in registries(&plan) {
             options.logins.extend(session.login(&registry).await);
@@ -145,39 +150,39 @@ impl Gateway {
             .as_ref()
             .map(|files| format!("listed:{}", files.key()))
             .unwrap_or_default();
-        let (data, pieces) = mpsc::channel(QUEUE);
+        let (data, chunks) = mpsc::channel(CHUNK_QUEUE_LEN);
         let mut data = Some(data);
         let message = |sent| v1::ImageBuildRequest { request: Some(sent) };
         let first = stream::iter([message(Sent::Options(options))]);
-        let pieces = ReceiverStream::new(pieces).map(move |piece| message(Sent::Data(piece)));
-        let asked = futures::StreamExt::chain(first, pieces);
-        let answered = self
+        let chunks = ReceiverStream::new(chunks).map(move |chunk| message(Sent::Data(chunk)));
+        let requests = futures::StreamExt::chain(first, chunks);
+        let reply = self
             .app
             .shoald
             .local()
-            .image_build(asked)
+            .image_build(requests)
             .await
-            .map_err(readable)?;
-        let mut answers = answered.into_inner();
+            .map_err(to_user_status)?;
+        let mut responses = reply.into_inner();
         let mut sending: Option<tokio::task::JoinHandle<Result<(), Status>>> = None;
         loop {
-            let answer = tokio::select! {
-                answer = answers.message() => answer,
+            let response = tokio::select! {
+                response = responses.message() => response,
                 sent = async { sending.as_mut()?.await.ok() }, if sending.is_some() => {
                     sending = None;
-                    // What went wrong with the files is the reason why the build will fail.
+                    // A failed file transfer is the root cause, so report it instead of the build error.
                     sent.transpose()?;
                     continue;
                 }
             };
-            let Some(answer) = answer.map_err(readable)? else {
+            let Some(response) = response.map_err(to_user_status)? else {
                 return Err(Status::unavailable("shoald stopped building"));
             };
-            let Some(progress) = answer.progress else {
+            let Some(progress) = response.progress else {
                 continue;
             };
-            if let Some(told) = steps.told(&progress, answer.stderr) {
-                build.tell(told).await;
+            if let Some(update) = steps.translate(&progress, response.stderr) {
+                build.send_progress(update).await;
             }
             match progress {
                 Progress::Done(image) => return Ok(image),
@@ -196,30 +201,32 @@ async fn send(listing: Listing, data: mpsc::Sender<Vec<u8>>) -> Result<(), Statu
     listing.archive(&data).await
 }
 
-/// Reads the Dockerfile, and gives the patterns of the files that a build does not see.
+/// Reads the Dockerfile into `options` and returns the ignore patterns for the context.
 async fn read_dockerfile(
     options: &mut v1::ImageBuildOptions,
-    beside: &Session,
+    dockerfile_session: &Session,
     files: &Session,
 ) -> Result<Vec<String>, Status> {
     let name = options.file.clone();
-    let own = format!("{name}.dockerignore");
-    let mut found = beside.read(DOCKERFILE, &[name.clone(), own.clone()]).await?;
+    let specific = format!("{name}.dockerignore");
+    let mut contents = dockerfile_session
+        .read(DOCKERFILE, &[name.clone(), specific.clone()])
+        .await?;
     let mut take = |name: &str| {
-        let place = found.iter().position(|(known, _)| known == name)?;
-        Some(found.swap_remove(place).1)
+        let index = contents.iter().position(|(known, _)| known == name)?;
+        Some(contents.swap_remove(index).1)
     };
     let dockerfile = take(&name);
     options.dockerfile = dockerfile
         .ok_or_else(|| Status::not_found(format!("failed to read dockerfile: there is no {name}")))?;
     let shared = ".dockerignore".to_owned();
-    let (file, ignore) = match take(&own) {
-        Some(ignore) => (own, ignore),
+    let (file, ignore) = match take(&specific) {
+        Some(ignore) => (specific, ignore),
         None => {
-            let mut found = files.read(CONTEXT, std::slice::from_ref(&shared)).await?;
+            let mut contents = files.read(CONTEXT, std::slice::from_ref(&shared)).await?;
             (
                 shared,
-                found.pop().map(|(_, content)| content).unwrap_or_default(),
+                contents.pop().map(|(_, content)| content).unwrap_or_default(),
             )
         }
     };
@@ -228,25 +235,25 @@ async fn read_dockerfile(
     Ok(ignore.patterns().map(str::to_owned).collect())
 }
 
-/// Finds mistakes before anything is sent, and what the build will ask for.
+/// Plans the build, to catch errors before any file is sent and to learn which images and secrets it needs.
 fn plan(options: &v1::ImageBuildOptions) -> Result<Plan, Status> {
-    let own = control::platform();
+    let host = control::platform();
     let parsed = parse(&options.file, &options.dockerfile);
     let planned = parsed.and_then(|parsed| {
         parsed.plan(&Options {
             build_arguments: options.arguments.clone(),
             target: Some(options.target.clone()).filter(|target| !target.is_empty()),
             platform: Platform {
-                os: own.os,
-                arch: own.architecture,
-                variant: own.variant,
+                os: host.os,
+                arch: host.architecture,
+                variant: host.variant,
             },
         })
     });
     planned.map_err(|error| Status::invalid_argument(error.to_string()))
 }
 
-/// The registries of the images that a build needs.
+/// Returns the registries of the images that the build uses.
 fn registries(plan: &Plan) -> BTreeSet<String> {
     let stages: Vec<usize> = plan.stages().collect();
     let sources = stages

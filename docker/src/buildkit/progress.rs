@@ -1,6 +1,6 @@
-//! What happens in a build, as BuildKit's clients draw it: steps that begin and end, and what their programs write.
+//! Translates build progress into BuildKit's vertices and logs.
 //!
-//! Shoal names a step when it begins; it ends when the next one does.
+//! Shoal only reports the start of a step, so a step ends when the next one starts.
 
 use crate::time;
 use sha2::{Digest, Sha256};
@@ -20,7 +20,7 @@ fn now() -> Option<Timestamp> {
     })
 }
 
-/// The step that is under way.
+/// Tracks the current step of a build.
 #[derive(Debug)]
 pub(super) struct Steps {
     build: String,
@@ -29,7 +29,7 @@ pub(super) struct Steps {
 }
 
 impl Steps {
-    pub(super) fn of(build: &str) -> Self {
+    pub(super) fn new(build: &str) -> Self {
         Self {
             build: build.to_owned(),
             count: 0,
@@ -37,8 +37,8 @@ impl Steps {
         }
     }
 
-    /// What the client is told of this; nothing where it is not for its eyes.
-    pub(super) fn told(&mut self, progress: &Progress, is_error: bool) -> Option<StatusResponse> {
+    /// Converts a progress message into a status update, or `None` if the client does not display it.
+    pub(super) fn translate(&mut self, progress: &Progress, is_error: bool) -> Option<StatusResponse> {
         match progress {
             Progress::Status(text) => Some(self.next(text)),
             Progress::Output(data) => self.current.as_ref().map(|step| StatusResponse {
@@ -55,9 +55,9 @@ impl Steps {
         }
     }
 
-    /// Begins a step, and ends the one before.
+    /// Ends the current step and starts a new one.
     fn next(&mut self, text: &str) -> StatusResponse {
-        let mut told = self.end("");
+        let mut update = self.end("");
         self.count += 1;
         let digest = Sha256::digest(format!("{} {}", self.build, self.count));
         let digits: Vec<String> = digest.iter().map(|byte| format!("{byte:02x}")).collect();
@@ -73,16 +73,16 @@ impl Steps {
             completed: if cached { now() } else { None },
             error: String::new(),
         };
-        told.vertexes.push(step.clone());
+        update.vertexes.push(step.clone());
         self.current = Some(step).filter(|_| !cached);
-        told
+        update
     }
 
-    /// Ends the step that is under way, well or with a problem.
-    pub(super) fn end(&mut self, problem: &str) -> StatusResponse {
+    /// Ends the current step. An empty `error` means success.
+    pub(super) fn end(&mut self, error: &str) -> StatusResponse {
         let ended = self.current.take().map(|step| Vertex {
             completed: now(),
-            error: problem.to_owned(),
+            error: error.to_owned(),
             ..step
         });
         StatusResponse {
@@ -98,25 +98,25 @@ mod tests {
 
     #[test]
     fn steps_end_when_the_next_begins() {
-        let mut steps = Steps::of("b");
+        let mut steps = Steps::new("b");
         let status = |text: &str| Progress::Status(text.to_owned());
-        let first = steps.told(&status("FROM a"), false).unwrap();
+        let first = steps.translate(&status("FROM a"), false).unwrap();
         assert_eq!(
             (first.vertexes.len(), first.vertexes[0].name.as_str()),
             (1, "FROM a")
         );
-        let log = steps.told(&Progress::Output(b"x".to_vec()), true).unwrap();
+        let log = steps.translate(&Progress::Output(b"x".to_vec()), true).unwrap();
         assert_eq!(
             (log.logs[0].stream, &log.logs[0].vertex),
             (2, &first.vertexes[0].digest)
         );
-        let second = steps.told(&status("RUN b (cached)"), false).unwrap();
+        let second = steps.translate(&status("RUN b (cached)"), false).unwrap();
         let [ended, cached] = &second.vertexes[..] else {
             panic!("{second:?}");
         };
         assert!(ended.digest == first.vertexes[0].digest && ended.completed.is_some());
         assert!(cached.cached && cached.completed.is_some() && cached.name == "RUN b");
-        steps.told(&status("RUN c"), false);
+        steps.translate(&status("RUN c"), false);
         assert_eq!(steps.end("it failed").vertexes[0].error, "it failed");
         assert!(steps.end("").vertexes.is_empty());
     }

@@ -1,6 +1,6 @@
-//! What a client serves to its build: files, logins and secrets, each asked for when it is needed.
+//! Client for the services that a BuildKit client offers: files, registry credentials and secrets.
 //!
-//! Nothing of it is kept.
+//! Each is fetched on demand and never stored.
 
 use super::{connection::Connection, files::Listing};
 use hyper_util::rt::TokioIo;
@@ -17,7 +17,7 @@ use tonic::{
     transport::{Channel, Endpoint, Error},
 };
 
-/// The host by which clients know Docker Hub's logins.
+/// Docker Hub's name, and the host under which clients store its credentials.
 const HUB: (&str, &str) = ("docker.io", "registry-1.docker.io");
 
 #[derive(Clone, Debug)]
@@ -26,24 +26,24 @@ pub(super) struct Session {
 }
 
 impl Session {
-    /// Asks a client over the connection that it made.
-    pub(super) async fn over(connection: Connection) -> Result<Self, Error> {
+    /// Creates a gRPC channel over the connection that the client opened.
+    pub(super) async fn connect(connection: Connection) -> Result<Self, Error> {
         let mut connection = Some(TokioIo::new(connection));
         let connector = tower::service_fn(move |_| {
             let connection = connection.take();
-            async move { connection.ok_or_else(|| io::Error::other("the client has left")) }
+            async move { connection.ok_or_else(|| io::Error::other("the client has disconnected")) }
         });
         let endpoint = Endpoint::from_static("http://client.local");
         let channel = endpoint.connect_with_connector(connector).await?;
         Ok(Self { channel })
     }
 
-    /// The files of a directory that the client gave a name, without those that these patterns stand for.
-    pub(super) async fn files(&self, directory: &str, without: &[String]) -> Result<Listing, Status> {
-        Listing::open(self.channel.clone(), directory, &[("exclude-patterns", without)]).await
+    /// Lists a named client directory, without the files that match `excludes`.
+    pub(super) async fn files(&self, directory: &str, excludes: &[String]) -> Result<Listing, Status> {
+        Listing::open(self.channel.clone(), directory, &[("exclude-patterns", excludes)]).await
     }
 
-    /// The contents of files by their names; those that are not there are missing.
+    /// Reads the named files. Files that do not exist are omitted.
     pub(super) async fn read(
         &self,
         directory: &str,
@@ -53,19 +53,19 @@ impl Session {
         listing.read(names).await
     }
 
-    /// The login that the client has for a registry.
+    /// Returns the client's credentials for a registry.
     pub(super) async fn login(&self, registry: &str) -> Option<v1::RegistryLogin> {
         let host = if registry == HUB.0 { HUB.1 } else { registry };
-        let asked = CredentialsRequest {
+        let request = CredentialsRequest {
             host: host.to_owned(),
         };
-        // A client without logins may not even serve the call.
-        let found = AuthClient::new(self.channel.clone())
-            .credentials(asked)
+        // A client without credentials may not implement this RPC.
+        let response = AuthClient::new(self.channel.clone())
+            .credentials(request)
             .await
             .ok()?
             .into_inner();
-        let credential = match (found.username.as_str(), found.secret) {
+        let credential = match (response.username.as_str(), response.secret) {
             (_, secret) if secret.is_empty() => return None,
             ("", token) => serde_json::json!({"identitytoken": token}),
             (user, password) => serde_json::json!({"username": user, "password": password}),
@@ -76,15 +76,15 @@ impl Session {
         })
     }
 
-    /// A secret of the client's, if it has one of this name.
+    /// Returns the client's secret with this id, if any.
     pub(super) async fn secret(&self, id: &str) -> Result<Option<v1::ImageBuildSecret>, Status> {
-        let asked = GetSecretRequest { id: id.to_owned() };
-        match SecretsClient::new(self.channel.clone()).get_secret(asked).await {
-            Ok(found) => Ok(Some(v1::ImageBuildSecret {
+        let request = GetSecretRequest { id: id.to_owned() };
+        match SecretsClient::new(self.channel.clone()).get_secret(request).await {
+            Ok(response) => Ok(Some(v1::ImageBuildSecret {
                 id: id.to_owned(),
-                content: found.into_inner().data,
+                content: response.into_inner().data,
             })),
-            // The step says whether it can do without.
+            // The build step decides whether the secret is required.
             Err(status) if matches!(status.code(), Code::NotFound | Code::Unimplemented) => Ok(None),
             Err(status) => Err(status),
         }

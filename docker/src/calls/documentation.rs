@@ -1,6 +1,6 @@
-//! The tables in `docs/docker.md` are written from the table of calls.
+//! Generates the tables in `docs/docker.md` from the routing table.
 //!
-//! `SHOAL_BLESS=1 cargo test -p shoal-docker documentation` writes them anew.
+//! Run `SHOAL_BLESS=1 cargo test -p shoal-docker documentation` to update them.
 
 use super::{AREAS, Way};
 use std::{fmt::Write as _, fs, path::PathBuf};
@@ -8,7 +8,7 @@ use std::{fmt::Write as _, fs, path::PathBuf};
 const BEGIN: &str = "<!-- written from docker/src/calls.rs -->\n";
 const END: &str = "<!-- and so far -->\n";
 
-fn written() -> String {
+fn render_tables() -> String {
     let mut out = String::new();
     for (area, calls) in AREAS {
         writeln!(
@@ -20,9 +20,14 @@ fn written() -> String {
             let query: Vec<String> = call.query.iter().map(|name| format!("`{name}`")).collect();
             let remark = match call.way {
                 Way::Served { remark, .. } => remark.to_owned(),
-                Way::Refused(why) => format!("**refused**: {why}"),
+                Way::Refused(reason) => format!("**refused**: {reason}"),
             };
-            assert!(!remark.is_empty(), "say what {} {} does", call.method, call.path);
+            assert!(
+                !remark.is_empty(),
+                "{} {} has no description",
+                call.method,
+                call.path
+            );
             writeln!(
                 out,
                 "| `{} {}` | {} | {remark} |",
@@ -43,12 +48,12 @@ fn the_document_lists_every_call() {
     let document = fs::read_to_string(&path).unwrap();
     let (before, rest) = document.split_once(BEGIN).expect("the line before the tables");
     let (found, after) = rest.split_once(END).expect("the line after the tables");
-    let written = written();
+    let expected = render_tables();
     if std::env::var_os("SHOAL_BLESS").is_some() {
-        fs::write(&path, format!("{before}{BEGIN}{written}{END}{after}")).unwrap();
+        fs::write(&path, format!("{before}{BEGIN}{expected}{END}{after}")).unwrap();
     } else {
         assert_eq!(
-            found, written,
+            found, expected,
             "run SHOAL_BLESS=1 cargo test -p shoal-docker documentation"
         );
     }

@@ -1,8 +1,8 @@
-//! The calls of `/containers`, with their handlers.
+//! Routing table for `/containers`.
 //!
-//! `docs/docker.md` is written from this table.
+//! `docs/docker.md` is generated from it.
 
-use super::{attached, change, files, inspect, links, list, logged, observed, prune};
+use super::{attach, change, files, get_logs, inspect, links, list, prune, stats};
 use crate::{
     calls::{Call, refused, served},
     logs,
@@ -112,35 +112,35 @@ pub(crate) const CALLS: &[Call] = &[
         "/containers/{id}/attach",
         ["detachKeys", "logs", "stderr", "stdin", "stdout", "stream"],
         "connects to a container's streams, also before it starts",
-        attached::attach
+        attach::attach
     ),
     served!(
         "POST",
         "/containers/{id}/resize",
         ["h", "w"],
         "resizes a container's terminal",
-        attached::resize
+        attach::resize
     ),
     served!(
         "GET",
         "/containers/{id}/logs",
         logs::PARAMETERS,
         "returns or follows a container's log",
-        logged
+        get_logs
     ),
     served!(
         "GET",
         "/containers/{id}/top",
         ["ps_args"],
         "lists a container's processes",
-        observed::top
+        stats::top
     ),
     served!(
         "GET",
         "/containers/{id}/stats",
         ["one-shot", "stream"],
         "returns or streams a container's use of resources",
-        observed::stats
+        stats::stats
     ),
     served!(
         "HEAD",

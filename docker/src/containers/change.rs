@@ -1,19 +1,20 @@
-//! Calls that change a container: made, started, stopped, renamed, removed.
+//! Handlers that modify a container: create, start, stop, rename, remove and others.
 //!
-//! The managers answer once a change is written; Docker's clients expect that it has happened. So these calls wait for it.
+//! Managers respond once a change is committed, but Docker clients expect it to have taken effect, so these
+//! handlers wait for that.
 
 use super::{
-    create::{self, asked, restart_policy},
-    found::{Found, own},
+    create::{self, parse, restart_policy},
     links, mounts,
+    resolve::{ResolvedContainer, local_reference},
     view::DEFAULT_NETWORK,
 };
 use crate::{
-    alone,
-    answer::{Answer, created, empty, json, json_lines},
     calls::App,
-    refusal::Refusal,
+    error::ApiError,
+    implicit_cluster,
     request::Request,
+    response::{HttpResponse, created, empty, json, json_lines},
     shoald::request_id,
 };
 use http::StatusCode;
@@ -25,31 +26,31 @@ use shoal_api::{
 use shoal_core::model::{ContainerSpec, INGRESS, MountSource, REMOVE_AT_END, RestartPolicy, Service};
 use std::collections::BTreeSet;
 
-/// What a shell says of a program that is not there, or may not be run. Clients end with these codes.
+/// Shell exit codes for a command that is not executable or not found. Clients exit with the same codes.
 const NOT_EXECUTABLE: i32 = 126;
 const NOT_FOUND: i32 = 127;
 
-/// A shell's exit code of a program that was ended by `SIGKILL`.
+/// Shell exit code of a process killed by `SIGKILL`.
 const KILLED: i32 = 128 + 9;
 
-pub(super) async fn create(app: App, request: Request) -> Result<Answer, Refusal> {
+pub(super) async fn create(app: App, request: Request) -> Result<HttpResponse, ApiError> {
     let name = Some(request.text("name").to_owned()).filter(|name| !name.is_empty());
     let body = request.json().await?;
-    let mut asked = asked(&name.unwrap_or_else(create::random_name), body.clone())?;
-    let container = &mut asked.spec.task.container;
+    let mut parsed = parse(&name.unwrap_or_else(create::random_name), body.clone())?;
+    let container = &mut parsed.spec.task.container;
     let reference = container.image.clone();
-    let found = app
+    let inspected = app
         .shoald
         .local()
         .image_inspect(v1::ImageInspectRequest { reference })
         .await;
-    let Ok(found) = found else {
-        // The client pulls it then, and asks again.
-        return Err(Refusal::not_found(format!("No such image: {}", container.image)));
+    let Ok(inspected) = inspected else {
+        // On 404 the client pulls the image and retries.
+        return Err(ApiError::not_found(format!("No such image: {}", container.image)));
     };
-    let found = found.into_inner();
-    let image = found.image.unwrap_or_default();
-    // It may be named by its id.
+    let inspected = inspected.into_inner();
+    let image = inspected.image.unwrap_or_default();
+    // Replace an image id with one of the image's names.
     if !image.references.contains(&container.image)
         && let Some(name) = image.references.first()
         && image
@@ -60,63 +61,63 @@ pub(super) async fn create(app: App, request: Request) -> Result<Answer, Refusal
         container.image.clone_from(name);
     }
     container.image_digest = Some(image.digest);
-    let stored: serde_json::Value = serde_json::from_slice(&found.config_json).unwrap_or_default();
+    let stored: serde_json::Value = serde_json::from_slice(&inspected.config_json).unwrap_or_default();
     let inherited = stored["config"]["Env"].as_array().into_iter().flatten();
     let inherited = inherited.filter_map(|pair| pair.as_str()?.split('=').next());
     if let Some(name) = inherited
         .into_iter()
-        .find(|name| asked.without.iter().any(|other| other == name))
+        .find(|name| parsed.unset_env.iter().any(|other| other == name))
     {
-        return Err(Refusal::unsupported(format!(
-            "Env: {name} without a value, which would take it from the image's variables,"
+        return Err(ApiError::unsupported(format!(
+            "Env: {name} without a value, which would unset a variable of the image,"
         )));
     }
-    for text in &asked.volumes_from {
+    for text in &parsed.volumes_from {
         add_mounts(&app, text, container).await?;
     }
-    if asked.all_ports {
+    if parsed.all_ports {
         let exposed = stored["config"]["ExposedPorts"]
             .as_object()
             .cloned()
             .unwrap_or_default();
-        create::publish_all(&mut asked.spec, exposed.keys())?;
+        create::publish_all(&mut parsed.spec, exposed.keys())?;
     }
-    alone::begin(&app).await?;
-    links::join(&app, &mut asked.spec, &asked.links).await?;
+    implicit_cluster::ensure(&app).await?;
+    links::join(&app, &mut parsed.spec, &parsed.links).await?;
     let message = v1::CreateContainerRequest {
         node: super::SELF.to_owned(),
-        spec: Some(asked.spec.into()),
+        spec: Some(parsed.spec.into()),
         request_id: request_id(),
         no_resolve_image: true,
-        unless_stopped: asked.unless_stopped,
+        unless_stopped: parsed.unless_stopped,
         awaits_client: false,
         created_with: body.to_string(),
         listed: false,
     };
-    let made = app
+    let response = app
         .shoald
         .containers()
         .create_container(message)
         .await
-        .map_err(not_the_image)?
+        .map_err(map_create_error)?
         .into_inner();
-    Ok(created(&json!({"Id": made.id, "Warnings": []})))
+    Ok(created(&json!({"Id": response.id, "Warnings": []})))
 }
 
-/// Mounts what another container has, where there is nothing yet: `NAME[:ro|:rw]`.
-async fn add_mounts(app: &App, text: &str, container: &mut ContainerSpec) -> Result<(), Refusal> {
+/// Adds the mounts of another container (`NAME[:ro|:rw]`), except at targets already in use.
+async fn add_mounts(app: &App, text: &str, container: &mut ContainerSpec) -> Result<(), ApiError> {
     let (name, read_only) = match text.rsplit_once(':') {
         Some((name, "ro")) => (name, true),
         Some((name, "rw")) => (name, false),
         _ => (text, false),
     };
-    let other = Found::own(app, name).await?;
+    let other = ResolvedContainer::get_standalone(app, name).await?;
     let service: Service = other.service.unwrap_or_default().try_into()?;
     let spec = service.spec.task.container;
     let reference = spec.image_digest.clone().unwrap_or_else(|| spec.image.clone());
-    let asked = v1::ImageInspectRequest { reference };
-    let image = app.shoald.local().image_inspect(asked).await.ok();
-    let image = image.map(|found| serde_json::from_slice(&found.into_inner().config_json));
+    let rpc = v1::ImageInspectRequest { reference };
+    let image = app.shoald.local().image_inspect(rpc).await.ok();
+    let image = image.map(|inspected| serde_json::from_slice(&inspected.into_inner().config_json));
     let image: serde_json::Value = image.and_then(Result::ok).unwrap_or_default();
     let mut targets: BTreeSet<String> = container
         .mounts
@@ -136,90 +137,98 @@ async fn add_mounts(app: &App, text: &str, container: &mut ContainerSpec) -> Res
     Ok(())
 }
 
-/// Clients pull the image and ask again when they are told 404, which may mean a network here.
-fn not_the_image(status: tonic::Status) -> Refusal {
-    let mut refusal = Refusal::from(status);
-    if refusal.status == StatusCode::NOT_FOUND {
-        refusal.status = StatusCode::BAD_REQUEST;
+/// Turns 404 into 400. The missing object may be a network, but on 404 clients pull the image and retry.
+fn map_create_error(status: tonic::Status) -> ApiError {
+    let mut error = ApiError::from(status);
+    if error.status == StatusCode::NOT_FOUND {
+        error.status = StatusCode::BAD_REQUEST;
     }
-    refusal
+    error
 }
 
-/// One answer to what is waited for.
-pub(super) async fn until(
+/// Waits until the container meets `condition`.
+pub(super) async fn wait_for(
     app: &App,
     id: &str,
     condition: ContainerCondition,
-) -> Result<v1::OwnContainer, Refusal> {
-    let asked = v1::WaitContainerRequest {
-        container: Some(own(id)),
+) -> Result<v1::OwnContainer, ApiError> {
+    let rpc = v1::WaitContainerRequest {
+        container: Some(local_reference(id)),
         condition: condition.into(),
     };
-    let mut answers = app.shoald.containers().wait_container(asked).await?.into_inner();
-    let answer = answers.message().await?;
-    answer.ok_or_else(|| Refusal::new(StatusCode::SERVICE_UNAVAILABLE, "the manager went away"))
+    let mut responses = app.shoald.containers().wait_container(rpc).await?.into_inner();
+    let response = responses.message().await?;
+    response.ok_or_else(|| {
+        ApiError::new(
+            StatusCode::SERVICE_UNAVAILABLE,
+            "lost the connection to the manager",
+        )
+    })
 }
 
-pub(super) async fn start(app: App, request: Request) -> Result<Answer, Refusal> {
-    let found = Found::own(&app, &request.name()).await?;
-    let clients = app.attachments.take(&found.id);
-    let asked = v1::StartContainerRequest {
-        container: Some(own(&found.id)),
+pub(super) async fn start(app: App, request: Request) -> Result<HttpResponse, ApiError> {
+    let resolved = ResolvedContainer::get_standalone(&app, &request.name()).await?;
+    let clients = app.attachments.take(&resolved.id);
+    let rpc = v1::StartContainerRequest {
+        container: Some(local_reference(&resolved.id)),
         request_id: request_id(),
         awaits_client: !clients.is_empty(),
     };
-    let started = app.shoald.containers().start_container(asked).await?.into_inner();
+    let started = app.shoald.containers().start_container(rpc).await?.into_inner();
     if !started.changed {
         return Ok(empty(StatusCode::NOT_MODIFIED));
     }
     for client in clients {
-        client.begin(&started);
+        client.notify_started(&started);
     }
-    let ran = until(&app, &found.id, ContainerCondition::Started).await?;
-    match not_run(&ran) {
+    let ran = wait_for(&app, &resolved.id, ContainerCondition::Started).await?;
+    match start_error(&ran) {
         None => Ok(empty(StatusCode::NO_CONTENT)),
         Some(reason) => {
-            let spec = found.service.and_then(|service| service.spec).unwrap_or_default();
+            let spec = resolved
+                .service
+                .and_then(|service| service.spec)
+                .unwrap_or_default();
             if spec.labels.contains_key(REMOVE_AT_END) {
-                remove_by_force(&app, &found.id).await;
+                force_remove(&app, &resolved.id).await;
             }
-            Err(Refusal::bad(reason))
+            Err(ApiError::bad_request(reason))
         }
     }
 }
 
-/// Why the program of the last task could not be run, in the words that clients look for.
-fn not_run(container: &v1::OwnContainer) -> Option<String> {
+/// Returns why the last task's process failed to start, including the phrases that Docker clients match.
+fn start_error(container: &v1::OwnContainer) -> Option<String> {
     let status = container.task.as_ref()?.status.as_ref()?;
     let has_run = status.pid.is_some() || status.started.is_some();
     if container.removed || has_run || status.state() <= v1::TaskState::Running {
         return None;
     }
     let reason = status.error.clone().unwrap_or_else(|| status.message.clone());
-    let words = match status.exit_code {
+    let phrase = match status.exit_code {
         Some(NOT_FOUND) => "executable file not found in $PATH",
         Some(NOT_EXECUTABLE) => "permission denied",
         _ => "",
     };
-    Some(match reason.contains(words) {
+    Some(match reason.contains(phrase) {
         true => reason,
-        false => format!("{reason}: {words}"),
+        false => format!("{reason}: {phrase}"),
     })
 }
 
-async fn remove_by_force(app: &App, id: &str) {
-    let asked = v1::RemoveContainerRequest {
-        container: Some(own(id)),
+async fn force_remove(app: &App, id: &str) {
+    let rpc = v1::RemoveContainerRequest {
+        container: Some(local_reference(id)),
         request_id: request_id(),
         force: true,
     };
-    // The managers may have been faster.
-    drop(app.shoald.containers().remove_container(asked).await);
+    // The managers may already have removed it.
+    drop(app.shoald.containers().remove_container(rpc).await);
 }
 
-fn stop_options(request: &Request) -> Result<v1::StopOptions, Refusal> {
+fn stop_options(request: &Request) -> Result<v1::StopOptions, ApiError> {
     let seconds: Option<i64> = request.number("t")?;
-    // -1 is for ever.
+    // -1 means no timeout.
     let grace = seconds.map(|seconds| {
         u64::try_from(seconds).map_or(u64::MAX, |seconds| seconds.saturating_mul(1_000_000_000))
     });
@@ -229,56 +238,56 @@ fn stop_options(request: &Request) -> Result<v1::StopOptions, Refusal> {
     })
 }
 
-pub(super) async fn stop(app: App, request: Request) -> Result<Answer, Refusal> {
-    let found = Found::own(&app, &request.name()).await?;
-    let asked = v1::StopContainerRequest {
-        container: Some(own(&found.id)),
+pub(super) async fn stop(app: App, request: Request) -> Result<HttpResponse, ApiError> {
+    let resolved = ResolvedContainer::get_standalone(&app, &request.name()).await?;
+    let rpc = v1::StopContainerRequest {
+        container: Some(local_reference(&resolved.id)),
         request_id: request_id(),
         options: Some(stop_options(&request)?),
     };
-    let stopped = app.shoald.containers().stop_container(asked).await?.into_inner();
+    let stopped = app.shoald.containers().stop_container(rpc).await?.into_inner();
     if !stopped.changed {
         return Ok(empty(StatusCode::NOT_MODIFIED));
     }
-    until(&app, &found.id, ContainerCondition::NotRunning).await?;
+    wait_for(&app, &resolved.id, ContainerCondition::NotRunning).await?;
     Ok(empty(StatusCode::NO_CONTENT))
 }
 
-pub(super) async fn restart(app: App, request: Request) -> Result<Answer, Refusal> {
-    let found = Found::own(&app, &request.name()).await?;
-    let asked = v1::StopContainerRequest {
-        container: Some(own(&found.id)),
+pub(super) async fn restart(app: App, request: Request) -> Result<HttpResponse, ApiError> {
+    let resolved = ResolvedContainer::get_standalone(&app, &request.name()).await?;
+    let rpc = v1::StopContainerRequest {
+        container: Some(local_reference(&resolved.id)),
         request_id: request_id(),
         options: Some(stop_options(&request)?),
     };
-    app.shoald.containers().restart_container(asked).await?;
-    let ran = until(&app, &found.id, ContainerCondition::Started).await?;
-    not_run(&ran).map_or_else(
+    app.shoald.containers().restart_container(rpc).await?;
+    let ran = wait_for(&app, &resolved.id, ContainerCondition::Started).await?;
+    start_error(&ran).map_or_else(
         || Ok(empty(StatusCode::NO_CONTENT)),
-        |reason| Err(Refusal::bad(reason)),
+        |reason| Err(ApiError::bad_request(reason)),
     )
 }
 
-pub(super) async fn kill(app: App, request: Request) -> Result<Answer, Refusal> {
-    let found = Found::get(&app, &request.name()).await?;
-    let container = found.running_task()?;
+pub(super) async fn kill(app: App, request: Request) -> Result<HttpResponse, ApiError> {
+    let resolved = ResolvedContainer::get(&app, &request.name()).await?;
+    let container = resolved.running_task()?;
     let signal = request.text("signal").to_owned();
     let is_kill = matches!(
         signal.to_ascii_uppercase().as_str(),
         "" | "9" | "KILL" | "SIGKILL"
     );
-    if let (true, Found::Own(found)) = (is_kill, &found) {
-        // Its restart policy must not bring it back.
-        let asked = v1::StopContainerRequest {
-            container: Some(own(&found.id)),
+    if let (true, ResolvedContainer::Standalone(resolved)) = (is_kill, &resolved) {
+        // Stop through the managers, so that the restart policy does not restart it.
+        let rpc = v1::StopContainerRequest {
+            container: Some(local_reference(&resolved.id)),
             request_id: request_id(),
             options: Some(v1::StopOptions {
                 signal: Some("KILL".to_owned()),
                 ..v1::StopOptions::default()
             }),
         };
-        app.shoald.containers().stop_container(asked).await?;
-        until(&app, &found.id, ContainerCondition::NotRunning).await?;
+        app.shoald.containers().stop_container(rpc).await?;
+        wait_for(&app, &resolved.id, ContainerCondition::NotRunning).await?;
     } else {
         app.shoald
             .local()
@@ -288,8 +297,10 @@ pub(super) async fn kill(app: App, request: Request) -> Result<Answer, Refusal> 
     Ok(empty(StatusCode::NO_CONTENT))
 }
 
-pub(super) async fn pause(app: App, request: Request) -> Result<Answer, Refusal> {
-    let container = Found::get(&app, &request.name()).await?.running_task()?;
+pub(super) async fn pause(app: App, request: Request) -> Result<HttpResponse, ApiError> {
+    let container = ResolvedContainer::get(&app, &request.name())
+        .await?
+        .running_task()?;
     app.shoald
         .local()
         .container_pause(v1::ContainerPauseRequest { container })
@@ -297,8 +308,10 @@ pub(super) async fn pause(app: App, request: Request) -> Result<Answer, Refusal>
     Ok(empty(StatusCode::NO_CONTENT))
 }
 
-pub(super) async fn unpause(app: App, request: Request) -> Result<Answer, Refusal> {
-    let container = Found::get(&app, &request.name()).await?.running_task()?;
+pub(super) async fn unpause(app: App, request: Request) -> Result<HttpResponse, ApiError> {
+    let container = ResolvedContainer::get(&app, &request.name())
+        .await?
+        .running_task()?;
     app.shoald
         .local()
         .container_unpause(v1::ContainerUnpauseRequest { container })
@@ -306,64 +319,64 @@ pub(super) async fn unpause(app: App, request: Request) -> Result<Answer, Refusa
     Ok(empty(StatusCode::NO_CONTENT))
 }
 
-pub(super) async fn rename(app: App, request: Request) -> Result<Answer, Refusal> {
-    let found = Found::own(&app, &request.name()).await?;
-    let asked = v1::RenameContainerRequest {
-        container: Some(own(&found.id)),
+pub(super) async fn rename(app: App, request: Request) -> Result<HttpResponse, ApiError> {
+    let resolved = ResolvedContainer::get_standalone(&app, &request.name()).await?;
+    let rpc = v1::RenameContainerRequest {
+        container: Some(local_reference(&resolved.id)),
         request_id: request_id(),
         name: request.text("name").trim_start_matches('/').to_owned(),
     };
-    app.shoald.containers().rename_container(asked).await?;
+    app.shoald.containers().rename_container(rpc).await?;
     Ok(empty(StatusCode::NO_CONTENT))
 }
 
-pub(super) async fn remove(app: App, request: Request) -> Result<Answer, Refusal> {
-    let found = Found::own(&app, &request.name()).await?;
-    mounts::keep_anonymous(&app, &found.id, request.flag("v")).await?;
-    let asked = v1::RemoveContainerRequest {
-        container: Some(own(&found.id)),
+pub(super) async fn remove(app: App, request: Request) -> Result<HttpResponse, ApiError> {
+    let resolved = ResolvedContainer::get_standalone(&app, &request.name()).await?;
+    mounts::keep_anonymous(&app, &resolved.id, request.flag("v")).await?;
+    let rpc = v1::RemoveContainerRequest {
+        container: Some(local_reference(&resolved.id)),
         request_id: request_id(),
         force: request.flag("force"),
     };
-    let removed = app.shoald.containers().remove_container(asked).await;
+    let removed = app.shoald.containers().remove_container(rpc).await;
     removed.map_err(|status| match details_of(&status).code() {
         v1::ErrorCode::InUse => {
-            let name = found.service.and_then(|service| service.spec).unwrap_or_default().name;
+            let name = resolved.service.and_then(|service| service.spec).unwrap_or_default().name;
             let message = format!(
                 "cannot remove container \"/{name}\": container is running: stop the container before removing or force remove"
             );
-            Refusal::new(StatusCode::CONFLICT, message)
+            ApiError::new(StatusCode::CONFLICT, message)
         }
         _ => status.into(),
     })?;
     Ok(empty(StatusCode::NO_CONTENT))
 }
 
-pub(super) async fn update(app: App, request: Request) -> Result<Answer, Refusal> {
-    let found = Found::own(&app, &request.name()).await?;
+pub(super) async fn update(app: App, request: Request) -> Result<HttpResponse, ApiError> {
+    let resolved = ResolvedContainer::get_standalone(&app, &request.name()).await?;
     let mut fields = request.fields().await?;
     let mut policy = RestartPolicy::default();
     let has_policy = fields.has("RestartPolicy");
     let mut restart = fields.object("RestartPolicy")?;
-    // Docker's client sends an empty one where nothing is to change.
-    let has_policy = has_policy && restart.says("Name");
+    // The Docker CLI sends an empty policy to leave it unchanged.
+    let has_policy = has_policy && restart.is_set("Name");
     let unless_stopped = restart_policy(&mut restart, &mut policy)?;
     let mut container = ContainerSpec::default();
     create::limits(&mut fields, &mut container)?;
     fields.finish()?;
-    if let Ok(task) = Found::Own(Box::new(found.clone())).running_task() {
-        // Its node may refuse them, and says why.
-        let asked = v1::ContainerLimitRequest {
+    if let Ok(task) = ResolvedContainer::Standalone(Box::new(resolved.clone())).running_task() {
+        // Apply the limits on the node first, which may reject them.
+        let rpc = v1::ContainerLimitRequest {
             container: task,
             limits: Some(container.limits.into()),
             memory_swap: container.memory_swap,
             cpu_shares: container.cpu_shares,
             cpuset: container.cpuset.clone(),
         };
-        app.shoald.local().container_limit(asked).await?;
+        app.shoald.local().container_limit(rpc).await?;
     }
-    let asked = v1::UpdateContainerRequest {
-        container: Some(own(&found.id)),
+    let rpc = v1::UpdateContainerRequest {
+        container: Some(local_reference(&resolved.id)),
         request_id: request_id(),
         restart: has_policy.then(|| policy.into()),
         unless_stopped,
@@ -372,51 +385,53 @@ pub(super) async fn update(app: App, request: Request) -> Result<Answer, Refusal
         cpu_shares: container.cpu_shares,
         cpuset: container.cpuset,
     };
-    app.shoald.containers().update_container(asked).await?;
+    app.shoald.containers().update_container(rpc).await?;
     Ok(json(&json!({"Warnings": null})))
 }
 
-/// The headers are there at once, and the end of the container when it comes.
-pub(super) async fn wait(app: App, request: Request) -> Result<Answer, Refusal> {
+/// Sends the headers immediately and the body when the container exits.
+pub(super) async fn wait(app: App, request: Request) -> Result<HttpResponse, ApiError> {
     let condition = match request.text("condition") {
         "" | "not-running" => ContainerCondition::NotRunning,
         "next-exit" => ContainerCondition::NextExit,
         "removed" => ContainerCondition::Removed,
-        other => return Err(Refusal::bad(format!("invalid condition: {other:?}"))),
+        other => return Err(ApiError::bad_request(format!("invalid condition: {other:?}"))),
     };
-    let found = Found::own(&app, &request.name()).await?;
-    let asked = |condition: ContainerCondition| v1::WaitContainerRequest {
-        container: Some(own(&found.id)),
+    let resolved = ResolvedContainer::get_standalone(&app, &request.name()).await?;
+    let rpc = |condition: ContainerCondition| v1::WaitContainerRequest {
+        container: Some(local_reference(&resolved.id)),
         condition: condition.into(),
     };
     let mut containers = app.shoald.containers();
-    let mut answers = containers.wait_container(asked(condition)).await?.into_inner();
-    // One that is started again by its policy has ended too.
+    let mut responses = containers.wait_container(rpc(condition)).await?.into_inner();
+    // A container that its policy restarts has also exited.
     let other = match condition {
         ContainerCondition::NotRunning => ContainerCondition::NextExit,
         condition => condition,
     };
-    let mut others = containers.wait_container(asked(other)).await?.into_inner();
+    let mut others = containers.wait_container(rpc(other)).await?.into_inner();
     let end = async move {
-        let answer = tokio::select! {
-            answer = answers.message() => answer,
-            answer = others.message() => answer,
+        let response = tokio::select! {
+            response = responses.message() => response,
+            response = others.message() => response,
         };
-        match answer {
+        match response {
             Ok(Some(end)) => {
-                // What is removed while it runs is killed, and nobody is told how it ended.
+                // Removing a running container kills it without recording an exit code.
                 let killed = end.removed && end.started_at > 0;
                 let code = end.exit_code.unwrap_or(if killed { KILLED } else { 0 });
                 json!({"StatusCode": code})
             }
-            Ok(None) => json!({"StatusCode": 125, "Error": {"Message": "the manager went away"}}),
-            Err(status) => json!({"StatusCode": 125, "Error": {"Message": Refusal::from(status).message}}),
+            Ok(None) => {
+                json!({"StatusCode": 125, "Error": {"Message": "lost the connection to the manager"}})
+            }
+            Err(status) => json!({"StatusCode": 125, "Error": {"Message": ApiError::from(status).message}}),
         }
     };
     Ok(json_lines(futures::stream::once(end)))
 }
 
-/// The default network as the managers know it.
+/// Maps Docker's default network name to the name used in the store.
 fn stored_network(name: String) -> String {
     match name == DEFAULT_NETWORK {
         true => INGRESS.to_owned(),
@@ -424,33 +439,33 @@ fn stored_network(name: String) -> String {
     }
 }
 
-pub(super) async fn connect(app: App, request: Request) -> Result<Answer, Refusal> {
+pub(super) async fn connect(app: App, request: Request) -> Result<HttpResponse, ApiError> {
     let network = stored_network(request.name());
     let mut fields = request.fields().await?;
-    let found = Found::own(&app, &fields.take::<String>("Container")?).await?;
-    let place = fields.take("EndpointConfig")?;
+    let resolved = ResolvedContainer::get_standalone(&app, &fields.take::<String>("Container")?).await?;
+    let endpoint = fields.take("EndpointConfig")?;
     fields.finish()?;
-    let asked = v1::ConnectContainerRequest {
-        container: Some(own(&found.id)),
+    let rpc = v1::ConnectContainerRequest {
+        container: Some(local_reference(&resolved.id)),
         request_id: request_id(),
-        network: Some(create::endpoint(&network, place)?.into()),
+        network: Some(create::endpoint(&network, endpoint)?.into()),
     };
-    app.shoald.containers().connect_container(asked).await?;
+    app.shoald.containers().connect_container(rpc).await?;
     Ok(empty(StatusCode::OK))
 }
 
-pub(super) async fn disconnect(app: App, request: Request) -> Result<Answer, Refusal> {
+pub(super) async fn disconnect(app: App, request: Request) -> Result<HttpResponse, ApiError> {
     let network = stored_network(request.name());
     let mut fields = request.fields().await?;
-    let found = Found::own(&app, &fields.take::<String>("Container")?).await?;
-    fields.pass_over(&["Force"]);
+    let resolved = ResolvedContainer::get_standalone(&app, &fields.take::<String>("Container")?).await?;
+    fields.ignore(&["Force"]);
     fields.finish()?;
-    let asked = v1::DisconnectContainerRequest {
-        container: Some(own(&found.id)),
+    let rpc = v1::DisconnectContainerRequest {
+        container: Some(local_reference(&resolved.id)),
         request_id: request_id(),
         network,
     };
-    app.shoald.containers().disconnect_container(asked).await?;
+    app.shoald.containers().disconnect_container(rpc).await?;
     Ok(empty(StatusCode::OK))
 }
 
@@ -459,7 +474,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_program_that_is_not_there_is_told_in_the_words_of_docker() {
+    fn start_error_uses_docker_phrases() {
         let container = |exit_code, pid, state: v1::TaskState| v1::OwnContainer {
             task: Some(v1::Task {
                 status: Some(v1::TaskStatus {
@@ -474,16 +489,16 @@ mod tests {
             ..v1::OwnContainer::default()
         };
         let failed = v1::TaskState::Failed;
-        let missing = not_run(&container(Some(127), None, failed)).unwrap();
+        let missing = start_error(&container(Some(127), None, failed)).unwrap();
         assert_eq!(
             missing,
             "nope: no such program: executable file not found in $PATH"
         );
         assert_eq!(
-            not_run(&container(None, None, failed)).unwrap(),
+            start_error(&container(None, None, failed)).unwrap(),
             "nope: no such program"
         );
-        assert_eq!(not_run(&container(Some(127), Some(7), failed)), None);
-        assert_eq!(not_run(&container(None, None, v1::TaskState::Running)), None);
+        assert_eq!(start_error(&container(Some(127), Some(7), failed)), None);
+        assert_eq!(start_error(&container(None, None, v1::TaskState::Running)), None);
     }
 }

@@ -1,6 +1,6 @@
-//! What `docker create` and `docker run` send, as the spec of a container of the node's own.
+//! Converts the body of `docker create` and `docker run` into the spec of a standalone container.
 //!
-//! Every field is taken or refused by its path.
+//! Every field is either consumed or rejected by its JSON path.
 
 mod host;
 mod options;
@@ -9,8 +9,8 @@ pub(super) use host::HOST_NAME;
 pub(crate) use host::{endpoint, limits, restart as restart_policy};
 
 use crate::{
+    error::ApiError,
     fields::Fields,
-    refusal::Refusal,
     services::{container_health, environment},
 };
 use serde_json::Value;
@@ -26,29 +26,29 @@ use std::{
 /// The managers' limit on a container's links in one network.
 const MAX_LINKS: usize = 64;
 
-/// Containers whose mounts one container takes.
+/// Maximum number of `VolumesFrom` entries.
 const MAX_VOLUMES_FROM: usize = 256;
 
-/// A container as it was asked for.
+/// A parsed create request.
 #[derive(Clone, Debug)]
-pub(super) struct Asked {
+pub(super) struct CreateRequest {
     pub(super) spec: ServiceSpec,
     pub(super) unless_stopped: bool,
-    /// The ports of its image are published too.
+    /// Whether the image's exposed ports are published too.
     pub(super) all_ports: bool,
-    /// Containers whose mounts it has, too: `NAME[:ro]`.
+    /// Containers whose mounts are copied, as `NAME[:ro]`.
     pub(super) volumes_from: Vec<String>,
-    /// What it calls other containers of the default network, and their own names.
+    /// Links on the default network, as (alias, target container).
     pub(super) links: Vec<(String, String)>,
-    /// Variables that it shall not have, although its image may.
-    pub(super) without: Vec<String>,
+    /// Variables listed without a value, which must be unset even if the image sets them.
+    pub(super) unset_env: Vec<String>,
 }
 
-pub(super) fn asked(name: &str, body: Value) -> Result<Asked, Refusal> {
-    let mut fields = Fields::of("", body)?;
+pub(super) fn parse(name: &str, body: Value) -> Result<CreateRequest, ApiError> {
+    let mut fields = Fields::new("", body)?;
     fields.expect("Runtime", &host::RUNTIMES)?;
-    // Whoever attaches says what is attached, and Windows alone escapes arguments.
-    fields.pass_over(&[
+    // The attach request selects the streams, and argument escaping only applies to Windows.
+    fields.ignore(&[
         "AttachStdin",
         "AttachStdout",
         "AttachStderr",
@@ -62,12 +62,12 @@ pub(super) fn asked(name: &str, body: Value) -> Result<Asked, Refusal> {
     let mac_address: String = fields.take("MacAddress")?;
     let timeout: Option<u64> = fields.take_optional("StopTimeout")?;
     let variables: Vec<String> = fields.take("Env")?;
-    let without = variables.iter().filter(|variable| !variable.contains('='));
-    let without = without.cloned().collect();
+    let unset_env = variables.iter().filter(|variable| !variable.contains('='));
+    let unset_env = unset_env.cloned().collect();
     let mut container = ContainerSpec {
         image: fields.take("Image")?,
-        command: words(&mut fields, "Entrypoint")?,
-        args: words(&mut fields, "Cmd")?,
+        command: take_command(&mut fields, "Entrypoint")?,
+        args: take_command(&mut fields, "Cmd")?,
         env: environment(variables),
         workdir: text(fields.take("WorkingDir")?),
         user: text(fields.take("User")?),
@@ -79,20 +79,20 @@ pub(super) fn asked(name: &str, body: Value) -> Result<Asked, Refusal> {
         stop_signal: text(fields.take("StopSignal")?),
         stop_grace: timeout.map(Duration::from_secs),
         health: container_health(&mut fields)?,
-        mac_address: address(&mac_address, "MacAddress")?,
+        mac_address: parse_address(&mac_address, "MacAddress")?,
         ..ContainerSpec::default()
     };
     if container.image.is_empty() {
-        return Err(Refusal::bad("no image was named: expected Image"));
+        return Err(ApiError::bad_request("Image: expected an image name, found none"));
     }
     if fields.take("NetworkDisabled")? {
         container.network = NetworkMode::None;
     }
     let mut spec = ServiceSpec {
         name: name.trim_start_matches('/').to_owned(),
-        // It is made, and started by a call of its own.
+        // The container is created stopped; a separate request starts it.
         mode: Mode::Replicated { replicas: 0 },
-        // Its name stands for its own address.
+        // The name resolves to the container's address, not to a VIP.
         endpoint_mode: EndpointMode::DnsRoundRobin,
         ..ServiceSpec::default()
     };
@@ -100,7 +100,7 @@ pub(super) fn asked(name: &str, body: Value) -> Result<Asked, Refusal> {
     let host = host::apply(fields.object("HostConfig")?, endpoints, &mut container, &mut spec)?;
     fields.finish()?;
     mount_anonymous(&mut container, volumes.into_keys());
-    // Events have the labels of services.
+    // Events carry the service's labels.
     spec.labels.clone_from(&container.labels);
     if host.remove_at_end {
         spec.labels.insert(REMOVE_AT_END.to_owned(), String::new());
@@ -110,39 +110,42 @@ pub(super) fn asked(name: &str, body: Value) -> Result<Asked, Refusal> {
         publish_all(&mut spec, exposed.keys())?;
     }
     check_limits(&spec, &host.links, &host.volumes_from)?;
-    Ok(Asked {
+    Ok(CreateRequest {
         spec,
         unless_stopped: host.unless_stopped,
         all_ports: host.all_ports,
         volumes_from: host.volumes_from,
         links: host.links,
-        without,
+        unset_env,
     })
 }
 
-/// Refuses a request that is too large before its links and `VolumesFrom` are looked up one by one.
+/// Rejects an oversized request before its links and `VolumesFrom` entries are looked up one by one.
 fn check_limits(
     spec: &ServiceSpec,
     links: &[(String, String)],
     volumes_from: &[String],
-) -> Result<(), Refusal> {
+) -> Result<(), ApiError> {
     for (field, count, max) in [
         ("HostConfig.Links", links.len(), MAX_LINKS),
         ("HostConfig.VolumesFrom", volumes_from.len(), MAX_VOLUMES_FROM),
     ] {
         if count > max {
-            return Err(Refusal::bad(format!(
+            return Err(ApiError::bad_request(format!(
                 "{field}: expected at most {max}, found {count}"
             )));
         }
     }
     match shoal_core::limits::service(spec).first() {
-        Some(fault) => Err(Refusal::bad(format!("{}: {}", fault.field, fault.message))),
+        Some(fault) => Err(ApiError::bad_request(format!(
+            "{}: {}",
+            fault.field, fault.message
+        ))),
         None => Ok(()),
     }
 }
 
-/// A volume of the container's own on each path that nothing else is mounted on.
+/// Mounts an anonymous volume at each path that has no mount yet.
 fn mount_anonymous(container: &mut ContainerSpec, paths: impl Iterator<Item = String>) {
     let mounted: BTreeSet<String> = container
         .mounts
@@ -160,9 +163,9 @@ fn mount_anonymous(container: &mut ContainerSpec, paths: impl Iterator<Item = St
     }
 }
 
-/// For a container that is given no name.
+/// Generates a name for an unnamed container.
 pub(super) fn random_name() -> String {
-    const KINDS: [&str; 16] = [
+    const ADJECTIVES: [&str; 16] = [
         "brave", "bright", "calm", "clever", "eager", "gentle", "happy", "keen", "lively", "lucid", "merry",
         "noble", "proud", "quiet", "swift", "wise",
     ];
@@ -171,38 +174,38 @@ pub(super) fn random_name() -> String {
         "pike", "salmon", "sardine", "sprat", "trout", "tuna",
     ];
     let mut bytes = [0; 4];
-    // Two of one name are a conflict, which the client hears of.
+    // If this fails, the worst outcome is a name conflict, which is reported to the client.
     let _filled = rustix::rand::getrandom(&mut bytes, rustix::rand::GetRandomFlags::empty());
     let [kind, fish, rest @ ..] = bytes;
     let word = |words: [&'static str; 16], byte: u8| words[usize::from(byte % 16)];
     format!(
         "{}_{}_{:04x}",
-        word(KINDS, kind),
+        word(ADJECTIVES, kind),
         word(FISH, fish),
         u16::from_ne_bytes(rest)
     )
 }
 
-/// Publishes exposed ports on ports that are free.
+/// Publishes each exposed port on a free host port.
 pub(super) fn publish_all<'a>(
     spec: &mut ServiceSpec,
     exposed: impl Iterator<Item = &'a String>,
-) -> Result<(), Refusal> {
+) -> Result<(), ApiError> {
     let mut targets: BTreeSet<_> = spec
         .ports
         .iter()
         .map(|port| (port.target, port.protocol))
         .collect();
     for text in exposed {
-        let (target, protocol) = port(text)?;
+        let (target, protocol) = parse_port(text)?;
         if targets.insert((target, protocol)) {
-            spec.ports.push(published(target, protocol));
+            spec.ports.push(host_port(target, protocol));
         }
     }
     Ok(())
 }
 
-fn published(target: u16, protocol: Protocol) -> PublishedPort {
+fn host_port(target: u16, protocol: Protocol) -> PublishedPort {
     PublishedPort {
         published_last: 0,
         target,
@@ -213,8 +216,8 @@ fn published(target: u16, protocol: Protocol) -> PublishedPort {
     }
 }
 
-/// `80/tcp`, or `80`.
-fn port(text: &str) -> Result<(u16, Protocol), Refusal> {
+/// Parses `80/tcp` or `80`.
+fn parse_port(text: &str) -> Result<(u16, Protocol), ApiError> {
     let (number, protocol) = text.split_once('/').unwrap_or((text, "tcp"));
     let protocol = match protocol {
         "tcp" => Some(Protocol::Tcp),
@@ -224,36 +227,36 @@ fn port(text: &str) -> Result<(u16, Protocol), Refusal> {
     };
     let parsed = number.parse().ok().zip(protocol);
     parsed.ok_or_else(|| {
-        Refusal::bad(format!(
+        ApiError::bad_request(format!(
             "expected a port such as 80/tcp or 53/udp, found {text:?}"
         ))
     })
 }
 
-/// A list of words, or one text, which is one word.
-fn words(fields: &mut Fields, name: &str) -> Result<Option<Vec<String>>, Refusal> {
+/// Takes a command field: a list of arguments, or a string that counts as one argument.
+fn take_command(fields: &mut Fields, name: &str) -> Result<Option<Vec<String>>, ApiError> {
     let words = match fields.take::<Value>(name)? {
         Value::Null => return Ok(None),
         Value::String(one) if one.is_empty() => return Ok(Some(Vec::new())),
         Value::String(one) => vec![one],
         other => serde_json::from_value(other)
-            .map_err(|error| Refusal::bad(format!("{}: {error}", fields.path(name))))?,
+            .map_err(|error| ApiError::bad_request(format!("{}: {error}", fields.path(name))))?,
     };
     Ok(match words.as_slice() {
         [] => None,
-        // `--entrypoint ""` sends one empty word. Everywhere else an empty word is an argument.
+        // `--entrypoint ""` sends one empty string. Anywhere else an empty string is a real argument.
         [only] if only.is_empty() && name == "Entrypoint" => Some(Vec::new()),
         _ => Some(words),
     })
 }
 
-/// An address of any kind; nothing where none is given.
-fn address<T: std::str::FromStr>(text: &str, name: &str) -> Result<Option<T>, Refusal> {
+/// Parses an IP or MAC address. An empty string yields `None`.
+fn parse_address<T: std::str::FromStr>(text: &str, name: &str) -> Result<Option<T>, ApiError> {
     if text.is_empty() {
         return Ok(None);
     }
-    let refusal = || Refusal::bad(format!("{name}: expected an address, found {text:?}"));
-    text.parse().ok().ok_or_else(refusal).map(Some)
+    let error = || ApiError::bad_request(format!("{name}: expected an address, found {text:?}"));
+    text.parse().ok().ok_or_else(error).map(Some)
 }
 
 #[cfg(test)]
@@ -262,8 +265,8 @@ mod tests {
     use serde_json::json;
     use shoal_core::model::{Bytes, RestartCondition};
 
-    /// What `docker run` of version 28 sends, with these differences.
-    fn run(differences: Value, host: Value) -> Result<Asked, Refusal> {
+    /// Parses the body that `docker run` 28 sends, with the given overrides.
+    fn run(overrides: Value, host: Value) -> Result<CreateRequest, ApiError> {
         let mut body = json!({
             "Hostname": "", "Domainname": "", "User": "", "AttachStdin": false, "AttachStdout": true, "AttachStderr": true,
             "Tty": false, "OpenStdin": false, "StdinOnce": false, "Env": null, "Cmd": ["true"], "Image": "img:1",
@@ -290,13 +293,13 @@ mod tests {
             }
         };
         put(&mut body["HostConfig"], host);
-        put(&mut body, differences);
-        asked("/web", body)
+        put(&mut body, overrides);
+        parse("/web", body)
     }
 
     #[test]
-    fn a_plain_run_asks_for_nothing_more() {
-        let asked = run(json!({}), json!({})).unwrap();
+    fn plain_run_yields_default_spec() {
+        let parsed = run(json!({}), json!({})).unwrap();
         let mut expect = ServiceSpec {
             name: "web".to_owned(),
             mode: Mode::Replicated { replicas: 0 },
@@ -306,12 +309,12 @@ mod tests {
         expect.task.container.image = "img:1".to_owned();
         expect.task.container.args = Some(vec!["true".to_owned()]);
         expect.task.restart.condition = RestartCondition::None;
-        assert_eq!(asked.spec, expect);
+        assert_eq!(parsed.spec, expect);
     }
 
     #[test]
-    fn options_of_the_host_are_carried_out() {
-        let asked = run(
+    fn applies_host_config() {
+        let parsed = run(
             json!({"Volumes": {"/anon": {}}, "ExposedPorts": {"53/udp": {}}, "Env": ["A=b"]}),
             json!({
                 "Binds": ["/src:/dst:ro", "data:/data"], "PortBindings": {"80/tcp": [{"HostIp": "127.0.0.1", "HostPort": "8080"}]},
@@ -319,35 +322,35 @@ mod tests {
                 "SecurityOpt": ["no-new-privileges"], "Tmpfs": {"/t": "size=64m,mode=1777"}, "ExtraHosts": ["db:10.0.0.1"],
             }),
         );
-        let asked = asked.unwrap();
-        let container = &asked.spec.task.container;
+        let parsed = parsed.unwrap();
+        let container = &parsed.spec.task.container;
         let targets: Vec<&str> = container
             .mounts
             .iter()
             .map(|mount| mount.target.as_str())
             .collect();
         assert_eq!(targets, ["/dst", "/data", "/t", "/anon"]);
-        assert!(container.mounts[0].read_only && container.no_new_privileges && asked.unless_stopped);
+        assert!(container.mounts[0].read_only && container.no_new_privileges && parsed.unless_stopped);
         assert_eq!(container.limits.memory, Some(Bytes(1 << 20)));
         assert_eq!(container.limits.cpu.map(|cpu| cpu.0), Some(500_000_000));
         assert_eq!(container.extra_hosts, [("db".to_owned(), "10.0.0.1".to_owned())]);
-        let ports: Vec<(u16, u16)> = asked
+        let ports: Vec<(u16, u16)> = parsed
             .spec
             .ports
             .iter()
             .map(|port| (port.target, port.published))
             .collect();
         assert_eq!(ports, [(80, 8080), (53, 0)]);
-        assert_eq!(asked.spec.task.restart.condition, RestartCondition::Any);
+        assert_eq!(parsed.spec.task.restart.condition, RestartCondition::Any);
     }
 
     #[test]
-    fn networks_by_name_with_their_endpoints() {
+    fn parses_networks_and_endpoints() {
         let endpoints = json!({"NetworkingConfig": {"EndpointsConfig": {
             "front": {"Aliases": ["w"], "IPAMConfig": {"IPv4Address": "10.9.0.5"}}, "back": null,
         }}});
-        let asked = run(endpoints, json!({"NetworkMode": "front"})).unwrap();
-        let uses = &asked.spec.task.networks;
+        let parsed = run(endpoints, json!({"NetworkMode": "front"})).unwrap();
+        let uses = &parsed.spec.task.networks;
         assert_eq!(
             (uses[0].network.as_str(), uses[1].network.as_str()),
             ("front", "back")
@@ -363,16 +366,17 @@ mod tests {
     }
 
     #[test]
-    fn places_in_the_default_network() {
-        let place = |place: Value| json!({"NetworkingConfig": {"EndpointsConfig": {"default": place}}});
-        let asked = run(
-            place(json!({"MacAddress": "02:00:00:00:00:07"})),
+    fn parses_default_network_endpoint() {
+        let endpoint =
+            |endpoint: Value| json!({"NetworkingConfig": {"EndpointsConfig": {"default": endpoint}}});
+        let parsed = run(
+            endpoint(json!({"MacAddress": "02:00:00:00:00:07"})),
             json!({"Links": ["db:store"]}),
         );
-        let asked = asked.unwrap();
-        assert!(asked.spec.task.container.mac_address.is_some() && asked.spec.task.networks.is_empty());
-        assert_eq!(asked.links, [("store".to_owned(), "db".to_owned())]);
-        for (unfit, expect) in [
+        let parsed = parsed.unwrap();
+        assert!(parsed.spec.task.container.mac_address.is_some() && parsed.spec.task.networks.is_empty());
+        assert_eq!(parsed.links, [("store".to_owned(), "db".to_owned())]);
+        for (invalid, expect) in [
             (
                 json!({"IPAMConfig": {"IPv4Address": "10.0.0.7"}}),
                 "user defined networks only",
@@ -382,13 +386,13 @@ mod tests {
                 "LinkLocalIPs is not supported",
             ),
         ] {
-            let refusal = run(place(unfit), json!({})).unwrap_err();
-            assert!(refusal.message.contains(expect), "{refusal:?}");
+            let error = run(endpoint(invalid), json!({})).unwrap_err();
+            assert!(error.message.contains(expect), "{error:?}");
         }
     }
 
     #[test]
-    fn what_is_not_carried_out_is_named() {
+    fn errors_name_the_unsupported_field() {
         for (host, expect) in [
             (
                 json!({"Binds": ["v:/v"], "VolumeDriver": "nfs"}),
@@ -407,8 +411,8 @@ mod tests {
                 "HostConfig.Binds: expected SOURCE:TARGET",
             ),
         ] {
-            let refusal = run(json!({}), host).unwrap_err();
-            assert!(refusal.message.starts_with(expect), "{refusal:?}");
+            let error = run(json!({}), host).unwrap_err();
+            assert!(error.message.starts_with(expect), "{error:?}");
         }
         assert!(run(json!({"Image": ""}), json!({})).is_err());
     }

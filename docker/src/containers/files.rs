@@ -1,17 +1,17 @@
-//! The files of a container: copied in and out, compared with its image, and made an image of.
+//! A container's files: copy, diff, export and commit.
 //!
-//! All of it is done by shoald where the container is. What is copied goes through in pieces, whatever its size.
+//! The local `shoald` does the work. Data is streamed in chunks, whatever its size.
 
 use super::{
-    attached, change,
-    found::{self, Found},
+    attach, change,
+    resolve::{self, ResolvedContainer},
 };
 use crate::{
-    answer::{Answer, created, empty, json, stream},
     calls::App,
-    images::{progress::opened, with_tag},
-    refusal::Refusal,
+    error::ApiError,
+    images::{progress::await_first_message, with_tag},
     request::Request,
+    response::{HttpResponse, created, empty, json, stream},
     shoald::request_id,
     time::rfc3339,
 };
@@ -28,71 +28,71 @@ use shoal_api::{
 };
 use std::io;
 
-/// Where clients read what is at a path, in base64.
-const STAT: &str = "x-docker-container-path-stat";
+/// Response header with the base64-encoded stat of a path.
+const STAT_HEADER: &str = "x-docker-container-path-stat";
 const TAR: &str = "application/x-tar";
 
-/// What the node knows a container's files by. One that was never started has none yet: a task prepares them, volumes
-/// included, and ends before its program runs.
-async fn files_of(app: &App, reference: &str) -> Result<String, Refusal> {
-    let found = Found::get(app, reference).await?;
-    let Found::Own(own) = &found else {
-        return found.files();
+/// Returns the task id under which the node keeps the container's files. A container that was never started
+/// has none yet, so this runs a task that prepares the files and volumes and stops before the process starts.
+async fn ensure_files(app: &App, reference: &str) -> Result<String, ApiError> {
+    let resolved = ResolvedContainer::get(app, reference).await?;
+    let ResolvedContainer::Standalone(standalone) = &resolved else {
+        return resolved.files_task_id();
     };
-    if own.task.is_some() {
-        return found.files();
+    if standalone.task.is_some() {
+        return resolved.files_task_id();
     }
-    let container = Some(found::own(&own.id));
-    let asked = v1::StartContainerRequest {
+    let container = Some(resolve::local_reference(&standalone.id));
+    let rpc = v1::StartContainerRequest {
         container: container.clone(),
         request_id: request_id(),
         awaits_client: true,
     };
     let mut containers = app.shoald.containers();
-    let started = containers.start_container(asked).await?.into_inner();
-    // Why it could not be prepared, its task says.
-    let _prepared = attached::ready(app, &started).await;
-    let asked = v1::StopContainerRequest {
+    let started = containers.start_container(rpc).await?.into_inner();
+    // If preparation fails, the task reports the error.
+    let _prepared = attach::wait_for_task(app, &started).await;
+    let rpc = v1::StopContainerRequest {
         container,
         request_id: request_id(),
         options: None,
     };
-    containers.stop_container(asked).await?;
-    change::until(app, &own.id, v1::ContainerCondition::NotRunning).await?;
-    Found::get(app, &own.id).await?.files()
+    containers.stop_container(rpc).await?;
+    change::wait_for(app, &standalone.id, v1::ContainerCondition::NotRunning).await?;
+    ResolvedContainer::get(app, &standalone.id).await?.files_task_id()
 }
 
-fn path(request: &Request) -> Result<String, Refusal> {
+fn path(request: &Request) -> Result<String, ApiError> {
     match request.text("path") {
-        "" => Err(Refusal::bad("expected a path, found none")),
+        "" => Err(ApiError::bad_request("expected a path, found none")),
         path => Ok(path.to_owned()),
     }
 }
 
-pub(super) async fn stat(app: App, request: Request) -> Result<Answer, Refusal> {
-    let container = files_of(&app, &request.name()).await?;
-    let asked = v1::ContainerPathStatRequest {
+pub(super) async fn stat(app: App, request: Request) -> Result<HttpResponse, ApiError> {
+    let container = ensure_files(&app, &request.name()).await?;
+    let rpc = v1::ContainerPathStatRequest {
         container,
         path: path(&request)?,
     };
-    let found = app.shoald.local().container_path_stat(asked).await?.into_inner();
-    let mut answer = empty(StatusCode::OK);
-    put_stat(&mut answer, &found);
-    Ok(answer)
+    let path_stat = app.shoald.local().container_path_stat(rpc).await?.into_inner();
+    let mut response = empty(StatusCode::OK);
+    set_stat_header(&mut response, &path_stat);
+    Ok(response)
 }
 
-fn put_stat(answer: &mut Answer, stat: &v1::ContainerPathStatResponse) {
+fn set_stat_header(response: &mut HttpResponse, stat: &v1::ContainerPathStatResponse) {
     let details = json!({
         "name": stat.name, "size": stat.size, "mode": go_mode(stat.mode), "mtime": rfc3339(stat.modified_at),
         "linkTarget": stat.link_target,
     });
-    // Base64 is always a header's value.
+    // Base64 is always a valid header value.
     if let Ok(value) = HeaderValue::from_str(&STANDARD.encode(details.to_string())) {
-        answer.headers_mut().insert(STAT, value);
+        response.headers_mut().insert(STAT_HEADER, value);
     }
 }
 
-/// The bits of Go's `os.FileMode` for those of stat(2).
+/// Converts a stat(2) mode to Go's `os.FileMode`.
 fn go_mode(mode: u32) -> u32 {
     let kind = match mode & 0o170_000 {
         0o040_000 => 1 << 31,
@@ -108,32 +108,32 @@ fn go_mode(mode: u32) -> u32 {
     special.fold(kind | mode & 0o777, |all, (_, shift)| all | 1 << shift)
 }
 
-pub(super) async fn read(app: App, request: Request) -> Result<Answer, Refusal> {
-    let container = files_of(&app, &request.name()).await?;
-    let asked = v1::ContainerPathReadRequest {
+pub(super) async fn read(app: App, request: Request) -> Result<HttpResponse, ApiError> {
+    let container = ensure_files(&app, &request.name()).await?;
+    let rpc = v1::ContainerPathReadRequest {
         container,
         path: path(&request)?,
         name: String::new(),
     };
-    let mut pieces = app.shoald.local().container_path_read(asked).await?.into_inner();
-    let first = pieces.message().await?.and_then(|first| first.response);
-    let Some(Read::Stat(found)) = first else {
-        return Err(Refusal::new(
+    let mut chunks = app.shoald.local().container_path_read(rpc).await?.into_inner();
+    let first = chunks.message().await?.and_then(|first| first.response);
+    let Some(Read::Stat(path_stat)) = first else {
+        return Err(ApiError::new(
             StatusCode::INTERNAL_SERVER_ERROR,
-            "shoald does not say what is there",
+            "shoald sent no file information",
         ));
     };
-    let data = pieces.map(|piece| match piece.map_err(io::Error::other)?.response {
+    let data = chunks.map(|chunk| match chunk.map_err(io::Error::other)?.response {
         Some(Read::Data(data)) => Ok(data),
         Some(Read::Stat(_)) | None => Ok(bytes::Bytes::new()),
     });
-    let mut answer = stream(TAR, data);
-    put_stat(&mut answer, &found);
-    Ok(answer)
+    let mut response = stream(TAR, data);
+    set_stat_header(&mut response, &path_stat);
+    Ok(response)
 }
 
-pub(super) async fn write(app: App, request: Request) -> Result<Answer, Refusal> {
-    let container = files_of(&app, &request.name()).await?;
+pub(super) async fn write(app: App, request: Request) -> Result<HttpResponse, ApiError> {
+    let container = ensure_files(&app, &request.name()).await?;
     let options = v1::ContainerPathWriteOptions {
         container,
         path: path(&request)?,
@@ -143,14 +143,14 @@ pub(super) async fn write(app: App, request: Request) -> Result<Answer, Refusal>
     let message = |sent| v1::ContainerPathWriteRequest { request: Some(sent) };
     let first = futures::stream::iter([message(Written::Options(options))]);
     let data = request
-        .uploaded(CHUNK_BYTES)
+        .archive_chunks(CHUNK_BYTES)
         .map(move |data| message(Written::Data(data)));
     app.shoald.local().container_path_write(first.chain(data)).await?;
     Ok(empty(StatusCode::OK))
 }
 
-pub(super) async fn changes(app: App, request: Request) -> Result<Answer, Refusal> {
-    let container = files_of(&app, &request.name()).await?;
+pub(super) async fn changes(app: App, request: Request) -> Result<HttpResponse, ApiError> {
+    let container = ensure_files(&app, &request.name()).await?;
     let mut batches = app
         .shoald
         .local()
@@ -177,23 +177,23 @@ fn change(change: &v1::ContainerChange) -> Value {
     json!({"Path": change.path, "Kind": kind})
 }
 
-pub(super) async fn export(app: App, request: Request) -> Result<Answer, Refusal> {
-    let container = files_of(&app, &request.name()).await?;
-    let pieces = app
+pub(super) async fn export(app: App, request: Request) -> Result<HttpResponse, ApiError> {
+    let container = ensure_files(&app, &request.name()).await?;
+    let chunks = app
         .shoald
         .local()
         .container_export(v1::ContainerExportRequest { container })
         .await?;
-    let pieces = opened(pieces.into_inner()).await?;
+    let chunks = await_first_message(chunks.into_inner()).await?;
     Ok(stream(
         TAR,
-        pieces.map(|piece| piece.map(|piece| piece.data).map_err(io::Error::other)),
+        chunks.map(|chunk| chunk.map(|chunk| chunk.data).map_err(io::Error::other)),
     ))
 }
 
-pub(super) async fn commit(app: App, request: Request) -> Result<Answer, Refusal> {
-    let container = files_of(&app, request.text("container")).await?;
-    let asked = v1::ContainerCommitRequest {
+pub(super) async fn commit(app: App, request: Request) -> Result<HttpResponse, ApiError> {
+    let container = ensure_files(&app, request.text("container")).await?;
+    let rpc = v1::ContainerCommitRequest {
         container,
         reference: with_tag(request.text("repo"), request.text("tag")),
         author: request.text("author").to_owned(),
@@ -206,10 +206,10 @@ pub(super) async fn commit(app: App, request: Request) -> Result<Answer, Refusal
             .collect(),
         without_pause: !request.flag_or("pause", true),
     };
-    // Its configuration is the container's; other values come as changes.
+    // The image takes the container's configuration. Overrides must come as `changes`, not in the body.
     request.fields().await?.finish()?;
-    let made = app.shoald.local().container_commit(asked).await?.into_inner();
-    Ok(created(&json!({ "Id": made.id })))
+    let image = app.shoald.local().container_commit(rpc).await?.into_inner();
+    Ok(created(&json!({ "Id": image.id })))
 }
 
 #[cfg(test)]
@@ -217,7 +217,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn modes_as_go_has_them() {
+    fn converts_modes_to_go() {
         for (mode, expect) in [
             (0o100_644, 0o644),
             (0o040_755, 1 << 31 | 0o755),

@@ -1,16 +1,15 @@
-//! `--link` in the default network, whose containers do not reach each other.
+//! `--link` on the default network, where containers cannot otherwise reach each other.
 //!
-//! A container that is linked and the one that links it meet in a network of their own kind, which is made when it is needed.
-//! The variables that Docker sets for a link name the other container in place of its address: that stays right when the other
-//! one is started again.
+//! Both ends of a link join a dedicated network, which is created on demand. The link's environment variables
+//! contain the target's name instead of its address, so they stay valid when the target restarts.
 
-use super::found::{Found, own};
+use super::resolve::{ResolvedContainer, local_reference};
 use crate::{
-    answer::{Answer, empty},
     calls::App,
+    error::ApiError,
     images,
-    refusal::Refusal,
     request::Request,
+    response::{HttpResponse, empty},
     shoald::request_id,
 };
 use http::StatusCode;
@@ -18,26 +17,29 @@ use serde_json::Value;
 use shoal_api::v1::{self, NetworkDriver};
 use shoal_core::model::{INGRESS, NetworkUse, ServiceSpec};
 
-/// The network of containers that were linked in the default one.
+/// Network that linked containers of the default network join.
 const NETWORK: &str = "links";
 
-/// Variables that say something of their own container alone.
-const PRIVATE: [&str; 2] = ["HOME", "PATH"];
+/// Variables that are not exported through a link.
+const UNEXPORTED_VARS: [&str; 2] = ["HOME", "PATH"];
 
-/// Puts a new container and those that it links into their network. `links` has the new name of each, and its own.
+/// Adds a new container and its link targets to the links network. `links` holds (alias, target) pairs.
 pub(super) async fn join(
     app: &App,
     spec: &mut ServiceSpec,
     links: &[(String, String)],
-) -> Result<(), Refusal> {
+) -> Result<(), ApiError> {
     if links.is_empty() {
         return Ok(());
     }
-    make_network(app).await?;
+    ensure_network(app).await?;
     for (name, target) in links {
-        let other = Found::own(app, target).await?;
-        if Found::Own(Box::new(other.clone())).running_task().is_err() {
-            return Err(Refusal::bad(format!(
+        let other = ResolvedContainer::get_standalone(app, target).await?;
+        if ResolvedContainer::Standalone(Box::new(other.clone()))
+            .running_task()
+            .is_err()
+        {
+            return Err(ApiError::bad_request(format!(
                 "Cannot link to a non running container: /{target} AS /{}/{name}",
                 spec.name
             )));
@@ -47,8 +49,8 @@ pub(super) async fn join(
         if !task.networks.iter().any(|used| used.network == NETWORK) {
             connect(app, &other.id, NetworkUse::default()).await?;
         }
-        let stored = stored_image(app, &task.container.clone().unwrap_or_default()).await;
-        let variables = variables(
+        let stored = image_config(app, &task.container.clone().unwrap_or_default()).await;
+        let variables = link_env(
             &spec.name,
             (name, &service.name),
             &task.container.unwrap_or_default(),
@@ -62,20 +64,20 @@ pub(super) async fn join(
         network: network.to_owned(),
         ..NetworkUse::default()
     };
-    // The default network comes first: it has the way out.
-    let own = [
+    // The default network comes first, because the first network provides egress.
+    let networks = [
         used(INGRESS),
         NetworkUse {
             links: links.to_vec(),
             ..used(NETWORK)
         },
     ];
-    spec.task.networks.splice(0..0, own);
+    spec.task.networks.splice(0..0, networks);
     Ok(())
 }
 
-async fn make_network(app: &App) -> Result<(), Refusal> {
-    let asked = v1::CreateNetworkRequest {
+async fn ensure_network(app: &App) -> Result<(), ApiError> {
+    let rpc = v1::CreateNetworkRequest {
         spec: Some(v1::NetworkSpec {
             name: NETWORK.to_owned(),
             driver: NetworkDriver::Bridge.into(),
@@ -85,44 +87,45 @@ async fn make_network(app: &App) -> Result<(), Refusal> {
         }),
         request_id: request_id(),
     };
-    match app.shoald.control().create_network(asked).await {
-        Err(status) => match Refusal::from(status) {
-            // It is there.
-            refusal if refusal.status == StatusCode::CONFLICT => Ok(()),
-            refusal => Err(refusal),
+    match app.shoald.control().create_network(rpc).await {
+        Err(status) => match ApiError::from(status) {
+            // The network already exists.
+            error if error.status == StatusCode::CONFLICT => Ok(()),
+            error => Err(error),
         },
         Ok(_) => Ok(()),
     }
 }
 
-async fn connect(app: &App, container: &str, used: NetworkUse) -> Result<(), Refusal> {
+async fn connect(app: &App, container: &str, used: NetworkUse) -> Result<(), ApiError> {
     let network = NetworkUse {
         network: NETWORK.to_owned(),
         ..used
     };
-    let asked = v1::ConnectContainerRequest {
-        container: Some(own(container)),
+    let rpc = v1::ConnectContainerRequest {
+        container: Some(local_reference(container)),
         request_id: request_id(),
         network: Some(network.into()),
     };
-    app.shoald.containers().connect_container(asked).await?;
+    app.shoald.containers().connect_container(rpc).await?;
     Ok(())
 }
 
-/// The configuration of a container's image, as far as it is here.
-async fn stored_image(app: &App, container: &v1::ContainerSpec) -> Value {
+/// Returns the configuration of a container's image, or defaults if the image is not on this node.
+async fn image_config(app: &App, container: &v1::ContainerSpec) -> Value {
     let reference = container
         .image_digest
         .clone()
         .unwrap_or_else(|| container.image.clone());
-    let asked = v1::ImageInspectRequest { reference };
-    let found = app.shoald.local().image_inspect(asked).await.ok();
-    let stored = found.map(|found| serde_json::from_slice::<Value>(&found.into_inner().config_json));
+    let rpc = v1::ImageInspectRequest { reference };
+    let response = app.shoald.local().image_inspect(rpc).await.ok();
+    let stored = response.map(|response| serde_json::from_slice::<Value>(&response.into_inner().config_json));
     images::config(&stored.and_then(Result::ok).unwrap_or_default()["config"])
 }
 
-/// `DB_NAME`, `DB_PORT`, `DB_PORT_5432_TCP`, `DB_ENV_…`: what a program reads of a container that is linked as `db`.
-fn variables(
+/// Returns Docker's link variables. For the alias `db` these are `DB_NAME`, `DB_PORT`, `DB_PORT_5432_TCP`,
+/// `DB_ENV_…` and so on.
+fn link_env(
     own_name: &str,
     (name, target): (&str, &str),
     container: &v1::ContainerSpec,
@@ -136,11 +139,14 @@ fn variables(
         .env
         .iter()
         .map(|(key, value)| (key.as_str(), value.as_str()));
-    // Later ones win.
+    // Later entries take precedence.
     let mut environment: Vec<(&str, &str)> = inherited.chain(given).collect();
     environment.reverse();
     let mut seen = std::collections::BTreeSet::new();
-    for (key, value) in environment.into_iter().filter(|(key, _)| !PRIVATE.contains(key)) {
+    for (key, value) in environment
+        .into_iter()
+        .filter(|(key, _)| !UNEXPORTED_VARS.contains(key))
+    {
         let key = format!("{prefix}_ENV_{key}");
         if seen.insert(key.clone()) {
             all.push((key, value.to_owned()));
@@ -160,24 +166,24 @@ fn variables(
     }
     for port in &ports {
         let (number, protocol) = port;
-        let place = format!("{prefix}_PORT_{number}_{}", protocol.to_uppercase());
-        all.push((place.clone(), address(port)));
-        all.push((format!("{place}_ADDR"), target.to_owned()));
-        all.push((format!("{place}_PORT"), number.to_string()));
-        all.push((format!("{place}_PROTO"), (*protocol).to_owned()));
+        let key = format!("{prefix}_PORT_{number}_{}", protocol.to_uppercase());
+        all.push((key.clone(), address(port)));
+        all.push((format!("{key}_ADDR"), target.to_owned()));
+        all.push((format!("{key}_PORT"), number.to_string()));
+        all.push((format!("{key}_PROTO"), (*protocol).to_owned()));
     }
     all
 }
 
-/// `docker rm --link CONTAINER/NAME`: both containers stay.
-pub(super) async fn remove(app: App, request: Request) -> Result<Answer, Refusal> {
-    let (container, name) = (request.name(), request.second());
-    let missing = || Refusal::not_found(format!("No such container: {container}/{name}"));
+/// Handles `docker rm --link CONTAINER/NAME`, which removes the link and keeps both containers.
+pub(super) async fn remove(app: App, request: Request) -> Result<HttpResponse, ApiError> {
+    let (container, name) = (request.name(), request.second_parameter());
+    let missing = || ApiError::not_found(format!("No such container: {container}/{name}"));
     if !request.flag("link") {
         return Err(missing());
     }
-    let found = Found::own(&app, &container).await?;
-    let service = found.service.unwrap_or_default().spec.unwrap_or_default();
+    let resolved = ResolvedContainer::get_standalone(&app, &container).await?;
+    let service = resolved.service.unwrap_or_default().spec.unwrap_or_default();
     let uses = service.task.unwrap_or_default().networks;
     let used = uses
         .into_iter()
@@ -185,18 +191,18 @@ pub(super) async fn remove(app: App, request: Request) -> Result<Answer, Refusal
         .ok_or_else(missing)?;
     let mut used = NetworkUse::try_from(used)?;
     let before = used.links.len();
-    used.links.retain(|(known, _)| *known != name);
+    used.links.retain(|(alias, _)| *alias != name);
     if used.links.len() == before {
         return Err(missing());
     }
-    let asked = v1::DisconnectContainerRequest {
-        container: Some(own(&found.id)),
+    let rpc = v1::DisconnectContainerRequest {
+        container: Some(local_reference(&resolved.id)),
         request_id: request_id(),
         network: NETWORK.to_owned(),
     };
-    app.shoald.containers().disconnect_container(asked).await?;
+    app.shoald.containers().disconnect_container(rpc).await?;
     if !used.links.is_empty() {
-        connect(&app, &found.id, used).await?;
+        connect(&app, &resolved.id, used).await?;
     }
     Ok(empty(StatusCode::NO_CONTENT))
 }
@@ -207,7 +213,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn a_link_has_the_variables_that_programs_look_for() {
+    fn link_env_matches_docker() {
         let container = v1::ContainerSpec {
             env: [("USER", "ada"), ("HOME", "/x")]
                 .map(|(key, value)| (key.to_owned(), value.to_owned()))
@@ -216,7 +222,7 @@ mod tests {
         };
         let image =
             json!({"Env": ["USER=root", "PATH=/bin", "A=b"], "ExposedPorts": {"5432/tcp": {}, "53/udp": {}}});
-        let found = variables("web", ("my-db", "db"), &container, &image);
+        let found = link_env("web", ("my-db", "db"), &container, &image);
         let found: Vec<String> = found
             .iter()
             .map(|(key, value)| format!("{key}={value}"))

@@ -1,25 +1,25 @@
-//! What is mounted in a container, its anonymous volumes under the names that they have on their node.
+//! A container's mounts, with anonymous volumes under the names that their node gives them.
 //!
-//! Called for inspections, where a container shall have the volumes of another one, and before one is removed.
+//! Used for inspection, for `--volumes-from`, and before a container is removed.
 
-use super::own_of_node;
-use crate::{calls::App, refusal::Refusal};
+use super::list_standalone;
+use crate::{calls::App, error::ApiError};
 use serde_json::Value;
 use shoal_api::v1;
 use shoal_core::model::{ContainerSpec, IpcMode, Mount, MountSource, Service, anonymous_volume};
 
-/// The spec's mounts, and a volume for each path that its image declares and nothing else is mounted on. `image` is the
-/// image's configuration; `id` is the container's.
+/// Returns the spec's mounts plus a volume for each path that the image declares and the spec does not mount.
+/// `image` is the image configuration and `id` the container id.
 pub(super) fn all(id: &str, spec: &ContainerSpec, image: &Value) -> Vec<Mount> {
     let mut mounts = spec.mounts.clone();
-    for (place, mount) in mounts.iter_mut().enumerate() {
+    for (index, mount) in mounts.iter_mut().enumerate() {
         if let MountSource::Volume { name, .. } = &mut mount.source {
-            name.get_or_insert_with(|| anonymous_volume(id, place));
+            name.get_or_insert_with(|| anonymous_volume(id, index));
         }
     }
-    // Shared memory of another size than usual is a mount, too.
+    // A custom shared memory size takes up a mount index too.
     let has_shm = spec.shm_size.is_some() && spec.ipc == IpcMode::Private && spec.ipc_service.is_none();
-    let own = mounts.len() + usize::from(has_shm);
+    let spec_mounts = mounts.len() + usize::from(has_shm);
     let mut declared: Vec<&String> = image["config"]["Volumes"]
         .as_object()
         .into_iter()
@@ -29,7 +29,7 @@ pub(super) fn all(id: &str, spec: &ContainerSpec, image: &Value) -> Vec<Mount> {
     for (number, path) in declared.into_iter().enumerate() {
         if path.starts_with('/') && !mounts.iter().any(|mount| mount.target == *path) {
             mounts.push(Mount {
-                source: MountSource::volume(Some(anonymous_volume(id, own + number)), false),
+                source: MountSource::volume(Some(anonymous_volume(id, spec_mounts + number)), false),
                 target: path.clone(),
                 read_only: false,
             });
@@ -38,9 +38,9 @@ pub(super) fn all(id: &str, spec: &ContainerSpec, image: &Value) -> Vec<Mount> {
     mounts
 }
 
-/// Decides which anonymous volumes outlive a container that is about to be removed: a node removes all that are not kept.
-/// As in Docker, all of them stay unless the client asks for their removal, and so do those that another container mounts.
-pub(super) async fn keep_anonymous(app: &App, id: &str, remove: bool) -> Result<(), Refusal> {
+/// Marks the anonymous volumes that outlive a container about to be removed; the node removes the others. As
+/// in Docker, all are kept unless `remove` is set, and those mounted by another container are always kept.
+pub(super) async fn keep_anonymous(app: &App, id: &str, remove: bool) -> Result<(), ApiError> {
     let mut local = app.shoald.local();
     let mut volumes = local
         .volume_list(v1::VolumeListRequest {})
@@ -48,15 +48,15 @@ pub(super) async fn keep_anonymous(app: &App, id: &str, remove: bool) -> Result<
         .into_inner()
         .volumes;
     volumes.retain(|volume| {
-        let place = volume
+        let index = volume
             .name
             .rsplit_once('-')
-            .and_then(|(_, place)| place.parse().ok());
-        place.is_some_and(|place| volume.name == anonymous_volume(id, place))
+            .and_then(|(_, index)| index.parse().ok());
+        index.is_some_and(|index| volume.name == anonymous_volume(id, index))
     });
     let mut shared = Vec::new();
     if remove && !volumes.is_empty() {
-        for other in own_of_node(app).await? {
+        for other in list_standalone(app).await? {
             let service: Service = other.service.unwrap_or_default().try_into()?;
             let mounts = service.spec.task.container.mounts.iter();
             shared.extend(mounts.filter_map(|mount| match &mount.source {
@@ -81,7 +81,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn anonymous_volumes_have_the_names_that_their_node_gives_them() {
+    fn anonymous_volume_names_match_the_node() {
         let volume = |name: Option<&str>, target: &str| Mount {
             source: MountSource::volume(name.map(str::to_owned), false),
             target: target.to_owned(),

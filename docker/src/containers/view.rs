@@ -1,12 +1,12 @@
-//! A container as `docker ps` and `docker inspect` show it, whosever it is.
+//! A standalone or task container as `docker ps` and `docker inspect` show it.
 //!
-//! What it was made with comes back in the client's own words where there are any.
+//! Where the original create request is stored, its values are returned unchanged.
 
 mod inspect;
-pub(super) use inspect::Surroundings;
-mod words;
+pub(super) use inspect::InspectContext;
+mod humanize;
 
-use super::found::{id_of_task, name_of_task};
+use super::resolve::{task_container_id, task_container_name};
 use crate::{networks, stacks, time::seconds};
 use serde_json::{Map, Value, json};
 use shoal_api::v1::{self, ContainerPhase};
@@ -15,9 +15,9 @@ use shoal_core::model::{
 };
 use std::collections::BTreeMap;
 
-/// What clients are told of a container, from wherever it is known.
+/// A container's state, merged from the managers and the node.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct View {
+pub(crate) struct ContainerView {
     pub(crate) id: String,
     pub(crate) name: String,
     pub(crate) spec: ContainerSpec,
@@ -31,11 +31,11 @@ pub(crate) struct View {
     pub(crate) finished_at: i64,
     pub(crate) restarts: u32,
     pub(crate) pid: u32,
-    /// Empty without a check.
+    /// Empty if there is no health check.
     pub(crate) health: String,
     pub(crate) ports: Vec<PublishedPort>,
-    pub(crate) places: Vec<Place>,
-    /// The request that it was made by.
+    pub(crate) endpoints: Vec<EndpointView>,
+    /// Body of the create request.
     pub(crate) created_with: Value,
     pub(crate) restart: Value,
     pub(crate) is_task: bool,
@@ -63,71 +63,71 @@ impl Phase {
     }
 }
 
-/// A container's place in a network.
+/// A container's endpoint in a network.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Place {
+pub(crate) struct EndpointView {
     pub(crate) network: String,
     pub(crate) id: String,
-    /// With the lengths of their prefixes, IPv4 first.
+    /// Addresses in CIDR notation, IPv4 first.
     pub(crate) addresses: Vec<String>,
     pub(crate) aliases: Vec<String>,
-    /// Those that its user chose.
-    pub(crate) chosen: Addresses,
+    /// Static addresses requested by the user.
+    pub(crate) static_addresses: Addresses,
     pub(crate) mac_address: Option<MacAddress>,
     pub(crate) links: Vec<String>,
-    /// What the client said of it beside that.
+    /// `DriverOpts` from the create request.
     pub(crate) options: Value,
 }
 
-/// The network that containers have which name none, under the name that Docker's users know.
+/// Docker's name for the network of containers that specify none.
 pub(crate) const DEFAULT_NETWORK: &str = "bridge";
 
-impl View {
-    /// `local` is what its node says of its process.
-    pub(crate) fn of_own(
-        own: &v1::OwnContainer,
+impl ContainerView {
+    /// Creates the view of a standalone container. `local` is the node's report of its process.
+    pub(crate) fn from_standalone(
+        standalone: &v1::OwnContainer,
         service: &Service,
         local: Option<&v1::Container>,
         networks: &[v1::NetworkSummary],
     ) -> Self {
-        let task = own.task.clone().unwrap_or_default();
-        let (created_with, restart) = own_words(own, service);
-        let mut places = places(service, &task, networks);
-        for place in &mut places {
+        let task = standalone.task.clone().unwrap_or_default();
+        let (created_with, restart) = request_and_restart_policy(standalone, service);
+        let mut views = task_endpoints(service, &task, networks);
+        for endpoint in &mut views {
             let endpoints = &created_with["NetworkingConfig"]["EndpointsConfig"];
-            place.options = endpoints[&place.network]["DriverOpts"].clone();
+            endpoint.options = endpoints[&endpoint.network]["DriverOpts"].clone();
         }
         Self {
-            id: own.id.clone(),
+            id: standalone.id.clone(),
             name: service.spec.name.clone(),
             spec: service.spec.task.container.clone(),
             labels: service.spec.task.container.labels.clone(),
             created_at: service.meta.created_at.0,
-            phase: match own.phase() {
+            phase: match standalone.phase() {
                 ContainerPhase::Created | ContainerPhase::Unspecified => Phase::Created,
                 ContainerPhase::Running if local.is_some_and(|local| local.paused) => Phase::Paused,
                 ContainerPhase::Running => Phase::Running,
                 ContainerPhase::Restarting => Phase::Restarting,
                 ContainerPhase::Exited => Phase::Exited,
             },
-            exit_code: own.exit_code.unwrap_or(0),
-            error: own.error.clone(),
-            out_of_memory: own.out_of_memory,
-            started_at: own.started_at,
-            finished_at: own.finished_at,
-            restarts: own.restarts,
+            exit_code: standalone.exit_code.unwrap_or(0),
+            error: standalone.error.clone(),
+            out_of_memory: standalone.out_of_memory,
+            started_at: standalone.started_at,
+            finished_at: standalone.finished_at,
+            restarts: standalone.restarts,
             pid: task.status.as_ref().and_then(|status| status.pid).unwrap_or(0),
             health: local.map(|local| local.health.clone()).unwrap_or_default(),
             ports: service.endpoint.ports.clone(),
-            places,
+            endpoints: views,
             created_with,
             restart,
             is_task: false,
         }
     }
 
-    /// A service's task. `owner` is its service, with the name of its stack.
-    pub(crate) fn of_task(
+    /// Creates the view of a service task. `owner` is its service, whose summary has the stack name.
+    pub(crate) fn from_task(
         local: &v1::Container,
         owner: Option<&(Service, v1::ServiceSummary)>,
         (task, networks): (Option<&v1::Task>, &[v1::NetworkSummary]),
@@ -137,10 +137,10 @@ impl View {
             .or_else(|| local.spec.clone()?.try_into().ok())
             .unwrap_or_default();
         spec.image.clone_from(&local.image);
-        let name = name_of_task(&local.service_name, local.slot.as_ref(), &local.task);
+        let name = task_container_name(&local.service_name, local.slot.as_ref(), &local.task);
         let mut labels = spec.labels.clone();
         if let Some((service, summary)) = owner {
-            labels = stacks::shown(labels, &summary.stack_name);
+            labels = stacks::with_stack_label(labels, &summary.stack_name);
             labels.insert("com.docker.swarm.service.id".to_owned(), service.id.to_string());
         }
         for (key, value) in [
@@ -172,8 +172,8 @@ impl View {
                 .iter()
                 .filter_map(|port| (*port).clone().try_into().ok())
                 .collect(),
-            places: match (owner, task) {
-                (Some((service, _)), Some(task)) => places(service, task, networks),
+            endpoints: match (owner, task) {
+                (Some((service, _)), Some(task)) => task_endpoints(service, task, networks),
                 _ => Vec::new(),
             },
             spec,
@@ -183,9 +183,9 @@ impl View {
         }
     }
 
-    /// The words of `docker ps` for how it is.
+    /// Returns the STATUS column of `docker ps`.
     pub(crate) fn status(&self, now: i64) -> String {
-        let since = |time: i64| words::duration(now.saturating_sub(time));
+        let since = |time: i64| humanize::duration(now.saturating_sub(time));
         match self.phase {
             Phase::Created => "Created".to_owned(),
             Phase::Restarting => format!("Restarting ({}) {} ago", self.exit_code, since(self.finished_at)),
@@ -208,12 +208,12 @@ impl View {
         words.flatten().cloned().collect()
     }
 
-    /// `image` is what is known of its image here.
+    /// Returns an entry of the container list. `image` is the local image, if present.
     pub(crate) fn summary(&self, image: Option<&v1::Image>, now: i64) -> Value {
         let networks: Map<String, Value> = self
-            .places
+            .endpoints
             .iter()
-            .map(|place| (place.network.clone(), place.json()))
+            .map(|endpoint| (endpoint.network.clone(), endpoint.json()))
             .collect();
         json!({
             "Id": self.id,
@@ -222,13 +222,13 @@ impl View {
             "ImageID": image.map(|image| image.id.clone()).unwrap_or_default(),
             "Command": self.command().join(" "),
             "Created": seconds(self.created_at),
-            "Ports": self.ports.iter().filter(|_| self.is_up()).flat_map(listed).collect::<Vec<_>>(),
+            "Ports": self.ports.iter().filter(|_| self.is_up()).flat_map(port_entries).collect::<Vec<_>>(),
             "Labels": self.labels,
             "State": self.phase.name(),
             "Status": self.status(now),
             "HostConfig": {"NetworkMode": self.network_mode()},
             "NetworkSettings": {"Networks": networks},
-            "Mounts": super::mounts::all(&self.id, &self.spec, &Value::Null).iter().map(|mount| mounted(mount, "")).collect::<Vec<_>>(),
+            "Mounts": super::mounts::all(&self.id, &self.spec, &Value::Null).iter().map(|mount| mount_json(mount, "")).collect::<Vec<_>>(),
         })
     }
 
@@ -242,17 +242,17 @@ impl View {
                 self.spec.network_service.as_deref().unwrap_or_default()
             ),
             NetworkMode::Networks => self
-                .places
+                .endpoints
                 .first()
-                .map_or(DEFAULT_NETWORK, |place| &place.network)
+                .map_or(DEFAULT_NETWORK, |endpoint| &endpoint.network)
                 .to_owned(),
         }
     }
 }
 
-/// The request that a container was made by, and its restart policy, which may have changed since.
-fn own_words(own: &v1::OwnContainer, service: &Service) -> (Value, Value) {
-    let spec = own
+/// Returns the stored create request and the current restart policy, which may have been updated since.
+fn request_and_restart_policy(standalone: &v1::OwnContainer, service: &Service) -> (Value, Value) {
+    let spec = standalone
         .service
         .as_ref()
         .and_then(|service| service.spec.as_ref()?.own.clone())
@@ -272,28 +272,28 @@ fn own_words(own: &v1::OwnContainer, service: &Service) -> (Value, Value) {
     )
 }
 
-/// The networks of a task, with its addresses in them while it has any.
-fn places(service: &Service, task: &v1::Task, networks: &[v1::NetworkSummary]) -> Vec<Place> {
-    // Where the spec names any, these are they.
+/// Returns a task's endpoints, with their addresses while any are allocated.
+fn task_endpoints(service: &Service, task: &v1::Task, networks: &[v1::NetworkSummary]) -> Vec<EndpointView> {
+    // If the spec lists networks, they correspond to the resolved ones by position.
     let named = service.spec.task.networks.iter().map(Some);
     let uses = service.endpoint.networks.iter().enumerate();
     let uses = uses.zip(named.chain(std::iter::repeat(None)));
-    let of_first = service.spec.task.container.mac_address;
-    let place = |((number, used), named): ((usize, &ResolvedUse), Option<&NetworkUse>)| {
-        let is_it = |network: &&v1::NetworkSummary| {
+    let primary_mac = service.spec.task.container.mac_address;
+    let endpoint = |((number, used), named): ((usize, &ResolvedUse), Option<&NetworkUse>)| {
+        let is_match = |network: &&v1::NetworkSummary| {
             network
                 .network
                 .as_ref()
                 .is_some_and(|network| network.id == used.network.as_str())
         };
-        let details = networks::details(networks.iter().find(is_it)?);
+        let details = networks::details(networks.iter().find(is_match)?);
         let attachment = task
             .attachments
             .iter()
             .find(|attachment| attachment.network == used.network.as_str());
         let is_default = details["Ingress"] == true;
         let text = |key: &str| details[key].as_str().unwrap_or_default().to_owned();
-        Some(Place {
+        Some(EndpointView {
             network: if is_default {
                 DEFAULT_NETWORK.to_owned()
             } else {
@@ -309,10 +309,10 @@ fn places(service: &Service, task: &v1::Task, networks: &[v1::NetworkSummary]) -
                 &details,
             ),
             aliases: used.aliases.clone(),
-            chosen: used.addresses,
+            static_addresses: used.addresses,
             mac_address: named
                 .and_then(|named| named.mac_address)
-                .or(of_first.filter(|_| number == 0)),
+                .or(primary_mac.filter(|_| number == 0)),
             links: named
                 .into_iter()
                 .flat_map(|named| &named.links)
@@ -321,11 +321,11 @@ fn places(service: &Service, task: &v1::Task, networks: &[v1::NetworkSummary]) -
             options: Value::Null,
         })
     };
-    uses.filter_map(place).collect()
+    uses.filter_map(endpoint).collect()
 }
 
-impl Place {
-    /// An address without its prefix, and the length of that.
+impl EndpointView {
+    /// Returns the address of one family and its prefix length.
     fn address(&self, is_v6: bool) -> (String, u8) {
         let found = self
             .addresses
@@ -340,10 +340,10 @@ impl Place {
     pub(crate) fn json(&self) -> Value {
         let ((v4, v4_length), (v6, v6_length)) = (self.address(false), self.address(true));
         let mut ipam = Map::new();
-        if let Some(address) = self.chosen.v4 {
+        if let Some(address) = self.static_addresses.v4 {
             ipam.insert("IPv4Address".to_owned(), address.to_string().into());
         }
-        if let Some(address) = self.chosen.v6 {
+        if let Some(address) = self.static_addresses.v6 {
             ipam.insert("IPv6Address".to_owned(), address.to_string().into());
         }
         let ipam = if ipam.is_empty() { Value::Null } else { ipam.into() };
@@ -359,8 +359,8 @@ impl Place {
     }
 }
 
-/// One entry for each family of addresses, as Docker lists them.
-fn listed(port: &PublishedPort) -> Vec<Value> {
+/// Returns one port entry per address family, as Docker does.
+fn port_entries(port: &PublishedPort) -> Vec<Value> {
     let entry = |ip: String| json!({"IP": ip, "PrivatePort": port.target, "PublicPort": port.published, "Type": port.protocol.name()});
     match port.host_ip {
         Some(ip) => vec![entry(ip.to_string())],
@@ -368,41 +368,41 @@ fn listed(port: &PublishedPort) -> Vec<Value> {
     }
 }
 
-/// `source` is where a volume is on the node.
-fn mounted(mount: &Mount, source: &str) -> Value {
+/// Returns a mount in Docker's format. `source` is a volume's path on the node.
+fn mount_json(mount: &Mount, source: &str) -> Value {
     let mode = if mount.read_only { "ro" } else { "rw" };
-    let shown = |kind: &str, name: &str, source: &str, propagation: &str| {
-        let mut shown = json!({
+    let entry = |kind: &str, name: &str, source: &str, propagation: &str| {
+        let mut entry = json!({
             "Type": kind, "Source": source, "Destination": mount.target, "Mode": mode, "RW": !mount.read_only,
             "Propagation": propagation,
         });
         if kind == "volume" {
-            shown["Name"] = name.into();
-            shown["Driver"] = "local".into();
+            entry["Name"] = name.into();
+            entry["Driver"] = "local".into();
         }
-        shown
+        entry
     };
     match &mount.source {
-        MountSource::Bind { path, .. } => shown("bind", "", path, "rprivate"),
-        MountSource::Volume { name, .. } => shown("volume", name.as_deref().unwrap_or_default(), source, ""),
-        MountSource::Tmpfs { .. } => shown("tmpfs", "", "", ""),
-        MountSource::Image { image, .. } => shown("image", "", image, ""),
+        MountSource::Bind { path, .. } => entry("bind", "", path, "rprivate"),
+        MountSource::Volume { name, .. } => entry("volume", name.as_deref().unwrap_or_default(), source, ""),
+        MountSource::Tmpfs { .. } => entry("tmpfs", "", "", ""),
+        MountSource::Image { image, .. } => entry("image", "", image, ""),
     }
 }
 
-/// What `/system/df` knows of a container: its node's word alone.
-pub(crate) fn local(container: &v1::Container) -> Value {
-    View::of_task(container, None, (None, &[])).summary(None, crate::time::now())
+/// Returns the list entry for `/system/df`, using only the node's data.
+pub(crate) fn local_summary(container: &v1::Container) -> Value {
+    ContainerView::from_task(container, None, (None, &[])).summary(None, crate::time::now())
 }
 
-/// Names the container of a task whose node knows nothing of it any more.
-pub(crate) fn of_ended(found: &v1::GetTaskResponse) -> v1::Container {
-    let summary = found.task.clone().unwrap_or_default();
+/// Reconstructs the container of a task that its node no longer knows.
+pub(crate) fn ended_container(response: &v1::GetTaskResponse) -> v1::Container {
+    let summary = response.task.clone().unwrap_or_default();
     let task = summary.task.clone().unwrap_or_default();
     let status = task.status.clone().unwrap_or_default();
     let has_ended = status.state() > v1::TaskState::Running;
     v1::Container {
-        id: id_of_task(&task),
+        id: task_container_id(&task),
         task: task.id,
         service_name: summary.service_name,
         slot: task.slot,
@@ -422,14 +422,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn states_in_the_words_of_docker_ps() {
-        let view = |phase, health: &str| View {
+    fn status_matches_docker_ps() {
+        let view = |phase, health: &str| ContainerView {
             phase,
             exit_code: 3,
             started_at: 0,
             finished_at: 60_000_000_000,
             health: health.to_owned(),
-            ..View::default()
+            ..ContainerView::default()
         };
         let now = 120_000_000_000;
         for (view, expect) in [
@@ -444,17 +444,17 @@ mod tests {
     }
 
     #[test]
-    fn addresses_are_told_without_their_prefix() {
-        let place = Place {
+    fn splits_address_and_prefix_length() {
+        let endpoint = EndpointView {
             addresses: vec!["10.0.4.2/22".to_owned(), "fd00::2/64".to_owned()],
-            ..Place::default()
+            ..EndpointView::default()
         };
-        let shown = place.json();
+        let entry = endpoint.json();
         assert_eq!(
-            (&shown["IPAddress"], &shown["IPPrefixLen"]),
+            (&entry["IPAddress"], &entry["IPPrefixLen"]),
             (&json!("10.0.4.2"), &json!(22))
         );
-        assert_eq!(shown["GlobalIPv6PrefixLen"], 64);
-        assert_eq!(Place::default().json()["IPAddress"], "");
+        assert_eq!(entry["GlobalIPv6PrefixLen"], 64);
+        assert_eq!(EndpointView::default().json()["IPAddress"], "");
     }
 }

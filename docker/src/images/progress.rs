@@ -1,14 +1,14 @@
-//! The progress of pulls, pushes and loads in the messages that Docker's clients draw.
+//! Progress of pulls, pushes and loads, in Docker's format of one JSON object per line.
 //!
-//! One JSON object a line. What fails after the first of them is a message too, since the status is sent by then.
+//! After the first line the HTTP status has been sent, so later errors are reported as lines too.
 
-use crate::refusal::Refusal;
+use crate::error::ApiError;
 use futures::{Stream, StreamExt, stream};
 use serde_json::{Value, json};
 use shoal_api::v1::{self, ImageProgress, LayerProgress, LayerStep, image_progress::Progress};
 use tonic::{Status, Streaming};
 
-/// What is being done to the layers.
+/// Kind of image transfer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Transfer {
     Pull,
@@ -16,15 +16,15 @@ pub(super) enum Transfer {
     Load,
 }
 
-/// Waits for the first message, so that a refusal still has a status of its own.
-pub(crate) async fn opened<T: Send + 'static>(
+/// Waits for the first message, so that an early error still gets its own HTTP status.
+pub(crate) async fn await_first_message<T: Send + 'static>(
     mut messages: Streaming<T>,
-) -> Result<impl Stream<Item = Result<T, Status>> + Send + 'static, Refusal> {
+) -> Result<impl Stream<Item = Result<T, Status>> + Send + 'static, ApiError> {
     let first = messages.message().await?;
     Ok(stream::iter(first.map(Ok)).chain(messages))
 }
 
-/// What the client is told of each message; `done` says what comes of an image that is there.
+/// Converts progress messages to JSON lines. `done` returns the lines for a completed image.
 pub(super) fn lines(
     messages: impl Stream<Item = Result<ImageProgress, Status>> + Send + 'static,
     transfer: Transfer,
@@ -34,7 +34,7 @@ pub(super) fn lines(
         let values = match message.map(|message| message.progress) {
             Ok(Some(Progress::Layer(progress))) => vec![layer(&progress, transfer)],
             Ok(Some(Progress::Done(image))) => done(image),
-            // Remarks of Shoal's own, which would stand among what users of Docker know.
+            // Shoal's own status messages have no equivalent in Docker's output.
             Ok(Some(Progress::Status(_)) | None) => Vec::new(),
             Err(status) => vec![failure(&status.into())],
         };
@@ -42,8 +42,8 @@ pub(super) fn lines(
     })
 }
 
-pub(crate) fn failure(refusal: &Refusal) -> Value {
-    json!({"errorDetail": {"message": refusal.message}, "error": refusal.message})
+pub(crate) fn failure(error: &ApiError) -> Value {
+    json!({"errorDetail": {"message": error.message}, "error": error.message})
 }
 
 fn layer(progress: &LayerProgress, transfer: Transfer) -> Value {
@@ -61,30 +61,30 @@ fn layer(progress: &LayerProgress, transfer: Transfer) -> Value {
         (LayerStep::Present, Transfer::Push) => "Layer already exists",
         (LayerStep::Present, _) => "Already exists",
     };
-    let moves = matches!(
+    let is_transferring = matches!(
         progress.step(),
         LayerStep::Downloading | LayerStep::Pushing | LayerStep::Unpacking
     );
     let (done, total) = (progress.done_bytes, progress.total_bytes);
-    let detail = match moves && done > 0 {
+    let detail = match is_transferring && done > 0 {
         true if total > 0 => json!({"current": done, "total": total}),
         true => json!({"current": done}),
         false => json!({}),
     };
     let mut value = json!({"status": status, "progressDetail": detail, "id": short(&progress.digest)});
-    if moves && total > 0 {
+    if is_transferring && total > 0 {
         value["progress"] = bar(done, total).into();
     }
     value
 }
 
-/// Twelve characters, as Docker shows digests.
+/// Shortens a digest to twelve characters, as Docker does.
 fn short(digest: &str) -> &str {
     let hex = digest.split(':').next_back().unwrap_or(digest);
     hex.get(..12).unwrap_or(hex)
 }
 
-/// `[=====>     ]  3MB/12MB`, for clients that do not draw it themselves.
+/// Draws `[=====>     ]  3MB/12MB`, for clients that do not draw their own bar.
 fn bar(done: u64, total: u64) -> String {
     const WIDTH: usize = 50;
     let share = u128::from(done.min(total)) * 50 / u128::from(total.max(1));
@@ -94,7 +94,7 @@ fn bar(done: u64, total: u64) -> String {
     format!("[{line:<WIDTH$}]  {}/{}", size(done), size(total))
 }
 
-/// In powers of 1000, with three digits or so.
+/// Formats a size in powers of 1000, with at most one decimal.
 fn size(bytes: u64) -> String {
     const UNITS: [&str; 5] = ["B", "kB", "MB", "GB", "TB"];
     let mut unit = 0;
@@ -116,7 +116,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn layers_in_dockers_words() {
+    fn layer_progress_matches_docker() {
         let progress = |step: LayerStep, done_bytes, total_bytes| LayerProgress {
             digest: "sha256:0123456789abcdef".to_owned(),
             done_bytes,

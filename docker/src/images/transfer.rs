@@ -1,17 +1,17 @@
-//! Images that come and go: pull, import, push, load, save.
+//! Image transfers: pull, import, push, load and save.
 //!
-//! A registry login travels with the request and is kept nowhere.
+//! Registry credentials come with each request and are never stored.
 
 use super::{
-    inspected,
-    progress::{Transfer, failure, lines, opened},
+    inspect_image,
+    progress::{Transfer, await_first_message, failure, lines},
     split, with_tag,
 };
 use crate::{
-    answer::{Answer, json_lines, stream},
     calls::App,
-    refusal::Refusal,
+    error::ApiError,
     request::Request,
+    response::{HttpResponse, json_lines, stream},
 };
 use futures::{FutureExt, Stream, StreamExt, future::BoxFuture, stream::BoxStream};
 use http::StatusCode;
@@ -23,12 +23,14 @@ use shoal_api::{
 use shoal_core::registry::registry_of;
 use std::io;
 
-pub(super) async fn create(app: App, request: Request) -> Result<Answer, Refusal> {
+pub(super) async fn create(app: App, request: Request) -> Result<HttpResponse, ApiError> {
     match (request.text("fromImage"), request.text("fromSrc")) {
         ("", "-") => import(app, request).await,
-        ("", "") => Err(Refusal::bad("expected fromImage or fromSrc, found neither")),
-        ("", source) => Err(Refusal::unsupported(format!(
-            "fromSrc={source:?}, which is no `-`,"
+        ("", "") => Err(ApiError::bad_request(
+            "expected fromImage or fromSrc, found neither",
+        )),
+        ("", source) => Err(ApiError::unsupported(format!(
+            "fromSrc={source:?} (anything other than `-`)"
         ))),
         (name, _) => {
             let reference = with_tag(name, request.text("tag"));
@@ -37,7 +39,7 @@ pub(super) async fn create(app: App, request: Request) -> Result<Answer, Refusal
     }
 }
 
-/// A login that came along, for the registry of the image that it is meant for.
+/// Associates the request's credentials with the image's registry.
 pub(crate) fn login_for(login: Option<Vec<u8>>, image: &str) -> Option<v1::RegistryLogin> {
     login.map(|credential| v1::RegistryLogin {
         registry: registry_of(image).to_owned(),
@@ -45,77 +47,83 @@ pub(crate) fn login_for(login: Option<Vec<u8>>, image: &str) -> Option<v1::Regis
     })
 }
 
-/// Lines of a transfer as they come.
+/// Stream of progress lines.
 type Lines = BoxStream<'static, Value>;
 
-async fn pull(app: App, request: Request, reference: String) -> Result<Answer, Refusal> {
+async fn pull(app: App, request: Request, reference: String) -> Result<HttpResponse, ApiError> {
     let (_, tag) = split(&reference);
-    let asked = v1::ImagePullRequest {
+    let rpc = v1::ImagePullRequest {
         login: login_for(request.login()?, &reference),
         reference: reference.clone(),
         platform: request.text("platform").to_owned(),
     };
     if tag.is_some() || reference.contains('@') {
-        return Ok(json_lines(pulled(&app, asked).await?));
+        return Ok(json_lines(pull_one(&app, rpc).await?));
     }
-    // As Docker has it, no tag stands for all that the registry has.
-    let question = v1::ImageTagsRequest {
+    // As in Docker, pulling without a tag pulls all tags.
+    let tags_request = v1::ImageTagsRequest {
         repository: reference.clone(),
-        login: asked.login.clone(),
+        login: rpc.login.clone(),
     };
-    let tags = app.shoald.local().image_tags(question).await?.into_inner().tags;
-    let one_each = tags.into_iter().map(move |tag| v1::ImagePullRequest {
+    let tags = app
+        .shoald
+        .local()
+        .image_tags(tags_request)
+        .await?
+        .into_inner()
+        .tags;
+    let pulls = tags.into_iter().map(move |tag| v1::ImagePullRequest {
         reference: with_tag(&reference, &tag),
-        ..asked.clone()
+        ..rpc.clone()
     });
-    Ok(json_lines(in_turn(app, one_each.collect(), |app, asked| {
-        async move { pulled(&app, asked).await }.boxed()
+    Ok(json_lines(run_in_sequence(app, pulls.collect(), |app, rpc| {
+        async move { pull_one(&app, rpc).await }.boxed()
     })))
 }
 
-/// One transfer after the other. The first that is refused is the last.
-fn in_turn<T: Send + 'static>(
+/// Runs transfers in sequence, stopping at the first that fails to start.
+fn run_in_sequence<T: Send + 'static>(
     app: App,
     transfers: Vec<T>,
-    begin: fn(App, T) -> BoxFuture<'static, Result<Lines, Refusal>>,
+    start: fn(App, T) -> BoxFuture<'static, Result<Lines, ApiError>>,
 ) -> impl Stream<Item = Value> + Send + 'static {
-    let begun = futures::stream::unfold(transfers.into_iter(), move |mut rest| {
+    let streams = futures::stream::unfold(transfers.into_iter(), move |mut rest| {
         let (next, app) = (rest.next(), app.clone());
         async move {
-            Some(match begin(app, next?).await {
+            Some(match start(app, next?).await {
                 Ok(lines) => (lines, rest),
-                Err(refusal) => (
-                    futures::stream::iter([failure(&refusal)]).boxed(),
+                Err(error) => (
+                    futures::stream::iter([failure(&error)]).boxed(),
                     Vec::new().into_iter(),
                 ),
             })
         }
     });
-    begun.flatten()
+    streams.flatten()
 }
 
-async fn pulled(app: &App, asked: v1::ImagePullRequest) -> Result<Lines, Refusal> {
-    let reference = asked.reference.clone();
-    let before = inspected(app, reference.clone()).await.ok();
-    let before = before.and_then(|found| found.image).map(|image| image.id);
-    let messages = app.shoald.local().image_pull(asked).await?;
-    let messages = opened(messages.into_inner()).await?;
+async fn pull_one(app: &App, rpc: v1::ImagePullRequest) -> Result<Lines, ApiError> {
+    let reference = rpc.reference.clone();
+    let before = inspect_image(app, reference.clone()).await.ok();
+    let before = before.and_then(|response| response.image).map(|image| image.id);
+    let messages = app.shoald.local().image_pull(rpc).await?;
+    let messages = await_first_message(messages.into_inner()).await?;
     let (name, tag) = split(&reference);
     let first = json!({"status": format!("Pulling from {name}"), "id": tag.unwrap_or_default()});
     let lines = lines(messages, Transfer::Pull, move |done| {
-        let news = match before.as_ref() == Some(&done.id) {
+        let outcome = match before.as_ref() == Some(&done.id) {
             true => "Image is up to date",
             false => "Downloaded newer image",
         };
         vec![
             json!({"status": format!("Digest: {}", done.digest)}),
-            json!({"status": format!("Status: {news} for {}", done.reference)}),
+            json!({"status": format!("Status: {outcome} for {}", done.reference)}),
         ]
     });
     Ok(futures::stream::iter([first]).chain(lines).boxed())
 }
 
-async fn import(app: App, request: Request) -> Result<Answer, Refusal> {
+async fn import(app: App, request: Request) -> Result<HttpResponse, ApiError> {
     let mut platform = request.text("platform").split('/').map(str::to_owned);
     let options = v1::ImageImportOptions {
         reference: with_tag(request.text("repo"), request.text("tag")),
@@ -129,39 +137,39 @@ async fn import(app: App, request: Request) -> Result<Answer, Refusal> {
     };
     let first = message(image_import_request::Request::Options(options));
     let data = request
-        .uploaded(CHUNK_BYTES)
+        .archive_chunks(CHUNK_BYTES)
         .map(move |data| message(image_import_request::Request::Data(data)));
     let messages = futures::stream::iter([first]).chain(data);
     let messages = app.shoald.local().image_import(messages).await?;
-    let messages = opened(messages.into_inner()).await?;
+    let messages = await_first_message(messages.into_inner()).await?;
     Ok(json_lines(lines(messages, Transfer::Load, |done| {
         vec![json!({ "status": done.id })]
     })))
 }
 
-pub(super) async fn load(app: App, request: Request) -> Result<Answer, Refusal> {
+pub(super) async fn load(app: App, request: Request) -> Result<HttpResponse, ApiError> {
     let quiet = request.flag("quiet");
     let data = request
-        .uploaded(CHUNK_BYTES)
+        .archive_chunks(CHUNK_BYTES)
         .map(|data| v1::ImageLoadRequest { data });
-    let opened = async {
+    let started = async {
         let messages = app.shoald.local().image_load(data).await?;
-        opened(messages.into_inner()).await
+        await_first_message(messages.into_inner()).await
     };
-    let messages = match opened.await {
+    let messages = match started.await {
         Ok(messages) => messages,
-        // Clients look for it among the messages, as Docker sends it.
-        Err(refusal) if refusal.status != StatusCode::SERVICE_UNAVAILABLE => {
-            return Ok(json_lines(futures::stream::iter([failure(&refusal)])));
+        // Docker reports this error in the stream, and clients look for it there.
+        Err(error) if error.status != StatusCode::SERVICE_UNAVAILABLE => {
+            return Ok(json_lines(futures::stream::iter([failure(&error)])));
         }
-        Err(refusal) => return Err(refusal),
+        Err(error) => return Err(error),
     };
     let lines = lines(messages, Transfer::Load, |done| {
-        let what = match done.reference.as_str() {
+        let message = match done.reference.as_str() {
             "" => format!("Loaded image ID: {}\n", done.id),
             name => format!("Loaded image: {name}\n"),
         };
-        vec![json!({ "stream": what })]
+        vec![json!({ "stream": message })]
     });
     let is_wanted = move |line: &Value| !quiet || line.get("progressDetail").is_none();
     Ok(json_lines(
@@ -169,37 +177,37 @@ pub(super) async fn load(app: App, request: Request) -> Result<Answer, Refusal> 
     ))
 }
 
-pub(super) async fn save(app: App, request: Request) -> Result<Answer, Refusal> {
+pub(super) async fn save(app: App, request: Request) -> Result<HttpResponse, ApiError> {
     archive(app, vec![request.name()]).await
 }
 
-pub(super) async fn save_many(app: App, request: Request) -> Result<Answer, Refusal> {
+pub(super) async fn save_many(app: App, request: Request) -> Result<HttpResponse, ApiError> {
     archive(app, request.texts("names")).await
 }
 
-async fn archive(app: App, references: Vec<String>) -> Result<Answer, Refusal> {
-    let pieces = app
+async fn archive(app: App, references: Vec<String>) -> Result<HttpResponse, ApiError> {
+    let chunks = app
         .shoald
         .local()
         .image_save(v1::ImageSaveRequest { references })
         .await?;
-    let pieces = opened(pieces.into_inner()).await?;
-    let pieces = pieces.map(|piece| piece.map(|piece| piece.data).map_err(io::Error::other));
-    Ok(stream("application/x-tar", pieces))
+    let chunks = await_first_message(chunks.into_inner()).await?;
+    let chunks = chunks.map(|chunk| chunk.map(|chunk| chunk.data).map_err(io::Error::other));
+    Ok(stream("application/x-tar", chunks))
 }
 
-pub(super) async fn push(app: App, request: Request) -> Result<Answer, Refusal> {
+pub(super) async fn push(app: App, request: Request) -> Result<HttpResponse, ApiError> {
     let name = request.name();
     let reference = with_tag(&name, request.text("tag"));
     let login = login_for(request.login()?, &reference);
-    let asked = |reference: String| v1::ImagePushRequest {
+    let rpc = |reference: String| v1::ImagePushRequest {
         reference,
         login: login.clone(),
     };
     if split(&reference).1.is_some() {
-        return Ok(json_lines(pushed(&app, asked(reference)).await?));
+        return Ok(json_lines(push_one(&app, rpc(reference)).await?));
     }
-    // As Docker has it, no tag stands for all that this node has.
+    // As in Docker, pushing without a tag pushes all local tags.
     let listed = app
         .shoald
         .local()
@@ -210,22 +218,25 @@ pub(super) async fn push(app: App, request: Request) -> Result<Answer, Refusal> 
         .images
         .into_iter()
         .flat_map(|image| image.references);
-    let names: Vec<_> = names.filter(|known| split(known).0 == name).map(asked).collect();
+    let names: Vec<_> = names
+        .filter(|reference| split(reference).0 == name)
+        .map(rpc)
+        .collect();
     if names.is_empty() {
-        return Err(Refusal::not_found(format!("No such image: {name}")));
+        return Err(ApiError::not_found(format!("No such image: {name}")));
     }
-    Ok(json_lines(in_turn(app, names, |app, asked| {
-        async move { pushed(&app, asked).await }.boxed()
+    Ok(json_lines(run_in_sequence(app, names, |app, rpc| {
+        async move { push_one(&app, rpc).await }.boxed()
     })))
 }
 
-async fn pushed(app: &App, asked: v1::ImagePushRequest) -> Result<Lines, Refusal> {
-    let (name, tag) = split(&asked.reference);
+async fn push_one(app: &App, rpc: v1::ImagePushRequest) -> Result<Lines, ApiError> {
+    let (name, tag) = split(&rpc.reference);
     let (name, tag) = (name.to_owned(), tag.unwrap_or_default().to_owned());
-    let stored = inspected(app, asked.reference.clone()).await?;
+    let stored = inspect_image(app, rpc.reference.clone()).await?;
     let size = stored.manifest_json.len();
-    let messages = app.shoald.local().image_push(asked).await?;
-    let messages = opened(messages.into_inner()).await?;
+    let messages = app.shoald.local().image_push(rpc).await?;
+    let messages = await_first_message(messages.into_inner()).await?;
     let first = json!({"status": format!("The push refers to repository [{name}]")});
     let lines = lines(messages, Transfer::Push, move |done| {
         vec![

@@ -1,8 +1,9 @@
-//! Keeps a program's output out of the read that returns the headers of an upgraded connection.
+//! Keeps process output out of the read that returns the headers of an upgraded connection.
 //!
-//! docker-py reads headers through a buffer and output from the socket below it, so it loses whatever arrives with the
-//! headers. On a UNIX socket, a read ends after bytes that carry ancillary data (unix(7)), so these headers carry a descriptor
-//! of `/dev/null`, which the kernel closes for a plain read. Over TLS, a read ends with the headers' record anyway.
+//! docker-py reads headers through a buffer and output from the underlying socket, so it loses any output
+//! that arrives with the headers. On a Unix socket, a read ends after bytes that carry ancillary data
+//! (unix(7)), so these headers carry a descriptor of `/dev/null`, which the kernel closes on a plain read.
+//! Over TLS, a read ends with the headers' record anyway.
 
 use http::{HeaderMap, header::USER_AGENT};
 use rustix::net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags, sendmsg};
@@ -23,13 +24,14 @@ use tokio::{
     net::UnixStream,
 };
 
-/// Whether the client is docker-py, by its own name or the one in compose 1. Other clients may not expect a descriptor.
+/// Returns whether the client is docker-py, under its own name or the one in Compose 1. Other clients may not
+/// expect a descriptor.
 pub(super) fn is_needed(headers: &HeaderMap) -> bool {
     let agent = headers.get(USER_AGENT).and_then(|agent| agent.to_str().ok());
     agent.is_some_and(|agent| agent.contains("docker-sdk-python") || agent.contains("docker-py"))
 }
 
-/// The switch of one connection.
+/// Per-connection flag that requests a barrier.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Barrier(Arc<AtomicBool>);
 
@@ -41,7 +43,7 @@ impl Barrier {
         }
     }
 
-    /// No read of the client will return both the next write and a later one.
+    /// Ensures that no client read returns both the next write and a later one.
     pub(super) fn after_next_write(&self) {
         self.0.store(true, Ordering::Relaxed);
     }
@@ -80,7 +82,7 @@ impl AsyncWrite for BarrierStream {
                 continue;
             }
             self.barrier.0.store(false, Ordering::Relaxed);
-            // A client whose socket refuses descriptors gets the bytes alone.
+            // If the client's socket rejects descriptors, fall back to a plain write.
             if sent.is_ok() {
                 return Poll::Ready(sent);
             }

@@ -1,60 +1,60 @@
-//! An update as a client of Docker means it: it read a service, changed something, and sent all of it back.
+//! Three-way merge for service updates. A Docker client reads a service, changes it and sends all of it back.
 //!
-//! What the client was shown and sends back unchanged stays as it is stored, so that nothing is lost that Docker's JSON has no
-//! words for, and no task is replaced for a difference in writing.
+//! Fields that come back unchanged keep their stored values. This preserves settings that Docker's JSON
+//! cannot express, and avoids replacing tasks over a difference in notation.
 
-use crate::refusal::Refusal;
+use crate::error::ApiError;
 use http::StatusCode;
 use serde_json::{Map, Value};
 use shoal_core::model::ServiceSpec;
 
-/// The stored spec with the differences between `shown` and `asked`.
-pub(super) fn changed(
+/// Applies the differences between `shown` and `requested` to `stored`.
+pub(super) fn apply_changes(
     stored: &ServiceSpec,
     shown: &ServiceSpec,
-    asked: &ServiceSpec,
-) -> Result<ServiceSpec, Refusal> {
+    requested: &ServiceSpec,
+) -> Result<ServiceSpec, ApiError> {
     let fail = |error: serde_json::Error| {
-        Refusal::new(
+        ApiError::new(
             StatusCode::INTERNAL_SERVER_ERROR,
             format!("the service cannot be changed: {error}"),
         )
     };
     let value = |spec: &ServiceSpec| serde_json::to_value(spec).map_err(fail);
-    let merged = merged(value(stored)?, &value(shown)?, value(asked)?);
+    let merged = merge_value(value(stored)?, &value(shown)?, value(requested)?);
     serde_json::from_value(merged).map_err(fail)
 }
 
-fn merged(stored: Value, shown: &Value, asked: Value) -> Value {
-    if *shown == asked {
+fn merge_value(stored: Value, shown: &Value, requested: Value) -> Value {
+    if *shown == requested {
         return stored;
     }
-    match (stored, shown, asked) {
-        (Value::Object(stored), Value::Object(shown), Value::Object(asked)) => {
-            Value::Object(fields(stored, shown, asked))
+    match (stored, shown, requested) {
+        (Value::Object(stored), Value::Object(shown), Value::Object(requested)) => {
+            Value::Object(merge_object(stored, shown, requested))
         }
-        (Value::Array(stored), Value::Array(shown), Value::Array(asked))
-            if stored.len() == shown.len() && shown.len() == asked.len() =>
+        (Value::Array(stored), Value::Array(shown), Value::Array(requested))
+            if stored.len() == shown.len() && shown.len() == requested.len() =>
         {
-            let pairs = stored.into_iter().zip(shown).zip(asked);
+            let pairs = stored.into_iter().zip(shown).zip(requested);
             pairs
-                .map(|((stored, shown), asked)| merged(stored, shown, asked))
+                .map(|((stored, shown), requested)| merge_value(stored, shown, requested))
                 .collect()
         }
-        (_, _, asked) => asked,
+        (_, _, requested) => requested,
     }
 }
 
-fn fields(
+fn merge_object(
     mut stored: Map<String, Value>,
     shown: &Map<String, Value>,
-    asked: Map<String, Value>,
+    requested: Map<String, Value>,
 ) -> Map<String, Value> {
-    stored.retain(|key, _| asked.contains_key(key) || !shown.contains_key(key));
-    for (key, value) in asked {
+    stored.retain(|key, _| requested.contains_key(key) || !shown.contains_key(key));
+    for (key, value) in requested {
         let value = match (stored.remove(&key), shown.get(&key)) {
-            (Some(stored), Some(shown)) => merged(stored, shown, value),
-            // It was taken away from what is stored, and the client did not put it there.
+            (Some(stored), Some(shown)) => merge_value(stored, shown, value),
+            // The key is shown to clients but not stored, and the client did not change it.
             (None, Some(shown)) if *shown == value => continue,
             _ => value,
         };
@@ -70,8 +70,8 @@ mod tests {
     use shoal_core::model::Mode;
 
     #[test]
-    fn only_what_the_client_changed_changes() {
-        for (stored, shown, asked, expect) in [
+    fn applies_only_changed_fields() {
+        for (stored, shown, requested, expect) in [
             (
                 json!({"a": 1, "b": 2}),
                 json!({"a": 1}),
@@ -104,25 +104,25 @@ mod tests {
                 json!({"Tmpfs": {}}),
             ),
         ] {
-            assert_eq!(merged(stored, &shown, asked), expect);
+            assert_eq!(merge_value(stored, &shown, requested), expect);
         }
     }
 
     #[test]
-    fn a_spec_goes_through_json_and_back() {
+    fn keeps_settings_unknown_to_docker() {
         let mut stored = ServiceSpec::default();
         stored.task.container.extra_hosts = vec![("a".to_owned(), "host-gateway".to_owned())];
         stored.task.container.stop_grace = Some(std::time::Duration::from_millis(1500));
         let shown = ServiceSpec::default();
-        let asked = ServiceSpec {
+        let requested = ServiceSpec {
             mode: Mode::Replicated { replicas: 3 },
             ..ServiceSpec::default()
         };
-        let changed = changed(&stored, &shown, &asked).unwrap();
+        let updated = apply_changes(&stored, &shown, &requested).unwrap();
         assert_eq!(
-            changed,
+            updated,
             ServiceSpec {
-                mode: asked.mode,
+                mode: requested.mode,
                 ..stored
             }
         );

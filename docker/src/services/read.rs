@@ -1,10 +1,10 @@
-//! A service's spec out of the JSON of Docker's API.
+//! Parses a service spec from Docker's JSON.
 //!
-//! Every field is taken or refused by its path. What makes no sense is left to the managers, who name what they expected.
+//! Every field is either consumed or rejected by its path. Semantic validation is left to the managers.
 
 pub(super) mod container;
 
-use crate::{fields::Fields, refusal::Refusal};
+use crate::{error::ApiError, fields::Fields};
 use shoal_core::model::{
     Bytes, CpuNanos, EndpointMode, FailureAction, LogSpec, Mode, NetworkMode, NetworkUse, Placement,
     PortMode, Preference, Protocol, PublishedPort, Resources, RestartCondition, RestartPolicy, STACK_LABEL,
@@ -12,30 +12,31 @@ use shoal_core::model::{
 };
 use std::{collections::BTreeMap, time::Duration};
 
-/// A network of the cluster.
+/// Id and name of a cluster network.
 #[derive(Clone, Debug)]
 pub(super) struct NamedNetwork {
     pub(super) id: String,
     pub(super) name: String,
 }
 
-pub(super) fn spec(mut fields: Fields, networks: &[NamedNetwork]) -> Result<ServiceSpec, Refusal> {
+pub(super) fn spec(mut fields: Fields, networks: &[NamedNetwork]) -> Result<ServiceSpec, ApiError> {
     let labels: BTreeMap<String, String> = fields.take("Labels")?;
     let mut template = fields.object("TaskTemplate")?;
     let in_template = template.has("Networks");
     let mut targets = template.objects("Networks")?;
-    // Older clients send them beside the template, and Docker shows them there too: the template's win.
-    let older = fields.objects("Networks")?;
+    // Older clients send networks next to the template, and Docker returns them there too. The template's
+    // take precedence.
+    let legacy = fields.objects("Networks")?;
     if !in_template {
-        targets = older;
+        targets = legacy;
     }
     let mut task = task(template)?;
     let stack = labels.get(STACK_LABEL).map(String::as_str);
     for target in targets {
-        join(&mut task, target, networks, stack)?;
+        attach_network(&mut task, target, networks, stack)?;
     }
     let mut endpoint = fields.object("EndpointSpec")?;
-    let endpoint_mode = word(
+    let endpoint_mode = take_enum(
         &mut endpoint,
         "Mode",
         &[("vip", EndpointMode::Vip), ("dnsrr", EndpointMode::DnsRoundRobin)],
@@ -61,33 +62,33 @@ pub(super) fn spec(mut fields: Fields, networks: &[NamedNetwork]) -> Result<Serv
     Ok(spec)
 }
 
-/// One of Docker's words as what it stands for.
-pub(super) fn word<T: Copy>(
+/// Takes a string field and maps it to one of `choices`. Returns `None` if it is empty.
+pub(super) fn take_enum<T: Copy>(
     fields: &mut Fields,
     name: &str,
-    words: &[(&str, T)],
-) -> Result<Option<T>, Refusal> {
+    choices: &[(&str, T)],
+) -> Result<Option<T>, ApiError> {
     let found: String = fields.take(name)?;
     if found.is_empty() {
         return Ok(None);
     }
-    let known = words.iter().find(|(word, _)| *word == found);
-    known.map(|(_, value)| Some(*value)).ok_or_else(|| {
-        let words: Vec<&str> = words.iter().map(|(word, _)| *word).collect();
-        Refusal::bad(format!(
+    let entry = choices.iter().find(|(choice, _)| *choice == found);
+    entry.map(|(_, value)| Some(*value)).ok_or_else(|| {
+        let choices: Vec<&str> = choices.iter().map(|(choice, _)| *choice).collect();
+        ApiError::bad_request(format!(
             "{}: expected {}, found {found:?}",
             fields.path(name),
-            words.join(", ")
+            choices.join(", ")
         ))
     })
 }
 
-pub(super) fn duration(fields: &mut Fields, name: &str) -> Result<Option<Duration>, Refusal> {
+pub(super) fn duration(fields: &mut Fields, name: &str) -> Result<Option<Duration>, ApiError> {
     let nanoseconds: Option<u64> = fields.take_optional(name)?;
     Ok(nanoseconds.map(Duration::from_nanos))
 }
 
-fn mode(mut fields: Fields) -> Result<Mode, Refusal> {
+fn mode(mut fields: Fields) -> Result<Mode, ApiError> {
     let mut mode = Mode::default();
     if fields.has("Replicated") {
         let mut inner = fields.object("Replicated")?;
@@ -114,8 +115,8 @@ fn mode(mut fields: Fields) -> Result<Mode, Refusal> {
     Ok(mode)
 }
 
-fn port(mut fields: Fields) -> Result<PublishedPort, Refusal> {
-    let protocol = word(
+fn port(mut fields: Fields) -> Result<PublishedPort, ApiError> {
+    let protocol = take_enum(
         &mut fields,
         "Protocol",
         &[
@@ -124,12 +125,12 @@ fn port(mut fields: Fields) -> Result<PublishedPort, Refusal> {
             ("sctp", Protocol::Sctp),
         ],
     )?;
-    let mode = word(
+    let mode = take_enum(
         &mut fields,
         "PublishMode",
         &[("ingress", PortMode::Ingress), ("host", PortMode::Host)],
     )?;
-    fields.pass_over(&["Name"]);
+    fields.ignore(&["Name"]);
     let port = PublishedPort {
         published_last: 0,
         target: fields.take("TargetPort")?,
@@ -142,7 +143,7 @@ fn port(mut fields: Fields) -> Result<PublishedPort, Refusal> {
     Ok(port)
 }
 
-fn update(mut fields: Fields) -> Result<UpdateConfig, Refusal> {
+fn update(mut fields: Fields) -> Result<UpdateConfig, ApiError> {
     let default = UpdateConfig::default();
     let actions = [
         ("pause", FailureAction::Pause),
@@ -156,14 +157,14 @@ fn update(mut fields: Fields) -> Result<UpdateConfig, Refusal> {
     let ratio: f64 = fields.take("MaxFailureRatio")?;
     if !(0.0..=1.0).contains(&ratio) {
         let path = fields.path("MaxFailureRatio");
-        return Err(Refusal::bad(format!(
+        return Err(ApiError::bad_request(format!(
             "{path}: expected a number from 0 to 1, found {ratio}"
         )));
     }
     #[expect(
         clippy::cast_possible_truncation,
         clippy::cast_sign_loss,
-        reason = "it is from 0 to 1000"
+        reason = "the value is between 0 and 1000"
     )]
     let permille = (ratio * 1000.0).round() as u32;
     let config = UpdateConfig {
@@ -174,15 +175,15 @@ fn update(mut fields: Fields) -> Result<UpdateConfig, Refusal> {
         monitor: duration(&mut fields, "Monitor")?
             .filter(|monitor| !monitor.is_zero())
             .unwrap_or(default.monitor),
-        failure_action: word(&mut fields, "FailureAction", &actions)?.unwrap_or(default.failure_action),
+        failure_action: take_enum(&mut fields, "FailureAction", &actions)?.unwrap_or(default.failure_action),
         max_failure_ratio_permille: permille,
-        order: word(&mut fields, "Order", &orders)?.unwrap_or(default.order),
+        order: take_enum(&mut fields, "Order", &orders)?.unwrap_or(default.order),
     };
     fields.finish()?;
     Ok(config)
 }
 
-fn task(mut fields: Fields) -> Result<TaskSpec, Refusal> {
+fn task(mut fields: Fields) -> Result<TaskSpec, ApiError> {
     fields.expect("Runtime", &["container"])?;
     let mut container = container::container(fields.object("ContainerSpec")?)?;
     container.log = log(fields.object("LogDriver")?)?;
@@ -213,7 +214,7 @@ fn task(mut fields: Fields) -> Result<TaskSpec, Refusal> {
     Ok(task)
 }
 
-fn generic(resources: Vec<Fields>) -> Result<BTreeMap<String, u64>, Refusal> {
+fn generic(resources: Vec<Fields>) -> Result<BTreeMap<String, u64>, ApiError> {
     let mut all = BTreeMap::new();
     for mut resource in resources {
         let mut amount = resource.object("DiscreteResourceSpec")?;
@@ -224,23 +225,23 @@ fn generic(resources: Vec<Fields>) -> Result<BTreeMap<String, u64>, Refusal> {
     Ok(all)
 }
 
-fn log(mut fields: Fields) -> Result<LogSpec, Refusal> {
+fn log(mut fields: Fields) -> Result<LogSpec, ApiError> {
     let driver: String = fields.take("Name")?;
-    let log = log_of(&driver, fields.object("Options")?)?;
-    let log = log.ok_or_else(|| Refusal::unsupported(format!("{} {driver:?}", fields.path("Name"))))?;
+    let log = parse_log_driver(&driver, fields.object("Options")?)?;
+    let log = log.ok_or_else(|| ApiError::unsupported(format!("{} {driver:?}", fields.path("Name"))))?;
     fields.finish()?;
     Ok(log)
 }
 
-/// How much is kept with the driver `none`: as little as there can be, which is the last lines.
+/// Log limits for the `none` driver: the minimum, which keeps only the last lines.
 pub(crate) const NO_LOG: LogSpec = LogSpec {
     max_size: Some(Bytes(1 << 10)),
     max_files: Some(1),
 };
 
-/// How much of a log is kept. The driver of the node's own files goes by Docker's two names for such; there is nothing for
-/// drivers that Shoal has not.
-pub(crate) fn log_of(driver: &str, options: Fields) -> Result<Option<LogSpec>, Refusal> {
+/// Parses log limits. `json-file` and `local` both mean the node's log files. Returns `None` for an
+/// unsupported driver.
+pub(crate) fn parse_log_driver(driver: &str, options: Fields) -> Result<Option<LogSpec>, ApiError> {
     match driver {
         "" | "json-file" | "local" => Ok(Some(log_options(options)?)),
         "none" => {
@@ -251,11 +252,11 @@ pub(crate) fn log_of(driver: &str, options: Fields) -> Result<Option<LogSpec>, R
     }
 }
 
-fn log_options(mut options: Fields) -> Result<LogSpec, Refusal> {
+fn log_options(mut options: Fields) -> Result<LogSpec, ApiError> {
     let size: String = options.take("max-size")?;
     let files: String = options.take("max-file")?;
     let fail = |name: &str, found: &str| {
-        Refusal::bad(format!(
+        ApiError::bad_request(format!(
             "{}: expected a number, found {found:?}",
             options.path(name)
         ))
@@ -274,7 +275,7 @@ fn log_options(mut options: Fields) -> Result<LogSpec, Refusal> {
     Ok(log)
 }
 
-fn placement(mut fields: Fields) -> Result<Placement, Refusal> {
+fn placement(mut fields: Fields) -> Result<Placement, ApiError> {
     let mut preferences = Vec::new();
     for mut preference in fields.objects("Preferences")? {
         let mut spread = preference.object("Spread")?;
@@ -282,8 +283,8 @@ fn placement(mut fields: Fields) -> Result<Placement, Refusal> {
         spread.finish()?;
         preference.finish()?;
     }
-    // The managers find out what the image was built for.
-    fields.pass_over(&["Platforms"]);
+    // The managers determine the image's platforms themselves.
+    fields.ignore(&["Platforms"]);
     let placement = Placement {
         constraints: fields.take("Constraints")?,
         preferences,
@@ -294,14 +295,14 @@ fn placement(mut fields: Fields) -> Result<Placement, Refusal> {
     Ok(placement)
 }
 
-fn restart(mut fields: Fields) -> Result<RestartPolicy, Refusal> {
+fn restart(mut fields: Fields) -> Result<RestartPolicy, ApiError> {
     let conditions = [
         ("any", RestartCondition::Any),
         ("on-failure", RestartCondition::OnFailure),
         ("none", RestartCondition::None),
     ];
     let policy = RestartPolicy {
-        condition: word(&mut fields, "Condition", &conditions)?.unwrap_or(RestartCondition::Any),
+        condition: take_enum(&mut fields, "Condition", &conditions)?.unwrap_or(RestartCondition::Any),
         delay: duration(&mut fields, "Delay")?,
         max_attempts: fields
             .take_optional("MaxAttempts")?
@@ -312,29 +313,30 @@ fn restart(mut fields: Fields) -> Result<RestartPolicy, Refusal> {
     Ok(policy)
 }
 
-/// Puts the tasks into one network.
-fn join(
+/// Attaches the task spec to one network.
+fn attach_network(
     task: &mut TaskSpec,
     mut target: Fields,
     networks: &[NamedNetwork],
     stack: Option<&str>,
-) -> Result<(), Refusal> {
-    let wanted: String = target.take("Target")?;
+) -> Result<(), ApiError> {
+    let reference: String = target.take("Target")?;
     let aliases = target.take("Aliases")?;
     target.finish()?;
-    match wanted.as_str() {
+    match reference.as_str() {
         "host" => task.container.network = NetworkMode::Host,
         "none" => task.container.network = NetworkMode::None,
         _ => {
-            let network = networks.iter().find(|network| network.id == wanted);
-            // In a stack a short name would stand for what its file says of it.
-            let is_clear = |network: &&NamedNetwork| {
+            let network = networks.iter().find(|network| network.id == reference);
+            // In a stack, a name without the stack prefix would be resolved against the stack's own networks,
+            // so keep the id.
+            let is_unambiguous = |network: &&NamedNetwork| {
                 stack.is_none_or(|stack| network.name.starts_with(&format!("{stack}_")))
             };
             task.networks.push(NetworkUse {
                 network: network
-                    .filter(is_clear)
-                    .map_or(wanted, |network| network.name.clone()),
+                    .filter(is_unambiguous)
+                    .map_or(reference, |network| network.name.clone()),
                 aliases,
                 ..NetworkUse::default()
             });
@@ -356,12 +358,12 @@ mod tests {
         vec![network("id1", "back"), network("id2", "st_default")]
     }
 
-    fn read(body: serde_json::Value) -> Result<ServiceSpec, Refusal> {
-        spec(Fields::of("", body).unwrap(), &networks())
+    fn read(body: serde_json::Value) -> Result<ServiceSpec, ApiError> {
+        spec(Fields::new("", body).unwrap(), &networks())
     }
 
     #[test]
-    fn what_docker_service_create_sends() {
+    fn parses_docker_service_create() {
         let body = json!({
             "Name": "web", "Labels": {}, "TaskTemplate": {
                 "ContainerSpec": {"Image": "bench:1@sha256:00", "Args": ["sh"], "Init": false, "DNSConfig": {}},
@@ -385,7 +387,7 @@ mod tests {
     }
 
     #[test]
-    fn networks_of_stacks_are_meant_whatever_the_file_calls_them() {
+    fn stack_service_keeps_ids_of_foreign_networks() {
         for (target, expect) in [("id1", "id1"), ("id2", "st_default"), ("other", "other")] {
             let spec = read(json!({
                 "Labels": {STACK_LABEL: "st"}, "TaskTemplate": {"Networks": [{"Target": target}]},
@@ -397,7 +399,7 @@ mod tests {
     }
 
     #[test]
-    fn networks_beside_the_template_count_where_it_names_none() {
+    fn falls_back_to_legacy_networks_field() {
         let names = |template: serde_json::Value| {
             let body = json!({"TaskTemplate": template, "Networks": [{"Target": "id1"}]});
             let uses = read(body).unwrap().task.networks.into_iter();
@@ -409,7 +411,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_carried_out_is_named() {
+    fn errors_name_the_unsupported_field() {
         for (body, expect) in [
             (
                 json!({"TaskTemplate": {"PluginSpec": {"Name": "x"}}}),
@@ -432,8 +434,8 @@ mod tests {
                 "TaskTemplate.ContainerSpec.Privileges.CredentialSpec is not supported by Shoal",
             ),
         ] {
-            let refusal = read(body).unwrap_err();
-            assert!(refusal.message.starts_with(expect), "{refusal:?}");
+            let error = read(body).unwrap_err();
+            assert!(error.message.starts_with(expect), "{error:?}");
         }
     }
 }

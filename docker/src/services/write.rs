@@ -1,7 +1,7 @@
-//! A service as Docker's API shows it.
+//! Renders a service in Docker's JSON.
 //!
-//! Keys that say nothing are left out, as Docker does it. What Docker has no key for is not shown; `shoal service inspect` has
-//! all of it.
+//! Empty values are omitted, as in Docker. Settings without a Docker equivalent are not shown; `shoal service
+//! inspect` has them all.
 
 use super::read::NO_LOG;
 use crate::{images::split, stacks, time::rfc3339};
@@ -15,10 +15,11 @@ use shoal_core::model::{
 };
 use std::time::Duration;
 
-/// `stack` is the name of the one that owns it, or empty. Without defaults there is only what somebody chose.
+/// Renders a service. `stack` is the owning stack's name, or empty. Default update and rollback configs
+/// appear only `with_defaults`.
 pub(super) fn service(service: &Service, stack: &str, with_defaults: bool) -> Value {
     let spec = &service.spec;
-    let labels = stacks::shown(spec.labels.clone(), stack);
+    let labels = stacks::with_stack_label(spec.labels.clone(), stack);
     let mode = match spec.mode {
         Mode::Replicated { replicas } => json!({"Replicated": {"Replicas": replicas}}),
         Mode::Global => json!({"Global": {}}),
@@ -38,7 +39,7 @@ pub(super) fn service(service: &Service, stack: &str, with_defaults: bool) -> Va
             .map(|port| self::port(&v1::PublishedPort::from(*port)))
             .collect()
     };
-    let endpoint = pruned(json!({"Mode": endpoint_mode, "Ports": ports(&spec.ports)}));
+    let endpoint = omit_empty(json!({"Mode": endpoint_mode, "Ports": ports(&spec.ports)}));
     let vips = service.endpoint.vips.iter();
     let vips: Vec<Value> = vips
         .filter_map(|vip| {
@@ -57,9 +58,9 @@ pub(super) fn service(service: &Service, stack: &str, with_defaults: bool) -> Va
             "Mode": mode,
             "EndpointSpec": endpoint,
         },
-        "Endpoint": pruned(json!({"Spec": endpoint, "Ports": ports(&service.endpoint.ports), "VirtualIPs": vips})),
+        "Endpoint": omit_empty(json!({"Spec": endpoint, "Ports": ports(&service.endpoint.ports), "VirtualIPs": vips})),
     });
-    // Clients of before API 1.25 look for them here.
+    // Clients older than API 1.25 expect the networks here.
     let networks = details["Spec"]["TaskTemplate"]["Networks"].clone();
     if !networks.is_null() {
         details["Spec"]["Networks"] = networks;
@@ -97,9 +98,9 @@ fn state_name(state: UpdateState) -> &'static str {
     }
 }
 
-/// Leaves out what says nothing, in objects at any depth.
-fn pruned(value: Value) -> Value {
-    let says_nothing = |value: &Value| match value {
+/// Recursively removes null, false and empty values from objects.
+fn omit_empty(value: Value) -> Value {
+    let is_empty = |value: &Value| match value {
         Value::Null | Value::Bool(false) => true,
         Value::Array(items) => items.is_empty(),
         Value::Object(fields) => fields.is_empty(),
@@ -108,8 +109,8 @@ fn pruned(value: Value) -> Value {
     };
     match value {
         Value::Object(fields) => {
-            let fields = fields.into_iter().map(|(key, value)| (key, pruned(value)));
-            Value::Object(fields.filter(|(_, value)| !says_nothing(value)).collect())
+            let fields = fields.into_iter().map(|(key, value)| (key, omit_empty(value)));
+            Value::Object(fields.filter(|(_, value)| !is_empty(value)).collect())
         }
         other => other,
     }
@@ -154,7 +155,7 @@ fn update(update: &UpdateConfig) -> Value {
     })
 }
 
-/// What tasks are made from. `networks` and `payloads` are what the spec's names were found to stand for, in its order.
+/// Renders a task template. `networks` and `payloads` are the resolved references, in the spec's order.
 pub(crate) fn template(task: &TaskSpec, networks: &[ResolvedUse], payloads: &[PayloadKey]) -> Value {
     let container = &task.container;
     let amount = |amount: u64| (amount > 0).then_some(amount);
@@ -166,7 +167,7 @@ pub(crate) fn template(task: &TaskSpec, networks: &[ResolvedUse], payloads: &[Pa
     let generic: Vec<Value> = generic
         .map(|(kind, count)| json!({"DiscreteResourceSpec": {"Kind": kind, "Value": count}}))
         .collect();
-    let mut template = pruned(json!({
+    let mut template = omit_empty(json!({
         "Resources": {
             "Limits": {
                 "NanoCPUs": container.limits.cpu.map(|cpu| cpu.0),
@@ -189,7 +190,7 @@ pub(crate) fn template(task: &TaskSpec, networks: &[ResolvedUse], payloads: &[Pa
             },
             "Delay": task.restart.delay.map(nanos),
             "MaxAttempts": task.restart.max_attempts,
-            // Docker says 0 for one without an end.
+            // Docker reports an unbounded window as 0.
             "Window": task.restart.window.map(nanos).or(task.restart.max_attempts.map(|_| 0)),
         },
         "Placement": {
@@ -200,24 +201,26 @@ pub(crate) fn template(task: &TaskSpec, networks: &[ResolvedUse], payloads: &[Pa
         "Networks": self::networks(task, networks),
         "LogDriver": log(&container.log),
     }));
-    // Clients take these for granted.
+    // Clients expect these keys even when empty.
     template["ContainerSpec"] = self::container(container, payloads);
     template["ForceUpdate"] = task.force_update.into();
     template["Runtime"] = "container".into();
     template
 }
 
-fn networks(task: &TaskSpec, found: &[ResolvedUse]) -> Vec<Value> {
+fn networks(task: &TaskSpec, resolved: &[ResolvedUse]) -> Vec<Value> {
     match task.container.network {
         NetworkMode::Host => vec![json!({"Target": "host"})],
         NetworkMode::None => vec![json!({"Target": "none"})],
-        // Docker has no word for it.
+        // Docker services have no equivalent of this mode.
         NetworkMode::Service => Vec::new(),
         NetworkMode::Networks => {
-            let mut found = found.iter().map(|used| used.network.as_str());
+            let mut resolved = resolved.iter().map(|used| used.network.as_str());
             let uses = task.networks.iter();
             uses.map(|used| {
-                pruned(json!({"Target": found.next().unwrap_or(&used.network), "Aliases": used.aliases}))
+                omit_empty(
+                    json!({"Target": resolved.next().unwrap_or(&used.network), "Aliases": used.aliases}),
+                )
             })
             .collect()
         }
@@ -238,7 +241,7 @@ fn log(log: &LogSpec) -> Option<Value> {
 fn pinned(image: &str, digest: Option<&String>) -> String {
     match digest {
         Some(digest) if !image.contains('@') => {
-            // As Docker's client pins it.
+            // The Docker CLI always includes a tag when it pins an image.
             let tag = if split(image).1.is_none() { ":latest" } else { "" };
             format!("{image}{tag}@{digest}")
         }
@@ -256,7 +259,7 @@ fn container(container: &ContainerSpec, payloads: &[PayloadKey]) -> Value {
         .as_deref()
         .filter(|profile| *profile == "unconfined");
     let dns = &container.dns;
-    let mut shown = pruned(json!({
+    let mut rendered = omit_empty(json!({
         "Labels": container.labels,
         "Command": container.command,
         "Args": container.args,
@@ -269,11 +272,11 @@ fn container(container: &ContainerSpec, payloads: &[PayloadKey]) -> Value {
             "NoNewPrivileges": container.no_new_privileges,
             "Seccomp": seccomp(container),
             "AppArmor": {"Mode": apparmor.map(|_| "disabled")},
-            // Labels are not set anywhere.
+            // Shoal never sets SELinux labels.
             "SELinuxContext": {"Disable": true},
         },
-        "Secrets": payloads_of(container, payloads, PayloadKind::Secret),
-        "Configs": payloads_of(container, payloads, PayloadKind::Config),
+        "Secrets": payload_list(container, payloads, PayloadKind::Secret),
+        "Configs": payload_list(container, payloads, PayloadKind::Config),
         "TTY": container.tty,
         "OpenStdin": container.stdin_open,
         "ReadOnly": container.read_only,
@@ -289,14 +292,14 @@ fn container(container: &ContainerSpec, payloads: &[PayloadKey]) -> Value {
         "Ulimits": container.ulimits.iter().map(ulimit).collect::<Vec<_>>(),
         "OomScoreAdj": (container.oom_score_adj != 0).then_some(container.oom_score_adj),
     }));
-    shown["Image"] = pinned(&container.image, container.image_digest.as_ref()).into();
-    shown["Init"] = container.init.into();
-    shown["Isolation"] = "default".into();
-    shown
+    rendered["Image"] = pinned(&container.image, container.image_digest.as_ref()).into();
+    rendered["Init"] = container.init.into();
+    rendered["Isolation"] = "default".into();
+    rendered
 }
 
-/// Those of one kind, with the ids that their names stand for.
-fn payloads_of(container: &ContainerSpec, keys: &[PayloadKey], kind: PayloadKind) -> Vec<Value> {
+/// Renders the secrets or the configs of a container, with their resolved ids.
+fn payload_list(container: &ContainerSpec, keys: &[PayloadKey], kind: PayloadKind) -> Vec<Value> {
     let mut keys = keys.iter().map(|key| key.payload.as_str());
     let all = container.payloads.iter().map(|used| (used, keys.next()));
     let of_kind = all.filter(|(used, _)| used.kind == kind);
@@ -310,9 +313,9 @@ fn payload(used: &PayloadUse, id: &str) -> Value {
         PayloadKind::Secret => ("/run/secrets/", "SecretID", "SecretName"),
         PayloadKind::Config => ("/", "ConfigID", "ConfigName"),
     };
-    let below = used.target.strip_prefix(root).filter(|name| !name.contains('/'));
+    let relative = used.target.strip_prefix(root).filter(|name| !name.contains('/'));
     let file = json!({
-        "Name": below.unwrap_or(&used.target), "UID": used.uid.to_string(), "GID": used.gid.to_string(), "Mode": used.mode,
+        "Name": relative.unwrap_or(&used.target), "UID": used.uid.to_string(), "GID": used.gid.to_string(), "Mode": used.mode,
     });
     json!({"File": file, id_key: id, name_key: used.source})
 }
@@ -330,7 +333,7 @@ fn seccomp(container: &ContainerSpec) -> Value {
 }
 
 fn mount(mount: &Mount) -> Value {
-    let mut shown = match &mount.source {
+    let mut rendered = match &mount.source {
         MountSource::Bind {
             path,
             create,
@@ -373,9 +376,9 @@ fn mount(mount: &Mount) -> Value {
             json!({"Type": "image", "Source": pinned(image, digest.as_ref()), "ImageOptions": {"Subpath": subpath}})
         }
     };
-    shown["Target"] = mount.target.clone().into();
-    shown["ReadOnly"] = mount.read_only.into();
-    pruned(shown)
+    rendered["Target"] = mount.target.clone().into();
+    rendered["ReadOnly"] = mount.read_only.into();
+    omit_empty(rendered)
 }
 
 pub(crate) fn health(health: &HealthCheck) -> Value {
@@ -400,9 +403,9 @@ mod tests {
     use super::*;
     use crate::{fields::Fields, services::read};
 
-    /// What a client reads and sends back is the same to it.
+    /// A spec is unchanged after a client reads it and sends it back.
     #[test]
-    fn a_spec_that_docker_can_say_comes_back_whole() {
+    fn spec_round_trips() {
         let body = json!({
             "Name": "web", "Labels": {"a": "b"},
             "TaskTemplate": {
@@ -436,21 +439,21 @@ mod tests {
             "UpdateConfig": {"Parallelism": 2, "Delay": 1, "FailureAction": "rollback", "Monitor": 3, "MaxFailureRatio": 0.25, "Order": "start-first"},
             "EndpointSpec": {"Mode": "dnsrr", "Ports": [{"Protocol": "udp", "TargetPort": 53, "PublishedPort": 53, "PublishMode": "host"}]},
         });
-        let read = |body: Value| read::spec(Fields::of("", body).unwrap(), &[]).unwrap();
+        let read = |body: Value| read::spec(Fields::new("", body).unwrap(), &[]).unwrap();
         let spec = read(body);
         let service = Service {
             spec: spec.clone(),
             ..testing_service()
         };
-        let shown = super::service(&service, "", false)["Spec"].clone();
-        assert_eq!(read(shown), spec);
+        let rendered = super::service(&service, "", false)["Spec"].clone();
+        assert_eq!(read(rendered), spec);
     }
 
     #[test]
-    fn seccomp_profiles_and_submount_choices_come_back() {
+    fn seccomp_and_recursive_bind_options_round_trip() {
         let read = |container: &Value| {
             let body = json!({"Name": "web", "TaskTemplate": {"ContainerSpec": container}});
-            read::spec(Fields::of("", body).unwrap(), &[])
+            read::spec(Fields::new("", body).unwrap(), &[])
         };
         let with = |seccomp: &Value, options: Value| {
             json!({"Image": "x", "Privileges": {"Seccomp": seccomp}, "Mounts": [
@@ -461,7 +464,7 @@ mod tests {
             json!({"Mode": "custom", "Profile": STANDARD.encode(r#"{"defaultAction":"SCMP_ACT_LOG"}"#)});
         for option in ["NonRecursive", "ReadOnlyNonRecursive", "ReadOnlyForceRecursive"] {
             let spec = read(&with(&custom, json!({option: true}))).unwrap();
-            let shown = service(
+            let rendered = service(
                 &Service {
                     spec,
                     ..testing_service()
@@ -469,9 +472,9 @@ mod tests {
                 "",
                 false,
             );
-            let shown = &shown["Spec"]["TaskTemplate"]["ContainerSpec"];
-            assert_eq!(shown["Privileges"]["Seccomp"], custom);
-            assert_eq!(shown["Mounts"][0]["BindOptions"][option], true, "{option}");
+            let rendered = &rendered["Spec"]["TaskTemplate"]["ContainerSpec"];
+            assert_eq!(rendered["Privileges"]["Seccomp"], custom);
+            assert_eq!(rendered["Mounts"][0]["BindOptions"][option], true, "{option}");
         }
         for wrong in [
             with(&json!({"Mode": "custom"}), json!({})),
@@ -506,13 +509,13 @@ mod tests {
     }
 
     #[test]
-    fn a_member_of_a_stack_has_its_label() {
-        let shown = service(&testing_service(), "st", false);
+    fn stack_member_has_stack_label() {
+        let rendered = service(&testing_service(), "st", false);
         assert_eq!(
-            shown["Spec"]["Labels"],
+            rendered["Spec"]["Labels"],
             json!({shoal_core::model::STACK_LABEL: "st"})
         );
-        assert_eq!(shown["Spec"]["TaskTemplate"]["Runtime"], "container");
-        assert_eq!(shown.get("UpdateStatus"), None);
+        assert_eq!(rendered["Spec"]["TaskTemplate"]["Runtime"], "container");
+        assert_eq!(rendered.get("UpdateStatus"), None);
     }
 }

@@ -1,28 +1,28 @@
-//! The keys by which somebody at a terminal leaves a program to itself: `ctrl-p,ctrl-q` unless the client says otherwise.
+//! The key sequence that detaches from a container: `ctrl-p,ctrl-q` by default.
 //!
-//! Keys that only begin the sequence are held back until the next ones say what they are.
+//! A partial match is held back until later input completes or breaks it.
 
-use crate::refusal::Refusal;
+use crate::error::ApiError;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct DetachKeys {
     keys: Vec<u8>,
-    /// How many of them were typed in a row.
-    typed: usize,
+    /// Length of the partial match so far.
+    matched: usize,
 }
 
 impl Default for DetachKeys {
     fn default() -> Self {
         Self {
             keys: vec![0x10, 0x11],
-            typed: 0,
+            matched: 0,
         }
     }
 }
 
 impl DetachKeys {
-    /// `ctrl-a,b`: letters, and control keys by their letter or one of `@[\]^_`.
-    pub(crate) fn parse(text: &str) -> Result<Self, Refusal> {
+    /// Parses a list such as `ctrl-a,b`: single characters, or `ctrl-` with a letter or one of `@[\]^_`.
+    pub(crate) fn parse(text: &str) -> Result<Self, ApiError> {
         if text.is_empty() {
             return Ok(Self::default());
         }
@@ -36,28 +36,28 @@ impl DetachKeys {
             },
         };
         let keys = text.split(',').map(key).collect::<Option<_>>();
-        let refusal = || {
-            Refusal::bad(format!(
+        let invalid = || {
+            ApiError::bad_request(format!(
                 "detachKeys: expected keys such as ctrl-p,ctrl-q, found {text:?}"
             ))
         };
         Ok(Self {
-            keys: keys.ok_or_else(refusal)?,
-            typed: 0,
+            keys: keys.ok_or_else(invalid)?,
+            matched: 0,
         })
     }
 
-    /// What of the input is the program's, and whether the sequence is complete.
-    pub(super) fn take(&mut self, input: &[u8]) -> (Vec<u8>, bool) {
+    /// Returns the input to forward, and whether the sequence is complete.
+    pub(super) fn scan(&mut self, input: &[u8]) -> (Vec<u8>, bool) {
         let mut passed = Vec::with_capacity(input.len());
         for byte in input {
-            if self.keys.get(self.typed) != Some(byte) {
-                passed.extend(&self.keys[..self.typed]);
-                self.typed = 0;
+            if self.keys.get(self.matched) != Some(byte) {
+                passed.extend(&self.keys[..self.matched]);
+                self.matched = 0;
             }
-            if self.keys.get(self.typed) == Some(byte) {
-                self.typed += 1;
-                if self.typed == self.keys.len() {
+            if self.keys.get(self.matched) == Some(byte) {
+                self.matched += 1;
+                if self.matched == self.keys.len() {
                     return (passed, true);
                 }
             } else {
@@ -73,12 +73,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_are_read_and_found_in_pieces() {
+    fn detects_sequence_across_chunks() {
         let keys = DetachKeys::parse("ctrl-p,ctrl-q").unwrap();
         assert_eq!(keys, DetachKeys::default());
         assert_eq!(DetachKeys::parse("ctrl-@,a").unwrap().keys, [0, b'a']);
         assert!(DetachKeys::parse("ctrl-pq").is_err());
-        for (pieces, expect, left) in [
+        for (chunks, expect, left) in [
             (vec!["ab"], "ab", false),
             (vec!["a\u{10}", "\u{11}b"], "a", true),
             (vec!["\u{10}", "x"], "\u{10}x", false),
@@ -86,14 +86,14 @@ mod tests {
         ] {
             let mut keys = keys.clone();
             let mut all = Vec::new();
-            let mut has_left = false;
-            for piece in pieces {
-                let (passed, left) = keys.take(piece.as_bytes());
+            let mut detached = false;
+            for chunk in chunks {
+                let (passed, left) = keys.scan(chunk.as_bytes());
                 all.extend(passed);
-                has_left |= left;
+                detached |= left;
             }
             assert_eq!(
-                (String::from_utf8(all).unwrap().as_str(), has_left),
+                (String::from_utf8(all).unwrap().as_str(), detached),
                 (expect, left)
             );
         }

@@ -1,22 +1,22 @@
-//! The cluster's settings in Docker's form, and back.
+//! Converts the cluster spec to and from Docker's JSON.
 //!
-//! Settings that Shoal does not have are shown as Docker has them by default; a change of one is refused.
+//! Settings that Shoal lacks are shown with Docker's defaults, and changing one is rejected.
 
-use crate::{fields::Fields, refusal::Refusal, time::rfc3339};
+use crate::{error::ApiError, fields::Fields, time::rfc3339};
 use serde_json::{Value, json};
 use shoal_api::v1;
 use shoal_core::model::ClusterSpec;
 
-/// Docker's defaults for the Raft settings that cannot be changed here.
+/// Docker's defaults for the Raft settings that are fixed in Shoal.
 const FIXED_RAFT: [(&str, u64); 3] = [
     ("LogEntriesForSlowFollowers", 500),
     ("ElectionTick", 10),
     ("HeartbeatTick", 1),
 ];
 
-/// The cluster as `/info` and `/swarm` show it.
-pub(crate) fn cluster(found: &v1::GetClusterResponse) -> Value {
-    let cluster = found.cluster.clone().unwrap_or_default();
+/// Renders the cluster for `/info` and `/swarm`.
+pub(crate) fn cluster(response: &v1::GetClusterResponse) -> Value {
+    let cluster = response.cluster.clone().unwrap_or_default();
     let meta = cluster.meta.unwrap_or_default();
     let spec = cluster.spec.unwrap_or_default();
     let status = cluster.status.unwrap_or_default();
@@ -68,8 +68,11 @@ fn ca_config(spec: &v1::ClusterSpec) -> Value {
     config
 }
 
-/// The cluster's settings with what Docker's say. Docker's client sends 0 for what nobody chose.
-pub(super) fn changed(mut fields: Fields, mut spec: v1::ClusterSpec) -> Result<v1::ClusterSpec, Refusal> {
+/// Applies Docker's settings to `spec`. The Docker CLI sends 0 for unset values.
+pub(super) fn apply_settings(
+    mut fields: Fields,
+    mut spec: v1::ClusterSpec,
+) -> Result<v1::ClusterSpec, ApiError> {
     if let Some(name) = fields
         .take_optional("Name")?
         .filter(|name: &String| !name.is_empty())
@@ -89,11 +92,11 @@ pub(super) fn changed(mut fields: Fields, mut spec: v1::ClusterSpec) -> Result<v
         spec.heartbeat_period_ns = period;
     }
     let mut authority = fields.object("CAConfig")?;
-    if let Some(life) = authority
+    if let Some(lifetime) = authority
         .take_optional("NodeCertExpiry")?
-        .filter(|life: &u64| *life > 0)
+        .filter(|lifetime: &u64| *lifetime > 0)
     {
-        spec.certificate_life_ns = life;
+        spec.certificate_life_ns = lifetime;
     }
     if authority.has("ExternalCAs") {
         let list = authority.objects("ExternalCAs")?.into_iter().map(external_ca);
@@ -110,7 +113,7 @@ pub(super) fn changed(mut fields: Fields, mut spec: v1::ClusterSpec) -> Result<v
     Ok(spec)
 }
 
-fn change_raft(mut raft: Fields, spec: &mut v1::ClusterSpec) -> Result<(), Refusal> {
+fn change_raft(mut raft: Fields, spec: &mut v1::ClusterSpec) -> Result<(), ApiError> {
     let interval = raft.take_optional("SnapshotInterval")?;
     spec.snapshot_interval = interval
         .filter(|interval: &u64| *interval > 0)
@@ -118,16 +121,13 @@ fn change_raft(mut raft: Fields, spec: &mut v1::ClusterSpec) -> Result<(), Refus
     spec.max_snapshots = raft.take_optional("KeepOldSnapshots")?.or(spec.max_snapshots);
     for (name, fixed) in FIXED_RAFT {
         if ![0, fixed].contains(&raft.take(name)?) {
-            return Err(Refusal::unsupported(format!(
-                "another value in {}",
-                raft.path(name)
-            )));
+            return Err(ApiError::unsupported(format!("changing {}", raft.path(name))));
         }
     }
     raft.finish()
 }
 
-fn external_ca(mut fields: Fields) -> Result<v1::ExternalCa, Refusal> {
+fn external_ca(mut fields: Fields) -> Result<v1::ExternalCa, ApiError> {
     fields.expect("Protocol", &["cfssl"])?;
     let ca = v1::ExternalCa {
         url: fields.take("URL")?,
@@ -142,7 +142,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn settings_come_back_as_they_were_shown() {
+    fn settings_round_trip() {
         let spec = v1::ClusterSpec {
             name: "default".to_owned(),
             task_history_limit: 5,
@@ -159,15 +159,15 @@ mod tests {
             }),
             ..v1::ClusterSpec::default()
         };
-        let found = v1::GetClusterResponse {
+        let response = v1::GetClusterResponse {
             cluster: Some(v1::Cluster {
                 spec: Some(spec.clone()),
                 ..v1::Cluster::default()
             }),
             ..v1::GetClusterResponse::default()
         };
-        let mut shown = cluster(&found)["Spec"].clone();
-        let changed = |shown: &Value| changed(Fields::of("", shown.clone()).unwrap(), spec.clone());
+        let mut shown = cluster(&response)["Spec"].clone();
+        let changed = |shown: &Value| apply_settings(Fields::new("", shown.clone()).unwrap(), spec.clone());
         assert_eq!(changed(&shown).as_ref(), Ok(&spec));
         shown["Orchestration"]["TaskHistoryRetentionLimit"] = 2.into();
         assert_eq!(changed(&shown).unwrap().task_history_limit, 2);
@@ -180,7 +180,7 @@ mod tests {
         shown["Raft"]["ElectionTick"] = 7.into();
         assert_eq!(
             changed(&shown).unwrap_err().message,
-            "another value in Raft.ElectionTick is not supported by Shoal"
+            "changing Raft.ElectionTick is not supported by Shoal"
         );
     }
 }

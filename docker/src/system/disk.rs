@@ -1,13 +1,14 @@
-//! `/system/df`: what images, containers and volumes take up on this node.
+//! `/system/df`: disk usage of this node's images, containers and volumes.
 //!
-//! Steps of builds that are kept count as images, so that there is no build cache.
+//! Cached build steps count as images, so the build cache is always empty.
 
 use crate::{
-    answer::{Answer, json},
     calls::App,
-    containers, images,
-    refusal::Refusal,
+    containers,
+    error::ApiError,
+    images,
     request::Request,
+    response::{HttpResponse, json},
     volumes,
 };
 use serde_json::{Value, json};
@@ -15,10 +16,10 @@ use shoal_api::v1;
 
 const TYPES: [&str; 4] = ["container", "image", "volume", "build-cache"];
 
-pub(super) async fn usage(app: App, request: Request) -> Result<Answer, Refusal> {
+pub(super) async fn usage(app: App, request: Request) -> Result<HttpResponse, ApiError> {
     let types = request.texts("type");
     if let Some(other) = types.iter().find(|text| !TYPES.contains(&text.as_str())) {
-        return Err(Refusal::bad(format!("unknown object type: {other}")));
+        return Err(ApiError::bad_request(format!("unknown object type: {other}")));
     }
     let usage = app
         .shoald
@@ -34,7 +35,7 @@ pub(super) async fn usage(app: App, request: Request) -> Result<Answer, Refusal>
         ("build-cache", "BuildCache"),
     ];
     for (kind, key) in keys {
-        if !types.is_empty() && !types.iter().any(|wanted| wanted == kind) {
+        if !types.is_empty() && !types.iter().any(|requested| requested == kind) {
             details[key] = Value::Null;
         }
     }
@@ -43,12 +44,12 @@ pub(super) async fn usage(app: App, request: Request) -> Result<Answer, Refusal>
 
 fn details(usage: &v1::DiskUsageResponse) -> Value {
     let image = |usage: &v1::ImageUsage| {
-        let found = usage.image.as_ref()?;
-        let mut image = images::summary(found);
+        let info = usage.image.as_ref()?;
+        let mut image = images::summary(info);
         image["Size"] = usage.bytes.into();
         image["SharedSize"] = usage.shared_bytes.into();
-        // Whether it is in use is all that the sums are made of.
-        image["Containers"] = found.containers.max(usage.in_use.into()).into();
+        // Clients' totals only depend on whether the count is non-zero.
+        image["Containers"] = info.containers.max(usage.in_use.into()).into();
         Some(image)
     };
     let container = |usage: &v1::ContainerUsage| {
@@ -57,12 +58,12 @@ fn details(usage: &v1::DiskUsageResponse) -> Value {
         Some(container)
     };
     let volume = |usage: &v1::VolumeUsage| {
-        let found = usage.volume.as_ref()?;
-        let links = usize::try_from(found.containers)
+        let info = usage.volume.as_ref()?;
+        let ref_count = usize::try_from(info.containers)
             .unwrap_or(0)
-            .max(found.users.len());
-        let mut volume = volumes::details(found);
-        volume["UsageData"] = json!({"Size": usage.bytes, "RefCount": links});
+            .max(info.users.len());
+        let mut volume = volumes::details(info);
+        volume["UsageData"] = json!({"Size": usage.bytes, "RefCount": ref_count});
         Some(volume)
     };
     json!({
@@ -79,7 +80,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sizes_and_uses() {
+    fn reports_sizes_and_ref_counts() {
         let usage = v1::DiskUsageResponse {
             images: vec![v1::ImageUsage {
                 image: Some(v1::Image::default()),

@@ -1,16 +1,16 @@
-//! `/events`: what happens in the cluster, in Docker's words.
+//! `/events`: cluster events in Docker's format.
 //!
-//! A task's events are told as those of its container. Filters are applied to what clients see; only labels, which events do
-//! not carry, are left to the manager.
+//! Task events are reported as container events. Filters apply to the translated events, except that the
+//! manager applies label filters, because events carry no labels.
 
 use crate::{
-    answer::{Answer, json_lines},
     calls::App,
-    containers::id_of_task,
+    containers::task_container_id,
+    error::ApiError,
     filters::Filters,
-    images::progress::opened,
-    refusal::Refusal,
+    images::progress::await_first_message,
     request::Request,
+    response::{HttpResponse, json_lines},
     tasks,
     time::seconds,
 };
@@ -24,8 +24,8 @@ use std::{
     sync::{Arc, Mutex, PoisonError},
 };
 
-/// Those that Docker knows.
-const KEYS: [&str; 14] = [
+/// Filter keys that Docker accepts.
+const FILTER_KEYS: [&str; 14] = [
     "config",
     "container",
     "daemon",
@@ -42,91 +42,91 @@ const KEYS: [&str; 14] = [
     "volume",
 ];
 
-pub(super) async fn events(app: App, request: Request) -> Result<Answer, Refusal> {
-    let filters = request.filters(&KEYS)?;
+pub(super) async fn events(app: App, request: Request) -> Result<HttpResponse, ApiError> {
+    let filters = request.filters(&FILTER_KEYS)?;
     let labels = filters.values("label").iter().map(|value| v1::EventFilter {
         key: "label".to_owned(),
         value: value.clone(),
     });
-    let asked = v1::EventsRequest {
+    let rpc = v1::EventsRequest {
         resume: None,
         since: request.time("since")?,
         until: request.time("until")?,
         filters: labels.collect(),
     };
-    let answers = app.shoald.watch().events(asked).await?.into_inner();
+    let responses = app.shoald.watch().events(rpc).await?.into_inner();
     let has_until = !request.text("until").is_empty();
-    // Only a stream that ends has a first message for certain.
-    let answers = match has_until {
-        true => opened(answers).await?.boxed(),
-        false => answers.boxed(),
+    // Only a bounded stream is guaranteed to send a first message.
+    let responses = match has_until {
+        true => await_first_message(responses).await?.boxed(),
+        false => responses.boxed(),
     };
-    let seen = Seen::default();
-    let events = answers
-        .take_while(|answer| {
-            ready(matches!(answer, Ok(answer) if !matches!(answer.response, Some(Response::End(_)))))
+    let cache = ContainerCache::default();
+    let events = responses
+        .take_while(|response| {
+            ready(matches!(response, Ok(response) if !matches!(response.response, Some(Response::End(_)))))
         })
-        .flat_map(|answer| {
-            stream::iter(match answer.ok().and_then(|answer| answer.response) {
+        .flat_map(|response| {
+            stream::iter(match response.ok().and_then(|response| response.response) {
                 Some(Response::Events(events)) => events.events,
                 _ => Vec::new(),
             })
         })
         .then(move |event| {
-            let (app, seen) = (app.clone(), seen.clone());
+            let (app, cache) = (app.clone(), cache.clone());
             async move {
-                let container = seen.container(&app, &event).await;
-                translated(&event, container)
+                let container = cache.container(&app, &event).await;
+                to_docker_event(&event, container)
             }
         })
         .filter_map(ready)
-        .filter(move |event| ready(passes(event, &filters)));
+        .filter(move |event| ready(matches_filters(event, &filters)));
     Ok(json_lines(events))
 }
 
-/// What is known of the containers that events tell of: a task that is gone cannot be asked for any more.
+/// Container details by task id, for events about tasks that have already been removed.
 #[derive(Clone, Debug, Default)]
-struct Seen(Arc<Mutex<BTreeMap<String, Container>>>);
+struct ContainerCache(Arc<Mutex<BTreeMap<String, Container>>>);
 
 #[derive(Clone, Debug, Default)]
 struct Container {
     id: String,
-    /// What Docker says of one beside its id, with its labels.
+    /// Event attributes: image, name and labels.
     attributes: BTreeMap<String, String>,
 }
 
-impl Seen {
-    /// Containers that are remembered. Beyond that the memory begins anew.
-    const MOST: usize = 4096;
+impl ContainerCache {
+    /// The cache is cleared when it exceeds this many entries.
+    const MAX_ENTRIES: usize = 4096;
 
     async fn container(&self, app: &App, event: &v1::ClusterEvent) -> Option<Container> {
         if event.r#type != "task" {
             return None;
         }
-        let found = Self::find(app, &event.id).await;
-        let mut seen = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if seen.len() > Self::MOST {
-            seen.clear();
+        let fetched = Self::find(app, &event.id).await;
+        let mut cache = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if cache.len() > Self::MAX_ENTRIES {
+            cache.clear();
         }
-        match found {
-            Some(found) => {
-                seen.insert(event.id.clone(), found.clone());
-                Some(found)
+        match fetched {
+            Some(fetched) => {
+                cache.insert(event.id.clone(), fetched.clone());
+                Some(fetched)
             }
-            None => seen.get(&event.id).cloned(),
+            None => cache.get(&event.id).cloned(),
         }
     }
 
     async fn find(app: &App, task: &str) -> Option<Container> {
         let mut control = app.shoald.control();
         let reference = task.to_owned();
-        let found = control
+        let fetched = control
             .get_task(v1::GetTaskRequest { reference })
             .await
             .ok()?
             .into_inner();
-        let spec = found.revision?.task?.container?;
-        let summary = found.task?;
+        let spec = fetched.revision?.task?.container?;
+        let summary = fetched.task?;
         let name = tasks::name(&summary);
         let task = summary.task?;
         let reference = task.service.clone();
@@ -134,21 +134,21 @@ impl Seen {
             .get_service(v1::GetServiceRequest { reference })
             .await
             .ok();
-        let service = service.and_then(|found| found.into_inner().service?.service);
-        let own = service.and_then(|service| {
+        let service = service.and_then(|fetched| fetched.into_inner().service?.service);
+        let standalone = service.and_then(|service| {
             let spec = service.spec?;
             spec.own.as_ref()?;
             Some((container_id(&service.id.parse().ok()?), spec.name))
         });
-        let (id, name) = own.unwrap_or_else(|| (id_of_task(&task), name));
+        let (id, name) = standalone.unwrap_or_else(|| (task_container_id(&task), name));
         let mut attributes: BTreeMap<String, String> = spec.labels.into_iter().collect();
         attributes.extend([("image".to_owned(), spec.image), ("name".to_owned(), name)]);
         Some(Container { id, attributes })
     }
 }
 
-/// Nothing for what Docker has no events of.
-fn translated(event: &v1::ClusterEvent, container: Option<Container>) -> Option<Value> {
+/// Converts an event to Docker's format, or returns `None` if Docker has no such event type.
+fn to_docker_event(event: &v1::ClusterEvent, container: Option<Container>) -> Option<Value> {
     let mut attributes = event.attributes.clone();
     let is_task = event.r#type == "task";
     let kind = match event.r#type.as_str() {
@@ -185,23 +185,23 @@ fn translated(event: &v1::ClusterEvent, container: Option<Container>) -> Option<
         "timeNano": event.wall,
     });
     if is_task {
-        // As clients before 1.22 read them.
+        // Legacy fields for clients older than API 1.22.
         translated["status"] = action.into();
         translated["id"] = id.into();
     }
     Some(translated)
 }
 
-fn passes(event: &Value, filters: &Filters) -> bool {
+fn matches_filters(event: &Value, filters: &Filters) -> bool {
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
     let (kind, action, actor) = (text(&event["Type"]), text(&event["Action"]), &event["Actor"]);
-    let is_it = |wanted: &str| {
-        text(&actor["ID"]).starts_with(wanted) || actor["Attributes"]["name"].as_str() == Some(wanted)
+    let is_actor = |pattern: &str| {
+        text(&actor["ID"]).starts_with(pattern) || actor["Attributes"]["name"].as_str() == Some(pattern)
     };
-    filters.any("type", |wanted| wanted == kind)
-        && filters.any("scope", |wanted| event["scope"] == wanted)
-        && filters.any("event", |wanted| {
-            action == wanted || action.split(':').next() == Some(wanted)
+    filters.any("type", |pattern| pattern == kind)
+        && filters.any("scope", |pattern| event["scope"] == pattern)
+        && filters.any("event", |pattern| {
+            action == pattern || action.split(':').next() == Some(pattern)
         })
         && [
             "config",
@@ -216,7 +216,7 @@ fn passes(event: &Value, filters: &Filters) -> bool {
             "volume",
         ]
         .iter()
-        .all(|key| filters.any(key, |wanted| *key == kind && is_it(wanted)))
+        .all(|key| filters.any(key, |pattern| *key == kind && is_actor(pattern)))
 }
 
 #[cfg(test)]
@@ -224,7 +224,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tasks_are_containers_and_stacks_are_not_told() {
+    fn maps_tasks_to_containers_and_skips_stacks() {
         let event = |kind: &str, action: &str| v1::ClusterEvent {
             wall: 1_500_000_000,
             r#type: kind.to_owned(),
@@ -234,7 +234,7 @@ mod tests {
                 .map(|(key, value)| (key.to_owned(), value.to_owned()))
                 .into(),
         };
-        let start = translated(
+        let start = to_docker_event(
             &event("task", "start"),
             Some(Container {
                 id: "c1".to_owned(),
@@ -252,10 +252,10 @@ mod tests {
             (&json!(1), &json!(1_500_000_000))
         );
         assert_eq!(
-            translated(&event("task", "remove"), None).unwrap()["Action"],
+            to_docker_event(&event("task", "remove"), None).unwrap()["Action"],
             "destroy"
         );
-        assert_eq!(translated(&event("stack", "create"), None), None);
+        assert_eq!(to_docker_event(&event("stack", "create"), None), None);
         for (filters, expect) in [
             (r#"{"type":["container"]}"#, true),
             (r#"{"type":["service"]}"#, false),
@@ -264,8 +264,8 @@ mod tests {
             (r#"{"container":["c"],"event":["die"]}"#, false),
             (r#"{"service":["web"]}"#, false),
         ] {
-            let filters = Filters::read(filters, &KEYS).unwrap();
-            assert_eq!(passes(&start, &filters), expect, "{filters:?}");
+            let filters = Filters::parse(filters, &FILTER_KEYS).unwrap();
+            assert_eq!(matches_filters(&start, &filters), expect, "{filters:?}");
         }
     }
 }

@@ -1,20 +1,20 @@
-//! `/info`: the node, and how it stands in its cluster.
+//! `/info`: the node and its cluster membership.
 //!
-//! Clients look at `Swarm` before they ask anything of the cluster.
+//! Clients check `Swarm` before they make any cluster request.
 
 use super::API_VERSION;
 use crate::{
-    alone,
-    answer::{Answer, json},
     calls::App,
-    refusal::Refusal,
+    error::ApiError,
+    implicit_cluster,
     request::Request,
+    response::{HttpResponse, json},
     time,
 };
 use serde_json::{Value, json};
 use shoal_api::v1;
 
-pub(super) async fn info(app: App, _: Request) -> Result<Answer, Refusal> {
+pub(super) async fn info(app: App, _: Request) -> Result<HttpResponse, ApiError> {
     let info = app.shoald.local().info(v1::InfoRequest {}).await?.into_inner();
     let cluster = match info.role() {
         v1::Role::Manager => app
@@ -27,11 +27,11 @@ pub(super) async fn info(app: App, _: Request) -> Result<Answer, Refusal> {
     };
     let cluster = cluster.map(tonic::Response::into_inner);
     let mut info = info;
-    if cluster.as_ref().is_some_and(alone::is_alone) {
+    if cluster.as_ref().is_some_and(implicit_cluster::is_implicit) {
         info.cluster_id.clear();
     }
     let mut details = details(&info, cluster.as_ref());
-    // A locked node runs no worker, which would know the node's id.
+    // A locked node runs no worker, so no node id is reported.
     if info.node_id.is_empty() {
         let status = app.shoald.status().await?;
         if status.locked {
@@ -71,7 +71,7 @@ fn details(info: &v1::InfoResponse, cluster: Option<&v1::GetClusterResponse>) ->
         "SystemTime": time::rfc3339(time::now()),
         "LoggingDriver": "json-file", "CgroupDriver": "cgroupfs", "CgroupVersion": version,
         "KernelVersion": info.kernel,
-        "OperatingSystem": release(&system, "PRETTY_NAME"), "OSVersion": release(&system, "VERSION_ID"), "OSType": "linux",
+        "OperatingSystem": os_release_value(&system, "PRETTY_NAME"), "OSVersion": os_release_value(&system, "VERSION_ID"), "OSType": "linux",
         "Architecture": std::env::consts::ARCH,
         "IndexServerAddress": "https://index.docker.io/v1/",
         "RegistryConfig": {
@@ -113,8 +113,8 @@ fn swarm(info: &v1::InfoResponse, cluster: Option<&v1::GetClusterResponse>) -> V
     swarm
 }
 
-/// A value of os-release(5).
-fn release(text: &str, name: &str) -> String {
+/// Returns a value from os-release(5).
+fn os_release_value(text: &str, name: &str) -> String {
     let mut values = text
         .lines()
         .filter_map(|line| line.strip_prefix(name)?.strip_prefix('='));
@@ -144,10 +144,10 @@ mod tests {
     }
 
     #[test]
-    fn the_system_is_named() {
+    fn parses_os_release() {
         let text = "ID=debian\nPRETTY_NAME=\"Debian GNU/Linux 13\"\nVERSION_ID=13\n";
-        assert_eq!(release(text, "PRETTY_NAME"), "Debian GNU/Linux 13");
-        assert_eq!(release(text, "VERSION_ID"), "13");
-        assert_eq!(release(text, "VERSION"), "");
+        assert_eq!(os_release_value(text, "PRETTY_NAME"), "Debian GNU/Linux 13");
+        assert_eq!(os_release_value(text, "VERSION_ID"), "13");
+        assert_eq!(os_release_value(text, "VERSION"), "");
     }
 }

@@ -1,13 +1,13 @@
-//! What a manager knows: its place in Raft, its log and its disk, and the cluster's tasks and nodes by state.
+//! Manager metrics: Raft leadership, log and disk, and the cluster's tasks and nodes by state.
 //!
-//! Every manager shows the same tasks and nodes: a sum over managers counts them several times.
+//! Every manager reports the same tasks and nodes, so a sum over managers counts them several times.
 
 use super::page::{Page, count, number};
 use shoal_core::model::{NodeState, TaskState};
 use shoal_manager::driver::Handle;
 use std::collections::BTreeMap;
 
-/// All of them, so that a state that nothing is in shows as 0.
+/// All task states, so that a state without tasks is reported as 0.
 const TASK_STATES: [TaskState; 14] = [
     TaskState::New,
     TaskState::Pending,
@@ -46,11 +46,11 @@ pub(super) fn add(page: &mut Page, handle: &Handle) {
     page.gauge("shoal_services", "Services", count(view.service_count()));
     let states = [NodeState::Unknown, NodeState::Ready, NodeState::Down].map(node_state);
     let nodes = view.nodes().map(|node| node_state(node.status.state));
-    page.gauges("shoal_nodes", "Nodes by state", by_state(&states, nodes));
+    page.gauges("shoal_nodes", "Nodes by state", count_by_state(&states, nodes));
     let states = TASK_STATES.map(TaskState::name);
     let tasks = view.tasks().map(|task| task.status.state.name());
-    let help = "Tasks by state, ended ones that are kept as history too";
-    page.gauges("shoal_tasks", help, by_state(&states, tasks));
+    let help = "Tasks by state, including finished tasks kept as history";
+    page.gauges("shoal_tasks", help, count_by_state(&states, tasks));
 }
 
 fn node_state(state: NodeState) -> &'static str {
@@ -61,7 +61,7 @@ fn node_state(state: NodeState) -> &'static str {
     }
 }
 
-fn by_state(
+fn count_by_state(
     states: &[&'static str],
     found: impl Iterator<Item = &'static str>,
 ) -> Vec<(super::page::Labels, f64)> {

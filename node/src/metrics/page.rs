@@ -1,6 +1,7 @@
-//! A page of metrics that is made for one reader, with the values as they are.
+//! A metrics page, built for a single scrape from current values.
 //!
-//! Names follow Prometheus' rules: a prefix, the thing, its unit in the plural; counters get their `_total` when written.
+//! Names follow the Prometheus conventions: prefix, subject, plural unit. The encoder appends `_total` to
+//! counters.
 
 use prometheus_client::encoding::prometheus_text::encode;
 use prometheus_client::metrics::{counter::Counter, family::Family, gauge::Gauge, histogram::Histogram};
@@ -27,14 +28,14 @@ impl Page {
         self.0.register(name, help, family);
     }
 
-    /// `name` without `_total`.
+    /// Adds a counter. `name` excludes the `_total` suffix.
     pub(super) fn counter(&mut self, name: &str, help: &str, value: f64) {
         let counter = Counter::<f64, AtomicU64>::default();
         counter.inc_by(value);
         self.0.register(name, help, counter);
     }
 
-    /// `name` without `_total`.
+    /// Adds a labelled counter family. `name` excludes the `_total` suffix.
     pub(super) fn counters(
         &mut self,
         name: &str,
@@ -59,7 +60,7 @@ impl Page {
     }
 }
 
-/// Prometheus' numbers are floating; counts and bytes below 2^53 are exact.
+/// Converts to a Prometheus sample value. Values below 2^53 are exact.
 #[expect(clippy::cast_precision_loss, reason = "metrics are floating-point numbers")]
 pub(super) fn number(value: u64) -> f64 {
     value as f64
@@ -74,7 +75,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_text_is_prometheus_own() {
+    fn encodes_prometheus_text_format() {
         let mut page = Page::default();
         page.gauge("shoal_x", "An x", 2.5);
         let labels = vec![("service", "a\"b".to_owned())];

@@ -1,15 +1,13 @@
-//! `process_*`: the daemon itself, under the names that every Prometheus client uses.
-//!
-//! Read from /proc for each page.
+//! The standard `process_*` metrics of the daemon, read from /proc on each scrape.
 
 use super::page::{Page, count, number};
 use procfs::ProcResult;
 use procfs::process::{LimitValue, Process};
 
-/// What cannot be read is left out.
+/// Adds the process metrics. Those that cannot be read are omitted.
 pub(super) fn add(page: &mut Page) {
     if let Err(error) = try_add(page) {
-        tracing::debug!(%error, "the daemon's own numbers cannot be read");
+        tracing::debug!(%error, "cannot read process metrics");
     }
 }
 
@@ -41,10 +39,14 @@ fn try_add(page: &mut Page) -> ProcResult<()> {
     page.gauge("process_threads", "Number of threads", threads);
     let open = count(process.fd_count()?);
     page.gauge("process_open_fds", "Number of open file descriptors", open);
-    let most = match process.limits()?.max_open_files.soft_limit {
-        LimitValue::Value(most) => number(most),
+    let limit = match process.limits()?.max_open_files.soft_limit {
+        LimitValue::Value(limit) => number(limit),
         LimitValue::Unlimited => f64::INFINITY,
     };
-    page.gauge("process_max_fds", "Maximum number of open file descriptors", most);
+    page.gauge(
+        "process_max_fds",
+        "Maximum number of open file descriptors",
+        limit,
+    );
     Ok(())
 }

@@ -1,6 +1,6 @@
-//! What this node runs: containers, their use of the machine, images, and its network.
+//! Worker metrics: containers, their resource usage, images and the node's network.
 //!
-//! A running task has one set of series, which ends with it.
+//! Each running task has its own set of series, which disappears when the task stops.
 
 use super::page::{Labels, Page, count, number};
 use crate::roles::Roles;
@@ -13,15 +13,15 @@ pub(super) async fn add(page: &mut Page, roles: &Roles) {
     match runtime.list().await {
         Ok(containers) => {
             add_containers(page, &containers);
-            let used = used(runtime, &containers).await;
-            add_use(page, &used);
+            let usage = collect_usage(runtime, &containers).await;
+            add_usage(page, &usage);
         }
         Err(error) => tracing::warn!(%error, "containers cannot be listed for metrics"),
     }
     match runtime.images().stored().await {
         Ok(stored) => {
             page.gauge("shoal_images", "Images on this node", count(stored.images));
-            let help = "Bytes of the files of all images on this node, shared layers once";
+            let help = "Total size in bytes of the images on this node, counting shared layers once";
             page.gauge("shoal_image_store_bytes", help, number(stored.bytes));
         }
         Err(error) => tracing::warn!(%error, "images cannot be listed for metrics"),
@@ -47,8 +47,8 @@ fn add_containers(page: &mut Page, containers: &[ContainerStatus]) {
     page.gauges("shoal_containers", "Containers on this node by state", values);
 }
 
-/// The use of each running task's container.
-async fn used(runtime: &Runtime, containers: &[ContainerStatus]) -> Vec<(Labels, Stats)> {
+/// Returns the resource usage of each running container.
+async fn collect_usage(runtime: &Runtime, containers: &[ContainerStatus]) -> Vec<(Labels, Stats)> {
     let mut all = Vec::new();
     for container in containers {
         if container.state != ContainerState::Running {
@@ -60,7 +60,7 @@ async fn used(runtime: &Runtime, containers: &[ContainerStatus]) -> Vec<(Labels,
             ("slot", label("shoal.task.slot")),
             ("task", label("shoal.task.id")),
         ];
-        // One that has just ended has nothing to be read.
+        // A container that has just exited has no stats.
         if let Ok(stats) = runtime.stats(&container.id).await {
             all.push((labels, stats));
         }
@@ -68,9 +68,9 @@ async fn used(runtime: &Runtime, containers: &[ContainerStatus]) -> Vec<(Labels,
     all
 }
 
-fn add_use(page: &mut Page, used: &[(Labels, Stats)]) {
+fn add_usage(page: &mut Page, usage: &[(Labels, Stats)]) {
     let each = |value: fn(&Stats) -> Option<f64>| {
-        let values = used.iter();
+        let values = usage.iter();
         values.filter_map(move |(labels, stats)| Some((labels.clone(), value(stats)?)))
     };
     page.counters(
@@ -95,24 +95,24 @@ fn add_use(page: &mut Page, used: &[(Labels, Stats)]) {
     );
     page.counters(
         "shoal_task_oom_kills",
-        "Processes of a task that the kernel killed for want of memory",
+        "Processes of a task killed by the OOM killer",
         each(|stats| stats.oom_kills.map(number)),
     );
 }
 
 fn add_network(page: &mut Page, network: &NetStatus) {
-    let help = "Other nodes that the tunnel does not reach";
+    let help = "Other nodes that are unreachable through the tunnel";
     page.gauge(
         "shoal_tunnel_silent_nodes",
         help,
         count(network.unreachable.len()),
     );
-    let help = "Other nodes to which only packets shorter than the network's get through";
+    let help = "Other nodes whose path MTU is below the network's MTU";
     page.gauge("shoal_tunnel_narrow_nodes", help, count(network.path_mtus.len()));
     let help = "Published ports of this node that another process holds";
     page.gauge("shoal_ports_taken", help, count(network.ports_taken.len()));
     let help = "Problems with the network of this node's containers";
     page.gauge("shoal_network_problems", help, count(network.problems.len()));
-    let help = "Times that a part of the network was put back after somebody had removed it";
+    let help = "Times that a part of the network was repaired after an external change";
     page.counter("shoal_network_repairs", help, number(network.healed));
 }

@@ -1,14 +1,15 @@
-//! Autolock on this node: unlocking after a restart, and keeping `key.pem` sealed with the cluster's unlock key.
+//! Autolock on this node: unlocks after a restart, and keeps `key.pem` sealed with the cluster's unlock key.
 //!
-//! A locked node runs neither manager nor worker, since both need the private key. The keeper owns the `KeyLock`.
-//! A worker's key is never sealed, so a demoted manager first deletes everything that its key could open.
+//! A locked node runs neither manager nor worker, since both need the private key. The `RoleManager` owns the
+//! `KeyLock`. A worker's key is never sealed, so a demoted manager first deletes all data that its key could
+//! decrypt.
 
-use super::manager::{ManagerSite, remove};
-use super::start::Running;
+use super::manager::{ManagerHost, remove_dir_if_exists};
+use super::start::RunningRoles;
 use super::{Roles, RolesError};
-use crate::gate::Door;
 use crate::identity::{Identity, IdentityError, Membership};
 use crate::key_file::UnlockKey;
+use crate::router::ManagerRoute;
 use shoal_core::model::Role;
 use shoal_core::store::StoreView;
 use shoal_manager::driver::Handle;
@@ -16,18 +17,19 @@ use std::time::Duration;
 use std::{fs, io};
 use tokio::time::{sleep, timeout};
 
-/// Before a key file that could not be written is written again: somebody has to make room on the disk.
-const WRITE_AGAIN: Duration = Duration::from_secs(2);
-/// Between attempts to reach a leader; an election takes about a second.
-const READ_AGAIN: Duration = Duration::from_millis(200);
-/// A sole manager leads at once; only a disk that hangs takes longer.
-const SEAL_PATIENCE: Duration = Duration::from_secs(30);
+/// Delay before retrying a failed write of the key file, for example on a full disk.
+const WRITE_RETRY_DELAY: Duration = Duration::from_secs(2);
+/// Delay between attempts to reach a leader. An election takes about a second.
+const READ_RETRY_DELAY: Duration = Duration::from_millis(200);
+/// How long to wait for the first seal. A sole manager becomes leader at once, so only a hung disk takes this
+/// long.
+const SEAL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The unlock key that the key file must be sealed with.
 #[derive(Debug)]
 pub(super) struct KeyLock {
     pub(super) desired: Option<UnlockKey>,
-    /// Why the file is not in that state.
+    /// The reason why the key file is not in the desired state.
     pub(super) problem: Option<String>,
 }
 
@@ -43,7 +45,7 @@ impl Roles {
         let identity = Identity::load(&dir, Some(key))?.ok_or(RolesError::NoMember)?;
         let started = self.resume(identity).await;
         if started.is_err() {
-            self.door.send_replace(Door::Locked);
+            self.route.send_replace(ManagerRoute::Locked);
         }
         *running = Some(started?);
         tracing::info!("this manager was unlocked");
@@ -51,92 +53,95 @@ impl Roles {
     }
 
     pub(super) fn is_locked(&self) -> bool {
-        matches!(*self.door.borrow(), Door::Locked)
+        matches!(*self.route.borrow(), ManagerRoute::Locked)
     }
 }
 
-impl Running {
+impl RunningRoles {
     /// Waits until the key file of a new cluster's manager is sealed.
-    pub(super) async fn sealed(&self) {
+    pub(super) async fn wait_until_sealed(&self) {
         let mut member = self.member.clone();
         let sealed = member.wait_for(|member| member.unlock_key.is_some() || member.key_problem.is_some());
-        if timeout(SEAL_PATIENCE, sealed).await.is_err() {
+        if timeout(SEAL_TIMEOUT, sealed).await.is_err() {
             tracing::warn!("this manager's key is not sealed yet; it will be when the manager serves");
         }
     }
 }
 
 impl KeyLock {
-    pub(super) fn of(identity: &Identity) -> Self {
+    pub(super) fn new(identity: &Identity) -> Self {
         Self {
             desired: identity.unlock_key.clone(),
             problem: None,
         }
     }
 
-    /// Brings the key file into the desired state. A worker's manager must have stopped.
-    pub(super) fn apply(&mut self, identity: &mut Identity, site: &ManagerSite) {
+    /// Seals or unseals the key file as desired. On a worker, the former manager must already have stopped.
+    pub(super) fn apply(&mut self, identity: &mut Identity, host: &ManagerHost) {
         if identity.membership.role == Role::Worker {
             self.desired = None;
         }
-        // A write that failed may have replaced the file all the same.
+        // Retry after any failure, because the failed write may still have replaced the file.
         if self.desired == identity.unlock_key && self.problem.is_none() {
             return;
         }
-        let problem = self.write(identity, site).err().map(|error| crate::chain(&error));
+        let problem = self
+            .write(identity, host)
+            .err()
+            .map(|error| crate::error_chain(&error));
         match &problem {
             None => tracing::info!(
                 sealed = self.desired.is_some(),
-                "this node's key file follows autolock"
+                "updated the key file for autolock"
             ),
             Some(error) if self.problem.is_none() => {
-                tracing::error!(error, "this node's key file cannot be changed for autolock");
+                tracing::error!(error, "cannot update the key file for autolock");
             }
             Some(_) => {}
         }
         self.problem = problem;
     }
 
-    fn write(&self, identity: &mut Identity, site: &ManagerSite) -> Result<(), RolesError> {
+    fn write(&self, identity: &mut Identity, host: &ManagerHost) -> Result<(), RolesError> {
         if identity.membership.role == Role::Worker {
-            erase_manager_data(site).map_err(RolesError::Remove)?;
+            erase_manager_data(host).map_err(RolesError::Remove)?;
         }
-        Ok(identity.seal_key(&site.config.state("node"), self.desired.clone())?)
+        Ok(identity.seal_key(&host.config.state("node"), self.desired.clone())?)
     }
 
-    /// Seals the key file at once, before a new manager's certificate or data is written.
+    /// Seals the key file immediately. Called before a new manager's certificate or data is written.
     pub(super) fn seal(
         &mut self,
         identity: &mut Identity,
-        site: &ManagerSite,
+        host: &ManagerHost,
         key: UnlockKey,
     ) -> Result<(), IdentityError> {
         self.desired = Some(key);
-        identity.seal_key(&site.config.state("node"), self.desired.clone())
+        identity.seal_key(&host.config.state("node"), self.desired.clone())
     }
 
-    /// Waits until `apply` has something to do, and returns the key that is desired then.
+    /// Waits until `apply` has work to do, and returns the desired key.
     pub(super) async fn changed(&self, manager: Option<Handle>) -> Option<UnlockKey> {
-        let other_key = async {
+        let key_change = async {
             match manager {
-                Some(handle) => other_key(&handle, self.desired.as_ref()).await,
+                Some(handle) => wait_for_key_change(&handle, self.desired.as_ref()).await,
                 None => std::future::pending().await,
             }
         };
         tokio::select! {
-            key = other_key => key,
-            () = sleep(WRITE_AGAIN), if self.problem.is_some() => self.desired.clone(),
+            key = key_change => key,
+            () = sleep(WRITE_RETRY_DELAY), if self.problem.is_some() => self.desired.clone(),
         }
     }
 }
 
 /// Waits until the cluster's unlock key differs from `known`.
 ///
-/// A manager that replays its log passes through old keys and through times without autolock. So a difference counts only in
-/// a state that the leader has confirmed as current.
-async fn other_key(handle: &Handle, known: Option<&UnlockKey>) -> Option<UnlockKey> {
+/// A manager that replays its log passes through old keys and periods without autolock, so a difference
+/// counts only after the leader has confirmed that the state is current.
+async fn wait_for_key_change(handle: &Handle, known: Option<&UnlockKey>) -> Option<UnlockKey> {
     let differing = |view: StoreView| {
-        let key = UnlockKey::of_cluster(&view.cluster()?.status.unlock_key);
+        let key = UnlockKey::from_cluster(&view.cluster()?.status.unlock_key);
         (key.as_ref() != known).then_some(key)
     };
     let mut applied = handle.applied();
@@ -145,24 +150,25 @@ async fn other_key(handle: &Handle, known: Option<&UnlockKey>) -> Option<UnlockK
         if differing(handle.view()).is_some() {
             match handle.read_index().await.ok().and_then(differing) {
                 Some(key) => return key,
-                None => sleep(READ_AGAIN).await,
+                None => sleep(READ_RETRY_DELAY).await,
             }
         } else if applied.changed().await.is_err() {
-            // The keeper hears of the manager's end by itself.
+            // The manager has stopped, which the `RoleManager` detects separately.
             return std::future::pending().await;
         }
     }
 }
 
-/// Deletes the manager's folder and the copies that demotion and `cluster recover` keep beside it, durably.
-fn erase_manager_data(site: &ManagerSite) -> io::Result<()> {
-    site.retire()?;
-    let state = &site.config.state_dir;
+/// Durably deletes the manager's directory and the copies that demotion and `cluster recover` leave next to
+/// it.
+fn erase_manager_data(host: &ManagerHost) -> io::Result<()> {
+    host.retire()?;
+    let state = &host.config.state_dir;
     for entry in fs::read_dir(state)? {
         let entry = entry?;
         let name = entry.file_name().to_string_lossy().into_owned();
         if name == "raft.retired" || name.starts_with("raft.before-epoch-") {
-            remove(&entry.path())?;
+            remove_dir_if_exists(&entry.path())?;
         }
     }
     fs::File::open(state)?.sync_all()

@@ -1,6 +1,6 @@
-//! Asks a manager whether a client certificate is revoked, on behalf of this node's Docker API.
+//! Checks with a manager whether a client certificate is revoked, on behalf of this node's Docker API.
 //!
-//! The node's own certificate authenticates the call, so it works on workers too.
+//! The call is authenticated with the node's own certificate, so it also works on workers.
 
 use super::Roles;
 use crate::identity::Identity as NodeIdentity;
@@ -29,7 +29,7 @@ impl Roles {
             return Ok(v1::CheckCertificateResponse::default());
         };
         let connection = managers.connect().await;
-        let connection = connection.map_err(|error| unavailable(crate::chain(&error)))?;
+        let connection = connection.map_err(|error| unavailable(crate::error_chain(&error)))?;
         match UsersClient::new(connection.channel)
             .check_certificate(request)
             .await

@@ -1,29 +1,30 @@
-//! The ends of a membership: leaving a cluster, and going on as its only manager.
+//! Leaving a cluster, and recovering one with this node as its only manager.
 //!
-//! What a cluster gave this node goes when it leaves: tasks, networks, the manager's state, last of all the identity, so
-//! that after a crash it can be asked to leave again. Images, volumes and logs stay.
+//! Leaving removes tasks, networks and the manager's state. The identity is removed last, so that leaving can
+//! be retried after a crash. Images, volumes and logs are kept.
 
-use super::own::OwnManager;
-use super::start::Running;
+use super::local_manager::LocalManager;
+use super::start::RunningRoles;
 use super::{Roles, RolesError};
-use crate::down::end_containers;
+use crate::down::remove_containers;
 use crate::files::make_dir;
-use crate::gate::Door;
 use crate::identity::{Identity, Membership};
+use crate::router::ManagerRoute;
 use shoal_core::model::{ClusterId, Role};
 use shoal_manager::recover::recover;
 use shoal_worker::local::WorkerView;
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// The others take a manager out of their number within a second or two.
-const DEMOTION_PATIENCE: Duration = Duration::from_secs(30);
-/// One round of a network that the kernel refuses takes less.
-const NETWORK_PATIENCE: Duration = Duration::from_secs(10);
-/// Who leaves by force does not wait long for a cluster that may be gone.
-const FORCED_PATIENCE: Duration = Duration::from_secs(5);
+/// Timeout for demotion, which normally takes a second or two.
+const DEMOTION_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long to wait for the network to stop. Longer than one reconciliation round, even one that the kernel
+/// rejects.
+const NETWORK_STOP_TIMEOUT: Duration = Duration::from_secs(10);
+/// Timeout for demotion with `--force`, where the cluster may be gone.
+const FORCED_DEMOTION_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A cluster that goes on with this manager alone.
+/// A recovered cluster, with this node as its only manager.
 #[derive(Clone, Debug)]
 pub(crate) struct RecoveredCluster {
     pub cluster: ClusterId,
@@ -31,7 +32,7 @@ pub(crate) struct RecoveredCluster {
 }
 
 impl Roles {
-    /// Ends this node's membership. A manager is demoted first, which the cluster may refuse.
+    /// Leaves the cluster. A manager is demoted first, which the cluster may reject.
     pub(crate) async fn leave(&self, force: bool) -> Result<(), RolesError> {
         let mut running = self.running.try_lock().or(Err(RolesError::Busy))?;
         if Membership::load(&self.config.state("node"))?.is_none() {
@@ -41,48 +42,53 @@ impl Roles {
             return Err(RolesError::LeavingLocked);
         }
         if let Some(member) = running.as_ref() {
-            self.give_up_management(member, force).await?;
+            self.demote_self(member, force).await?;
         }
         let network = self.worker.borrow().as_ref().map(WorkerView::watch_network);
         if let Some(member) = running.take() {
-            member.leave(end_containers(&self.runtime)).await?;
+            member.leave(remove_containers(&self.runtime)).await?;
         } else {
-            end_containers(&self.runtime).await?;
+            remove_containers(&self.runtime).await?;
         }
         self.worker.send_replace(None);
         if let Some(mut network) = network {
-            // Who keeps the network in order would make anew what is taken away now. Its status is told until it has ended.
-            let ended = async { while network.changed().await.is_ok() {} };
-            if timeout(NETWORK_PATIENCE, ended).await.is_err() {
-                tracing::warn!("this node's network is still being worked on; it is taken away all the same");
+            // Wait for the network's reconciler to stop, or it would recreate what is purged below. Its
+            // status channel closes when it stops.
+            let stopped = async { while network.changed().await.is_ok() {} };
+            if timeout(NETWORK_STOP_TIMEOUT, stopped).await.is_err() {
+                tracing::warn!("the network reconciler is still running; removing the network anyway");
             }
         }
         shoal_overlay_net::purge(self.net.clone())
             .await
             .map_err(RolesError::Network)?;
-        self.site().retire().map_err(RolesError::Remove)?;
+        self.manager_host().retire().map_err(RolesError::Remove)?;
         for name in ["worker", "raft.retired", "node"] {
-            let folder = self.config.state(name);
-            super::manager::remove(&folder).map_err(RolesError::Remove)?;
+            let dir = self.config.state(name);
+            super::manager::remove_dir_if_exists(&dir).map_err(RolesError::Remove)?;
         }
         for name in ["worker", "node"] {
             make_dir(&self.config.state(name), 0o700).map_err(|error| RolesError::Remove(error.source))?;
         }
-        self.door.send_replace(Door::Alone);
+        self.route.send_replace(ManagerRoute::NoCluster);
         tracing::info!("this node has left its cluster");
         Ok(())
     }
 
-    async fn give_up_management(&self, member: &Running, force: bool) -> Result<(), RolesError> {
+    async fn demote_self(&self, member: &RunningRoles, force: bool) -> Result<(), RolesError> {
         let mut state = member.member.clone();
         if state.borrow().membership.role == Role::Worker || state.borrow().removed.is_some() {
             return Ok(());
         }
-        let patience = if force { FORCED_PATIENCE } else { DEMOTION_PATIENCE };
-        let giving_up = async {
-            let mut own = OwnManager::behind(&self.door).ok_or(RolesError::NoLeader)?;
-            own.demote(force).await?;
-            // Its sender lives as long as the roles.
+        let limit = if force {
+            FORCED_DEMOTION_TIMEOUT
+        } else {
+            DEMOTION_TIMEOUT
+        };
+        let demotion = async {
+            let mut manager = LocalManager::from_route(&self.route).ok_or(RolesError::NoLeader)?;
+            manager.demote(force).await?;
+            // This cannot fail: the sender lives as long as the roles.
             drop(
                 state
                     .wait_for(|member| member.membership.role == Role::Worker)
@@ -90,20 +96,20 @@ impl Roles {
             );
             Ok(())
         };
-        match timeout(patience, giving_up).await {
+        match timeout(limit, demotion).await {
             Ok(Ok(())) => Ok(()),
             Ok(Err(reason)) if force => {
-                tracing::warn!(reason = %crate::chain(&reason), "the cluster did not let this manager go: it goes all the same");
+                tracing::warn!(reason = %crate::error_chain(&reason), "cannot demote this manager; leaving anyway");
                 Ok(())
             }
-            Ok(Err(RolesError::Refused(reason))) => Err(RolesError::Kept(reason)),
+            Ok(Err(RolesError::Refused(reason))) => Err(RolesError::LeaveRejected(reason)),
             Ok(Err(reason)) => Err(reason),
             Err(_) if force => Ok(()),
             Err(_) => Err(RolesError::NoLeader),
         }
     }
 
-    /// Makes this manager the only one of its cluster; the others have to join anew.
+    /// Makes this manager the only one in its cluster. The other managers have to join again.
     pub(crate) async fn recover(&self) -> Result<RecoveredCluster, RolesError> {
         let mut running = self.running.try_lock().or(Err(RolesError::Busy))?;
         let dir = self.config.state("node");
@@ -115,15 +121,16 @@ impl Roles {
         }
         if let Some(member) = running.take() {
             member.stop().await;
-            // The keeper may have sealed the key anew before it stopped.
+            // The `RoleManager` may have resealed the key before it stopped.
             identity.unlock_key = unlock_key();
         }
         if identity.unlock_key.is_some() {
-            // Until the roles run again: if they do not start, the unlock key is needed for the next attempt.
-            self.door.send_replace(Door::Locked);
+            // Report the node as locked until the roles run again. If they fail to start, the next attempt
+            // needs the unlock key.
+            self.route.send_replace(ManagerRoute::Locked);
         }
-        let (folder, credentials) = (self.config.state("raft"), identity.credentials.clone());
-        let recovering = tokio::task::spawn_blocking(move || recover(&folder, &credentials));
+        let (raft_dir, credentials) = (self.config.state("raft"), identity.credentials.clone());
+        let recovering = tokio::task::spawn_blocking(move || recover(&raft_dir, &credentials));
         let recovered = match recovering.await {
             Ok(recovered) => recovered,
             Err(panic) => std::panic::resume_unwind(panic.into_panic()),
@@ -133,10 +140,10 @@ impl Roles {
             identity.save_membership(&dir)?;
         }
         let cluster = identity.membership.cluster.clone();
-        let listener = self.site().listen(&identity.membership).await?;
+        let listener = self.manager_host().listen(&identity.membership).await?;
         *running = Some(self.start(identity, Some(listener)).await?);
         let recovered = recovered?;
-        tracing::warn!(epoch = recovered.epoch, demoted = ?recovered.demoted, old = %recovered.old_folder.display(), "the cluster goes on with this manager alone");
+        tracing::warn!(epoch = recovered.epoch, demoted = ?recovered.demoted, old = %recovered.old_folder.display(), "recovered the cluster with this node as its only manager");
         Ok(RecoveredCluster {
             cluster,
             epoch: recovered.epoch,

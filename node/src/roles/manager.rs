@@ -1,15 +1,15 @@
-//! The manager of this node: started in its folder, watched, stopped.
+//! Starts, monitors and stops this node's manager.
 //!
-//! Called by `keeper` and at the daemon's start. The folder of a manager that is none any more is moved aside.
+//! Used by the `RoleManager` and at daemon startup. The directory of a former manager is moved aside.
 
 use super::RolesError;
 use crate::address;
 use crate::config::NodeConfig;
 use crate::files::make_dir;
-use crate::gate::Door;
 use crate::identity::{Identity, Membership};
-use crate::location::{Configured, Location};
+use crate::location::{ConfiguredAddresses, Location};
 use crate::resolver::NodeResolver;
+use crate::router::ManagerRoute;
 use shoal_agent_runtime::Runtime;
 use shoal_api::identity::{JoinToken, LiveCredentials};
 use shoal_manager::StopReason;
@@ -27,30 +27,32 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 
-/// A manager on its own leads at once, others take an election. One that has no majority goes on waiting beside the rest.
-const SERVING_PATIENCE: Duration = Duration::from_secs(3);
-/// Before a failed manager is started again: at first, and at most. One that ran for longer starts counting anew.
-const FIRST_PAUSE: Duration = Duration::from_secs(1);
-const LONGEST_PAUSE: Duration = Duration::from_secs(60);
+/// How long startup waits for the manager to serve. A sole manager leads at once; several need an election.
+/// Without quorum, startup continues while the manager keeps waiting.
+const SERVING_TIMEOUT: Duration = Duration::from_secs(3);
+/// Initial and maximum backoff before restarting a failed manager. The backoff resets after the manager has
+/// run for longer than the maximum.
+const INITIAL_BACKOFF: Duration = Duration::from_secs(1);
+const MAX_BACKOFF: Duration = Duration::from_secs(60);
 
-/// An election takes less.
-const STRANDED: Duration = Duration::from_secs(3);
+/// How long a manager may be without a leader before it checks whether it was removed. Longer than an
+/// election.
+const LEADERLESS_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// A bound listener and where it is.
-pub(super) type Bound = (TcpListener, SocketAddr);
+/// A listener and its local address.
+pub(super) type BoundListener = (TcpListener, SocketAddr);
 
-/// What a manager needs of its node.
+/// The parts of the node that are needed to run a manager.
 #[derive(Clone, Debug)]
-pub(super) struct ManagerSite {
+pub(super) struct ManagerHost {
     pub(super) config: Arc<NodeConfig>,
     pub(super) runtime: Runtime,
-    pub(super) door: watch::Sender<Door>,
+    pub(super) route: watch::Sender<ManagerRoute>,
 }
 
-/// Where the manager of a node stands.
+/// The state of the node's manager.
 #[derive(Clone, Debug)]
 pub(super) enum ManagerState<T> {
-    /// There is none.
     None,
     Running(T),
     Failed(Failure),
@@ -59,57 +61,58 @@ pub(super) enum ManagerState<T> {
 #[derive(Clone, Debug)]
 pub(super) struct Failure {
     pub(super) reason: String,
-    /// In a row.
+    /// Number of consecutive failures.
     failures: u32,
-    pub(super) again_at: Instant,
-    /// The others removed the member that it was. It does not come back: the next manager here is another one.
+    pub(super) retry_at: Instant,
+    /// Whether the other managers removed this Raft member. It cannot rejoin, so the next manager on this
+    /// node is a new member.
     pub(super) removed: bool,
 }
 
 #[derive(Debug)]
 pub(super) struct RunningManager {
     pub(super) view: ManagerView,
-    /// For workers and for managers; empty until there is a leader.
+    /// Join tokens for workers and managers. Empty until there is a leader.
     pub(super) tokens: (String, String),
-    /// In a row, before it was started.
+    /// Number of consecutive failures before this start.
     pub(super) failures: u32,
-    since: Instant,
+    started_at: Instant,
     shutdown: CancellationToken,
     ended: JoinHandle<Ended>,
 }
 
-/// Why a manager does not run.
+/// The reason why a manager stopped or failed to start.
 #[derive(Debug)]
-pub(super) struct End {
+pub(super) struct ManagerExit {
     reason: String,
-    kind: EndKind,
+    kind: ExitKind,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum EndKind {
+enum ExitKind {
     Failure,
-    /// The cluster's managers took it out of their number: this node hears of its new role in a moment.
+    /// The cluster removed this manager from Raft. The node learns its new role shortly.
     Demoted,
-    /// The cluster was recovered without it: it must not serve what it has. This node hears of its new role from the
-    /// managers that there are.
+    /// The cluster was recovered without this manager, so it must not serve its state. The node learns its
+    /// new role from the current managers.
     Superseded,
 }
 
-impl<E: std::error::Error> From<&E> for End {
+impl<E: std::error::Error> From<&E> for ManagerExit {
     fn from(error: &E) -> Self {
         Self {
-            reason: crate::chain(error),
-            kind: EndKind::Failure,
+            reason: crate::error_chain(error),
+            kind: ExitKind::Failure,
         }
     }
 }
 
-impl End {
-    /// Why one did not start.
-    pub(super) fn of_start(error: &RolesError) -> Self {
+impl ManagerExit {
+    /// Converts an error from starting the manager.
+    pub(super) fn from_start_error(error: &RolesError) -> Self {
         let kind = match error {
-            RolesError::Ended(ended) => EndKind::of(ended),
-            _ => EndKind::Failure,
+            RolesError::Ended(ended) => ExitKind::from_ended(ended),
+            _ => ExitKind::Failure,
         };
         Self {
             kind,
@@ -117,14 +120,15 @@ impl End {
         }
     }
 
-    /// Does the cluster go on without this manager? The node's worker hears what the node is there.
-    pub(super) fn is_left_out(&self) -> bool {
-        self.kind != EndKind::Failure
+    /// Returns whether the cluster continues without this manager. The worker then learns the node's role
+    /// from the cluster.
+    pub(super) fn is_excluded(&self) -> bool {
+        self.kind != ExitKind::Failure
     }
 }
 
-impl EndKind {
-    fn of(ended: &Ended) -> Self {
+impl ExitKind {
+    fn from_ended(ended: &Ended) -> Self {
         match ended {
             Ended::Stopped(StopReason::Removed) => Self::Demoted,
             Ended::Stopped(StopReason::Superseded { .. }) => Self::Superseded,
@@ -133,13 +137,13 @@ impl EndKind {
     }
 }
 
-/// A manager that runs, as the daemon sees it.
+/// The daemon's handle on a running manager.
 #[derive(Clone, Debug)]
 pub(super) struct ManagerView {
     pub(super) listen: SocketAddr,
     pub(super) discovery: Discovery,
     handle: Handle,
-    /// Why the cluster does not take it.
+    /// The reason why the cluster rejects this manager.
     problem: watch::Receiver<Option<String>>,
 }
 
@@ -148,23 +152,23 @@ impl ManagerView {
         &self.handle
     }
 
-    /// Waits until this member has a state and has heard no leader for a while. The others may have removed it without its
-    /// knowledge, and wait for another manager here if the node was promoted again.
-    pub(super) async fn stranded(&self) {
+    /// Waits until this member has state but has had no leader for a while. The others may have removed it
+    /// without its knowledge and, if the node was promoted again, be waiting for a new manager here.
+    pub(super) async fn wait_until_leaderless(&self) {
         let mut leader = self.handle.leader();
         loop {
             if leader.wait_for(|now| now.leader.is_none()).await.is_err() {
-                // Its end is told by itself.
+                // The manager has stopped, which is reported separately.
                 return std::future::pending().await;
             }
             let back = leader.wait_for(|now| now.leader.is_some());
-            if timeout(STRANDED, back).await.is_err() && self.handle.view().cluster().is_some() {
+            if timeout(LEADERLESS_TIMEOUT, back).await.is_err() && self.handle.view().cluster().is_some() {
                 return;
             }
         }
     }
 
-    /// Why it does not serve, if so.
+    /// Returns the reason why the manager is not serving, if any.
     pub(super) fn problem(&self) -> Option<String> {
         let no_leader =
             || "the manager has no leader: a majority of the managers must run and reach each other";
@@ -175,20 +179,20 @@ impl ManagerView {
 }
 
 impl ManagerState<RunningManager> {
-    /// How often it has failed in a row.
+    /// Returns the number of consecutive failures.
     pub(super) fn failures(&self) -> u32 {
         match self {
             Self::Failed(failure) => failure.failures,
-            Self::Running(manager) if manager.since.elapsed() < LONGEST_PAUSE => manager.failures,
+            Self::Running(manager) if manager.started_at.elapsed() < MAX_BACKOFF => manager.failures,
             Self::Running(_) | Self::None => 0,
         }
     }
 }
 
-impl ManagerSite {
-    /// The listener of a member's manager.
-    pub(super) async fn listen(&self, membership: &Membership) -> Result<Bound, RolesError> {
-        bind(Configured::now(membership, self.config.listen).listen).await
+impl ManagerHost {
+    /// Binds the manager's listener.
+    pub(super) async fn listen(&self, membership: &Membership) -> Result<BoundListener, RolesError> {
+        bind(ConfiguredAddresses::current(membership, self.config.listen).listen).await
     }
 
     pub(super) async fn start(
@@ -196,7 +200,7 @@ impl ManagerSite {
         identity: &Identity,
         live: &Arc<LiveCredentials>,
         location: &Location,
-        (listener, listen): Bound,
+        (listener, listen): BoundListener,
     ) -> Result<RunningManager, RolesError> {
         let others = identity.membership.manager_addresses().into_iter();
         let config = ManagerConfig {
@@ -204,18 +208,21 @@ impl ManagerSite {
             credentials: identity.credentials.clone(),
             live: Arc::clone(live),
             address: location.manager_address(listen),
-            // Itself last: it can answer once it leads or knows who does.
-            managers: others.chain([address::own(listen).to_string()]).collect(),
+            // The local address goes last: this manager can respond only once it knows the leader.
+            managers: others
+                .chain([address::local_address(listen).to_string()])
+                .collect(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
             kernel: self.runtime.facts().kernel.clone(),
         };
         let shutdown = CancellationToken::new();
         let resolver = Arc::new(NodeResolver::new(self.runtime.images().clone()));
         let manager = Manager::start(config, listener, resolver, shutdown.clone()).await?;
-        if timeout(SERVING_PATIENCE, manager.serving()).await == Ok(false) {
+        if timeout(SERVING_TIMEOUT, manager.serving()).await == Ok(false) {
             return Err(RolesError::Ended(manager.ended().await));
         }
-        self.door.send_replace(Door::Manager(manager.local_routes()));
+        self.route
+            .send_replace(ManagerRoute::Manager(manager.local_routes()));
         let text = |token: JoinToken| token.to_string();
         let tokens = manager.tokens();
         let tokens = tokens.map(|(worker, manager)| (text(worker), text(manager)));
@@ -228,87 +235,87 @@ impl ManagerSite {
             },
             tokens: tokens.unwrap_or_default(),
             failures: 0,
-            since: Instant::now(),
+            started_at: Instant::now(),
             shutdown,
             ended: tokio::spawn(manager.ended()),
         })
     }
 
-    /// Notes that the manager ended or did not start, and when it is started again.
-    pub(super) fn failed(&self, manager: &mut ManagerState<RunningManager>, end: End) {
-        let End { reason, kind } = end;
+    /// Records that the manager stopped or failed to start, and schedules the restart.
+    pub(super) fn record_exit(&self, manager: &mut ManagerState<RunningManager>, exit: ManagerExit) {
+        let ManagerExit { reason, kind } = exit;
         let failures = manager.failures() + 1;
-        let pause = FIRST_PAUSE
+        let pause = INITIAL_BACKOFF
             .saturating_mul(2_u32.saturating_pow(failures - 1))
-            .min(LONGEST_PAUSE);
+            .min(MAX_BACKOFF);
         let pause = match kind {
-            EndKind::Failure | EndKind::Demoted => pause,
-            EndKind::Superseded => LONGEST_PAUSE,
+            ExitKind::Failure | ExitKind::Demoted => pause,
+            ExitKind::Superseded => MAX_BACKOFF,
         };
         match kind {
-            EndKind::Demoted => tracing::info!(reason, "the manager has ended"),
-            EndKind::Superseded => tracing::warn!(reason, "the manager has ended"),
-            EndKind::Failure => tracing::error!(
+            ExitKind::Demoted => tracing::info!(reason, "the manager has ended"),
+            ExitKind::Superseded => tracing::warn!(reason, "the manager has ended"),
+            ExitKind::Failure => tracing::error!(
                 reason,
                 ?pause,
-                "the manager has failed and is started again after a pause"
+                "the manager has failed and will be started again after a backoff"
             ),
         }
-        self.door.send_replace(Door::Failed(reason.clone()));
+        self.route.send_replace(ManagerRoute::Failed(reason.clone()));
         *manager = ManagerState::Failed(Failure {
             reason,
             failures,
-            again_at: Instant::now() + pause,
-            removed: kind == EndKind::Demoted,
+            retry_at: Instant::now() + pause,
+            removed: kind == ExitKind::Demoted,
         });
     }
 
-    /// Is there what a manager starts from? What was begun beside the folder is put in place by its start.
+    /// Returns whether the manager has a directory to start from. A staged directory counts, because startup
+    /// moves it into place.
     pub(super) fn is_prepared(&self) -> bool {
-        let folder = self.config.state("raft");
-        !is_empty(&folder) || folder.with_extension("founding").exists()
+        let dir = self.config.state("raft");
+        !is_empty(&dir) || dir.with_extension("founding").exists()
     }
 
-    /// Makes what the manager of a cluster that exists starts from.
+    /// Creates the directory of a manager that joins an existing cluster.
     pub(super) async fn prepare(&self, identity: &Identity, cluster_key: Vec<u8>) -> Result<(), RolesError> {
-        let (folder, credentials) = (self.config.state("raft"), identity.credentials.clone());
+        let (dir, credentials) = (self.config.state("raft"), identity.credentials.clone());
         let cluster = identity.membership.cluster.clone();
-        let preparing = tokio::task::spawn_blocking(move || {
-            prepare_joining(&folder, &cluster, &cluster_key, &credentials)
-        });
+        let preparing =
+            tokio::task::spawn_blocking(move || prepare_joining(&dir, &cluster, &cluster_key, &credentials));
         match preparing.await {
             Ok(prepared) => Ok(prepared.map(drop)?),
             Err(panic) => std::panic::resume_unwind(panic.into_panic()),
         }
     }
 
-    /// Moves the folder of a manager that is none any more aside, where the next one replaces it.
+    /// Moves the directory of a former manager aside, replacing any earlier retired one.
     pub(super) fn retire(&self) -> io::Result<()> {
-        let folder = self.config.state("raft");
-        remove(&folder.with_extension("founding"))?;
-        if is_empty(&folder) {
+        let dir = self.config.state("raft");
+        remove_dir_if_exists(&dir.with_extension("founding"))?;
+        if is_empty(&dir) {
             return Ok(());
         }
-        let aside = folder.with_extension("retired");
-        remove(&aside)?;
-        fs::rename(&folder, &aside)?;
-        make_dir(&folder, 0o700).map_err(|error| error.source)
+        let aside = dir.with_extension("retired");
+        remove_dir_if_exists(&aside)?;
+        fs::rename(&dir, &aside)?;
+        make_dir(&dir, 0o700).map_err(|error| error.source)
     }
 }
 
-fn is_empty(folder: &Path) -> bool {
-    fs::read_dir(folder).map_or(true, |mut entries| entries.next().is_none())
+fn is_empty(dir: &Path) -> bool {
+    fs::read_dir(dir).map_or(true, |mut entries| entries.next().is_none())
 }
 
-/// Removes a folder, if there is one.
-pub(super) fn remove(folder: &Path) -> io::Result<()> {
-    match fs::remove_dir_all(folder) {
+/// Removes a directory tree if it exists.
+pub(super) fn remove_dir_if_exists(dir: &Path) -> io::Result<()> {
+    match fs::remove_dir_all(dir) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         Ok(()) | Err(_) => Ok(()),
     }
 }
 
-pub(super) async fn bind(address: SocketAddr) -> Result<Bound, RolesError> {
+pub(super) async fn bind(address: SocketAddr) -> Result<BoundListener, RolesError> {
     let fail = |source| RolesError::Listen { address, source };
     let listener = TcpListener::bind(address).await.map_err(fail)?;
     let bound = listener.local_addr().map_err(fail)?;
@@ -316,24 +323,24 @@ pub(super) async fn bind(address: SocketAddr) -> Result<Bound, RolesError> {
 }
 
 impl RunningManager {
-    /// Waits for its end and says the reason.
-    pub(super) async fn ended(&mut self) -> End {
+    /// Waits for the manager to stop and returns the reason.
+    pub(super) async fn wait_for_exit(&mut self) -> ManagerExit {
         match (&mut self.ended).await {
-            Ok(ended) => End {
-                kind: EndKind::of(&ended),
-                ..End::from(&ended)
+            Ok(ended) => ManagerExit {
+                kind: ExitKind::from_ended(&ended),
+                ..ManagerExit::from(&ended)
             },
-            Err(_) => End {
-                reason: "it panicked, as the daemon's log says".to_owned(),
-                kind: EndKind::Failure,
+            Err(_) => ManagerExit {
+                reason: "the manager panicked; see the daemon's log".to_owned(),
+                kind: ExitKind::Failure,
             },
         }
     }
 
-    /// Hands leadership over, answers what is under way, and closes the log.
+    /// Transfers leadership, completes requests in progress, and closes the log.
     pub(super) async fn stop(mut self) {
         self.shutdown.cancel();
-        let End { reason, .. } = self.ended().await;
+        let ManagerExit { reason, .. } = self.wait_for_exit().await;
         tracing::debug!(reason, "the manager has stopped");
     }
 }

@@ -1,6 +1,7 @@
-//! `cluster join` on a member: points it at managers that have moved.
+//! `cluster join` on an existing member: points it at managers that have moved.
 //!
-//! The node keeps its id, role and tasks. Nothing is stored unless a manager of its own cluster answers at one of the addresses.
+//! The node keeps its ID, role and tasks. Nothing is stored unless a manager of the same cluster responds at
+//! one of the addresses.
 
 use super::{NodeStatus, Roles, RolesError};
 use crate::files::read_file;
@@ -13,12 +14,12 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 
-/// A connection attempt to the old addresses, and an election. A cluster without a quorum is not waited for: the other
-/// managers may get the same command next.
-const READY_PATIENCE: Duration = Duration::from_secs(8);
-const POLL: Duration = Duration::from_millis(100);
+/// Enough for one connection attempt to the old addresses plus an election. It does not wait for quorum,
+/// since the other managers may get the same command next.
+const READY_TIMEOUT: Duration = Duration::from_secs(8);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The addresses that `cluster join` was given. Those of the node itself stay as they are where they are absent.
+/// The addresses given to `cluster join`. The node's own addresses are unchanged where they are `None`.
 #[derive(Clone, Debug)]
 pub(crate) struct Reconnect {
     pub managers: Vec<String>,
@@ -27,7 +28,7 @@ pub(crate) struct Reconnect {
     pub data_path: Option<IpAddr>,
 }
 
-/// A request for the loop that owns the identity, and the signal that it is in force.
+/// A request to the `RoleManager`, with a channel that signals when it has been applied.
 pub(super) type ReconnectCall = (Reconnect, oneshot::Sender<()>);
 
 impl Reconnect {
@@ -44,7 +45,8 @@ impl Roles {
         Ok(Membership::load(&self.config.state("node"))?.is_some())
     }
 
-    /// Points this member at managers. Returns its status once it is ready, or after `READY_PATIENCE`.
+    /// Points this member at the given managers. Returns its status once it is ready, or after
+    /// `READY_TIMEOUT`.
     pub(crate) async fn reconnect(
         &self,
         token: Option<JoinToken>,
@@ -56,30 +58,32 @@ impl Roles {
         let (member, calls) = {
             let running = self.running.try_lock().or(Err(RolesError::Busy))?;
             let Some(running) = running.as_ref() else {
-                self.refuse_member()?;
+                self.check_not_member()?;
                 return Err(RolesError::NoMember);
             };
             (running.member.borrow().clone(), running.reconnect.clone())
         };
         let root = read_file(&self.config.state("node").join("ca.pem")).map_err(IdentityError::from)?;
-        let own = JoinToken::new(&root.unwrap_or_default(), "")?;
-        if member.removed.is_some() || token.is_some_and(|token| token.root_digest() != own.root_digest()) {
+        let root_token = JoinToken::new(&root.unwrap_or_default(), "")?;
+        if member.removed.is_some()
+            || token.is_some_and(|token| token.root_digest() != root_token.root_digest())
+        {
             let cluster = member.membership.cluster;
             return Err(RolesError::Member { cluster });
         }
-        // Shows no certificate: this node's may have expired while it could reach no manager.
-        let managers = Managers::joining(request.managers.clone(), &own)?;
+        // Connect without a client certificate, which may have expired while no manager was reachable.
+        let managers = Managers::joining(request.managers.clone(), &root_token)?;
         managers.connect().await.map_err(diagnose)?;
         let (done, applied) = oneshot::channel();
         calls.send((request, done)).await.or(Err(RolesError::Busy))?;
         applied.await.or(Err(RolesError::Busy))?;
-        let give_up = Instant::now() + READY_PATIENCE;
+        let deadline = Instant::now() + READY_TIMEOUT;
         loop {
             let status = self.status().await;
-            if status.ready || Instant::now() >= give_up {
+            if status.ready || Instant::now() >= deadline {
                 return Ok(status);
             }
-            sleep(POLL).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 }

@@ -1,16 +1,16 @@
-//! Starting and stopping the roles of a member.
+//! Starts and stops the roles of a member.
 //!
-//! Called by `roles`; never leaves one half running when the other does not start.
+//! If one role fails to start, the other is not left running.
 
 use super::autolock::KeyLock;
-use super::keeper::{Keeper, Member, addresses, member};
-use super::manager::{Bound, End, ManagerSite, ManagerState};
-use super::own::OwnManager;
+use super::local_manager::LocalManager;
+use super::manager::{BoundListener, ManagerExit, ManagerHost, ManagerState};
 use super::reconnect::ReconnectCall;
+use super::role_manager::{MemberState, RoleManager, addresses, member_state};
 use super::{NodeStatus, Roles, RolesError};
-use crate::gate::Door;
 use crate::identity::{Identity, Membership};
 use crate::location::Location;
+use crate::router::ManagerRoute;
 use shoal_api::call::Managers;
 use shoal_api::identity::LiveCredentials;
 use shoal_api::v1::Node;
@@ -18,7 +18,7 @@ use shoal_core::model::Role;
 use shoal_manager::driver::Handle;
 use shoal_worker::dial::Dial;
 use shoal_worker::local::NodeFacts;
-use shoal_worker::network::NodeSide;
+use shoal_worker::network::NodeNetConfig;
 use shoal_worker::{Contact, Worker, WorkerConfig};
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,60 +27,61 @@ use tokio::task::JoinHandle;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
-/// Between looks whether a new manager has its vote, which takes an election's time at least.
-const LOOK_AGAIN: Duration = Duration::from_millis(100);
+/// Interval between checks whether a new manager has become a voter, which takes at least as long as an
+/// election.
+const VOTER_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The roles of a member, running.
+/// The running roles of a member.
 #[derive(Debug)]
-pub(super) struct Running {
-    pub(super) member: watch::Receiver<Member>,
-    /// For workers and for managers, where this node is one.
+pub(super) struct RunningRoles {
+    pub(super) member: watch::Receiver<MemberState>,
+    /// Join tokens for workers and managers, if this node is a manager.
     pub(super) tokens: (String, String),
     pub(super) managers: Managers,
     pub(super) reconnect: mpsc::Sender<ReconnectCall>,
     worker: Worker,
     stop: CancellationToken,
-    keeper: JoinHandle<()>,
+    role_manager: JoinHandle<()>,
 }
 
 impl Roles {
-    pub(super) fn site(&self) -> ManagerSite {
-        ManagerSite {
+    pub(super) fn manager_host(&self) -> ManagerHost {
+        ManagerHost {
             config: Arc::clone(&self.config),
             runtime: self.runtime.clone(),
-            door: self.door.clone(),
+            route: self.route.clone(),
         }
     }
 
-    /// Starts the roles of an identity: a manager where there is a listener and a state, and a worker. The manager of a
-    /// node that has just joined is made by its keeper.
+    /// Starts the worker, and the manager if there is a listener and a prepared directory. The manager of a
+    /// node that has just joined is created later, by the `RoleManager`.
     pub(super) async fn start(
         &self,
         identity: Identity,
-        listener: Option<Bound>,
-    ) -> Result<Running, RolesError> {
-        let site = self.site();
+        listener: Option<BoundListener>,
+    ) -> Result<RunningRoles, RolesError> {
+        let host = self.manager_host();
         let live = LiveCredentials::new(&identity.credentials)?;
-        let location = Location::find(&identity.membership, self.config.listen).await;
+        let location = Location::detect(&identity.membership, self.config.listen).await;
         let (mut manager, mut tokens, mut listen) = (ManagerState::None, Default::default(), None);
-        if let Some(bound) = listener.filter(|_| site.is_prepared()) {
-            match site.start(&identity, &live, &location, bound).await {
+        if let Some(bound) = listener.filter(|_| host.is_prepared()) {
+            match host.start(&identity, &live, &location, bound).await {
                 Ok(started) => {
                     (tokens, listen) = (started.tokens.clone(), Some(started.view.listen));
                     manager = ManagerState::Running(started);
                 }
                 Err(error) => {
-                    let end = End::of_start(&error);
-                    if !end.is_left_out() {
+                    let exit = ManagerExit::from_start_error(&error);
+                    if !exit.is_excluded() {
                         return Err(error);
                     }
-                    site.failed(&mut manager, end);
+                    host.record_exit(&mut manager, exit);
                 }
             }
         } else {
-            self.door.send_replace(Door::Worker);
+            self.route.send_replace(ManagerRoute::Worker);
             // A manager whose port was in use will listen there later.
-            if identity.membership.role == Role::Manager && site.is_prepared() {
+            if identity.membership.role == Role::Manager && host.is_prepared() {
                 listen = Some(identity.membership.listen.unwrap_or(self.config.listen));
             }
         }
@@ -94,7 +95,7 @@ impl Roles {
         let (worker, managers) = match started.await {
             Ok(started) => started,
             Err(error) => {
-                // The daemon may go on, and the next attempt needs the manager's port and log.
+                // Stop the manager: the daemon may keep running, and the next attempt needs its port and log.
                 if let ManagerState::Running(manager) = manager {
                     manager.stop().await;
                 }
@@ -103,29 +104,29 @@ impl Roles {
         };
         self.worker.send_replace(Some(worker.view()));
         let (reconnect, reconnects) = mpsc::channel(1);
-        let keeper = Keeper {
+        let role_manager = RoleManager {
             location,
             reported: worker.identity(),
             reconnects,
-            site,
+            host,
             live,
             managers: managers.clone(),
-            heard: worker.membership(),
+            remote_membership: worker.membership(),
             role,
-            member: watch::Sender::new(member(&identity, &manager)),
-            key_lock: KeyLock::of(&identity),
+            member: watch::Sender::new(member_state(&identity, &manager)),
+            key_lock: KeyLock::new(&identity),
             save_at: None,
             identity,
             manager,
         };
         let stop = CancellationToken::new();
-        Ok(Running {
-            member: keeper.member.subscribe(),
+        Ok(RunningRoles {
+            member: role_manager.member.subscribe(),
             tokens,
             managers,
             reconnect,
             worker,
-            keeper: tokio::spawn(keeper.run(stop.clone())),
+            role_manager: tokio::spawn(role_manager.run(stop.clone())),
             stop,
         })
     }
@@ -153,7 +154,7 @@ impl Roles {
             node: membership.node.clone(),
             labels: self.config.labels.clone(),
             generic: self.config.generic_resources.clone(),
-            side: NodeSide {
+            side: NodeNetConfig {
                 tag: self.net.tag.clone(),
                 open_host_ports: self.config.open_host_ports.clone(),
             },
@@ -165,16 +166,16 @@ impl Roles {
     }
 }
 
-impl Running {
-    /// Returns once a manager keeps a session with this node, and this node's own manager, if it has one, has a vote
-    /// and knows the node's name.
-    pub(super) async fn taking_part(&self, door: &watch::Sender<Door>) {
+impl RunningRoles {
+    /// Waits until the worker has a session and, if this node is a manager, until it is a voter and its
+    /// description is in the store.
+    pub(super) async fn wait_until_ready(&self, route: &watch::Sender<ManagerRoute>) {
         let mut contact = self.worker.contact();
         let in_session = contact.wait_for(|contact| matches!(contact, Contact::Manager(_)));
-        // Its sender lives as long as the worker.
+        // This cannot fail: the sender lives as long as the worker.
         drop(in_session.await);
-        while self.member.borrow().membership.role == Role::Manager && !is_listed_with_a_vote(door).await {
-            sleep(LOOK_AGAIN).await;
+        while self.member.borrow().membership.role == Role::Manager && !is_listed_as_voter(route).await {
+            sleep(VOTER_POLL_INTERVAL).await;
         }
     }
 
@@ -200,25 +201,29 @@ impl Running {
             }
             ManagerState::Failed(failure) => {
                 let reason = &failure.reason;
-                problems.push(format!("the manager has failed and is started again: {reason}"));
+                problems.push(format!(
+                    "the manager has failed and will be started again: {reason}"
+                ));
             }
         }
         let manager_serves = listen.is_some() && problems.is_empty();
         if let Some(reason) = member.removed {
             problems.push(format!(
-                "the cluster has removed this node ({reason}): `shoal cluster leave` ends its membership here too"
+                "the cluster has removed this node ({reason}): run `shoal cluster leave` to remove its \
+                 local state"
             ));
         }
         if let Some(reason) = member.key_problem {
             problems.push(format!(
-                "this node's key file does not follow the cluster's autolock setting and unlock key yet: {reason}"
+                "this node's key file does not match the cluster's autolock setting and unlock key \
+                 yet: {reason}"
             ));
         }
         let contact = self.worker.contact().borrow().clone();
         let manager = match contact {
             Contact::Manager(address) => Some(address),
             Contact::Lost(reason) => {
-                problems.push(format!("the worker is in no session with a manager: {reason}"));
+                problems.push(format!("the worker has no session with a manager: {reason}"));
                 None
             }
         };
@@ -229,37 +234,38 @@ impl Running {
             manager_serves,
             locked: false,
             problems,
-            of_containers: self.worker.description().borrow().problems.clone(),
+            container_problems: self.worker.description().borrow().problems.clone(),
             manager,
         }
     }
 
-    /// Ends the worker, then the manager. Containers go on.
+    /// Stops the worker, then the manager. Containers keep running.
     pub(super) async fn stop(self) {
         self.worker.stop().await;
-        stop(self.keeper, &self.stop).await;
+        stop_role_manager(self.role_manager, &self.stop).await;
     }
 
-    /// The same, for good: the managers hear of it once `containers`, which ends them, is done.
+    /// Stops the roles permanently. The managers are notified after `containers`, which removes the
+    /// containers, has completed.
     pub(super) async fn leave<E>(self, containers: impl Future<Output = Result<(), E>>) -> Result<(), E> {
-        let ended = self.worker.leave(containers).await;
-        stop(self.keeper, &self.stop).await;
-        ended
+        let result = self.worker.leave(containers).await;
+        stop_role_manager(self.role_manager, &self.stop).await;
+        result
     }
 }
 
-async fn stop(keeper: JoinHandle<()>, stop: &CancellationToken) {
+async fn stop_role_manager(role_manager: JoinHandle<()>, stop: &CancellationToken) {
     stop.cancel();
-    if keeper.await.is_err() {
-        tracing::error!("keeping up with the cluster panicked");
+    if role_manager.await.is_err() {
+        tracing::error!("the role manager panicked");
     }
 }
 
-async fn is_listed_with_a_vote(door: &watch::Sender<Door>) -> bool {
-    let Some(mut own) = OwnManager::behind(door) else {
+async fn is_listed_as_voter(route: &watch::Sender<ManagerRoute>) -> bool {
+    let Some(mut manager) = LocalManager::from_route(route) else {
         return false;
     };
     let is_described = |node: Node| node.description.is_some();
-    let found = own.node().await;
-    found.is_ok_and(|found| found.voter && found.node.is_some_and(is_described))
+    let summary = manager.node().await;
+    summary.is_ok_and(|summary| summary.voter && summary.node.is_some_and(is_described))
 }

@@ -1,112 +1,122 @@
-//! Is the network what the store says? Asked of addresses, of names, and of those who answer at a VIP or a port.
+//! Checks that the network matches the store: addresses, DNS names, and the tasks behind each VIP and port.
 
 use anyhow::{Context, Result, bail, ensure};
 use serde_json::Value;
-use shoal_tests::{HOST_V4, Host, Netns, Outside, PATIENCE, text, until};
+use shoal_tests::{HOST_V4, Host, Netns, Outside, WAIT_TIMEOUT, text, until};
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::{IpAddr, SocketAddr},
 };
 
-/// So many requests at most until every task of a service has answered one.
-const TURNS: usize = 80;
+/// Maximum number of requests until every task of a service has responded.
+const MAX_REQUESTS: usize = 80;
 
-/// In the order in which the asker has them.
+/// The client container's networks, in attachment order.
 pub(crate) const NETWORKS: [&str; 2] = ["blue", "red"];
 
-/// Where the services that come and go are published.
-pub(crate) fn port_of(number: usize) -> usize {
+/// Returns the published port of churn service `number`.
+pub(crate) fn churn_port(number: usize) -> usize {
     9000 + number
 }
 
-/// Those who see what there is: a container in every network, the host, a machine outside.
-pub(crate) struct Store<'a> {
+/// The vantage points of the check: a container on every network, the host, and an external machine.
+pub(crate) struct Checker<'a> {
     host: &'a Host,
-    asker: &'a Netns,
+    client: &'a Netns,
     outside: &'a Outside,
 }
 
-/// Who is where at one moment: each address has one holder.
+/// Observed address assignments. Each address has one holder.
 #[derive(Default)]
-struct Seen {
+struct Observed {
     holders: BTreeMap<IpAddr, String>,
-    /// A service's containers: their tasks and their addresses.
+    /// Task ids and container addresses by service.
     by_service: BTreeMap<String, (Vec<String>, BTreeSet<IpAddr>)>,
 }
 
-impl Seen {
+impl Observed {
     fn hold(&mut self, address: IpAddr, holder: &str) -> Result<()> {
         match self.holders.insert(address, holder.to_owned()) {
             None => Ok(()),
-            Some(other) => bail!("{address} is {holder}'s and {other}'s"),
+            Some(other) => bail!("{address} is assigned to both {holder} and {other}"),
         }
     }
 }
 
-impl<'a> Store<'a> {
-    pub(crate) fn new(host: &'a Host, asker: &'a Netns, outside: &'a Outside) -> Self {
-        Self { host, asker, outside }
+impl<'a> Checker<'a> {
+    pub(crate) fn new(host: &'a Host, client: &'a Netns, outside: &'a Outside) -> Self {
+        Self {
+            host,
+            client,
+            outside,
+        }
     }
 
-    /// Addresses of containers, names and VIPs are what services and tasks are said to have, no two have the same, and
-    /// who answers at a service's VIPs and port are its tasks, all of them and nobody else.
-    pub(crate) fn equals(&self) -> Result<()> {
-        until("all to be as the store has it", PATIENCE, || {
-            let mut seen = self.containers()?;
+    /// Waits until container addresses, DNS names and VIPs match the services and tasks, no address is
+    /// assigned twice, and each VIP and port reaches exactly the service's tasks.
+    pub(crate) fn wait_consistent(&self) -> Result<()> {
+        until("the network to match the store", WAIT_TIMEOUT, || {
+            let mut observed = self.containers()?;
             let names = self.host.shoal(&["service", "ls", "--format", "{{.Name}}"])?;
             for name in names.lines() {
-                self.service(name, &mut seen)?;
+                self.service(name, &mut observed)?;
             }
-            let left = seen.by_service.keys();
+            let left = observed.by_service.keys();
             ensure!(left.len() == 0, "containers of no service: {left:?}");
             Ok(())
         })
-        .with_context(|| last_words(self.host))
+        .with_context(|| diagnostics(self.host))
     }
 
-    fn containers(&self) -> Result<Seen> {
-        let mut seen = Seen::default();
+    fn containers(&self) -> Result<Observed> {
+        let mut observed = Observed::default();
         for row in self.host.containers()? {
-            ensure!(text(&row, "State") == "running", "on its way: {row:#}");
-            let addresses = Netns::of(&text(&row, "Pid"))?.addresses()?;
+            ensure!(text(&row, "State") == "running", "not running: {row:#}");
+            let addresses = Netns::from_pid(&text(&row, "Pid"))?.addresses()?;
             ensure!(!addresses.is_empty(), "{row:#}");
             let task = text(&row, "Task");
             for address in &addresses {
-                seen.hold(*address, &task)?;
+                observed.hold(*address, &task)?;
             }
-            let there = seen.by_service.entry(text(&row, "Service")).or_default();
-            there.0.push(task);
-            there.1.extend(addresses);
+            let entry = observed.by_service.entry(text(&row, "Service")).or_default();
+            entry.0.push(task);
+            entry.1.extend(addresses);
         }
-        Ok(seen)
+        Ok(observed)
     }
 
-    fn service(&self, name: &str, seen: &mut Seen) -> Result<()> {
+    fn service(&self, name: &str, observed: &mut Observed) -> Result<()> {
         let mut vips = vips(&self.host.inspect("service", name)?)?;
         for (vip, _) in &vips {
-            seen.hold(*vip, name)?;
+            observed.hold(*vip, name)?;
         }
-        // What leads to a service's port from outside, nobody is told.
+        // The ingress VIP is not published in DNS.
         let ingress = text(&self.host.inspect("network", "ingress")?, "Id");
         vips.retain(|(_, network)| *network != ingress);
-        // Of the asker's networks the first that knows a name answers.
-        let mut known = BTreeSet::new();
+        // The name resolves in the first of the client's networks that has it.
+        let mut expected_vips = BTreeSet::new();
         for network in NETWORKS {
             let id = text(&self.host.inspect("network", network)?, "Id");
-            if known.is_empty() {
-                known.extend(vips.iter().filter(|(_, of)| *of == id).map(|(vip, _)| *vip));
+            if expected_vips.is_empty() {
+                expected_vips.extend(vips.iter().filter(|(_, of)| *of == id).map(|(vip, _)| *vip));
             }
         }
         let vips: BTreeSet<_> = vips.into_iter().map(|(vip, _)| vip).collect();
-        let (tasks, there) = seen.by_service.remove(name).unwrap_or_default();
+        let (tasks, addresses) = observed.by_service.remove(name).unwrap_or_default();
         let lookup =
-            |name: &str| -> Result<BTreeSet<_>> { Ok(self.asker.lookup(name)?.into_iter().collect()) };
+            |name: &str| -> Result<BTreeSet<_>> { Ok(self.client.lookup(name)?.into_iter().collect()) };
         let found = lookup(&format!("tasks.{name}"))?;
-        let beside = |address: &IpAddr| known.iter().any(|vip| in_one_subnet(*vip, *address));
-        let there: BTreeSet<_> = there.into_iter().filter(beside).collect();
-        ensure!(found == there, "{name}: found {found:?}, there are {there:?}");
+        let in_vip_subnet = |address: &IpAddr| expected_vips.iter().any(|vip| in_one_subnet(*vip, *address));
+        let addresses: BTreeSet<_> = addresses.into_iter().filter(in_vip_subnet).collect();
+        ensure!(
+            found == addresses,
+            "{name}: resolved {found:?}, expected {addresses:?}"
+        );
         let found = lookup(name)?;
-        ensure!(found == known, "{name}: found {found:?}, has {known:?}");
+        ensure!(
+            found == expected_vips,
+            "{name}: resolved {found:?}, expected {expected_vips:?}"
+        );
         let Some(port) = published(name)? else {
             return Ok(());
         };
@@ -114,18 +124,18 @@ impl<'a> Store<'a> {
         let pages: BTreeSet<_> = pages.collect::<Result<_>>()?;
         ensure!(pages.len() == tasks.len(), "{name}: {tasks:?} have {pages:?}");
         for vip in vips {
-            answers(self.asker, &SocketAddr::new(vip, 80).to_string(), &pages)
+            expect_responders(self.client, &SocketAddr::new(vip, 80).to_string(), &pages)
                 .with_context(|| format!("the VIP of {name}"))?;
         }
         for (net, address) in [(&self.host.net()?, "127.0.0.1"), (&self.outside.net, HOST_V4)] {
-            answers(net, &format!("{address}:{port}"), &pages)
+            expect_responders(net, &format!("{address}:{port}"), &pages)
                 .with_context(|| format!("the port of {name}"))?;
         }
         Ok(())
     }
 }
 
-/// Networks have a /22 of the pool, and a /64.
+/// Returns whether two addresses share a network's subnet, a /22 or a /64.
 fn in_one_subnet(one: IpAddr, other: IpAddr) -> bool {
     match (one, other) {
         (IpAddr::V4(one), IpAddr::V4(other)) => (one.to_bits() ^ other.to_bits()) >> 10 == 0,
@@ -134,56 +144,56 @@ fn in_one_subnet(one: IpAddr, other: IpAddr) -> bool {
     }
 }
 
-/// The port that a service was created with; the one that asks has none.
+/// Returns a service's published port. The client service has none.
 fn published(name: &str) -> Result<Option<usize>> {
     match name {
         "web" => Ok(Some(8080)),
         "asker" => Ok(None),
         _ => {
             let number = name.strip_prefix('s').with_context(|| name.to_owned())?;
-            Ok(Some(port_of(number.parse()?)))
+            Ok(Some(churn_port(number.parse()?)))
         }
     }
 }
 
-/// Who answers at a place are all of these and nobody else; if there is none, nobody does.
-fn answers(from: &Netns, place: &str, pages: &BTreeSet<String>) -> Result<()> {
-    let mut heard = BTreeSet::new();
-    for _ in 0..TURNS {
+/// Asserts that exactly the tasks in `pages` respond at `address`, or none if it is empty.
+fn expect_responders(from: &Netns, address: &str, pages: &BTreeSet<String>) -> Result<()> {
+    let mut responded = BTreeSet::new();
+    for _ in 0..MAX_REQUESTS {
         if pages.is_empty() {
-            let answer = from.get(place);
+            let response = from.get(address);
             ensure!(
-                answer.is_err(),
-                "nobody is left, and {answer:?} comes from {place}"
+                response.is_err(),
+                "no task is left, but {address} returned {response:?}"
             );
             return Ok(());
         }
-        let page = from.get(place)?;
+        let page = from.get(address)?;
         ensure!(
             pages.contains(&page),
-            "{page} answers at {place}, expected {pages:?}"
+            "{page} responded at {address}, expected {pages:?}"
         );
-        heard.insert(page);
-        if heard == *pages {
+        responded.insert(page);
+        if responded == *pages {
             return Ok(());
         }
     }
-    bail!("{heard:?} answer at {place}, expected {pages:?}")
+    bail!("{responded:?} responded at {address}, expected {pages:?}")
 }
 
-/// What the services that churn say of their tasks.
-fn last_words(host: &Host) -> String {
-    let say = |words: &[&str]| host.shoal(words).unwrap_or_else(|error| format!("{error:#}"));
-    let services = say(&["service", "ls", "--format", "{{.Name}}"]);
-    let said = services.lines().filter(|name| name.starts_with('s')).map(|name| {
-        let logs = say(&["service", "logs", "--tail", "2", name]);
-        format!("{}{logs}", say(&["service", "ps", "--no-trunc", name]))
+/// Returns the task lists and last log lines of the churn services, and the daemon's log.
+fn diagnostics(host: &Host) -> String {
+    let run = |args: &[&str]| host.shoal(args).unwrap_or_else(|error| format!("{error:#}"));
+    let services = run(&["service", "ls", "--format", "{{.Name}}"]);
+    let reports = services.lines().filter(|name| name.starts_with('s')).map(|name| {
+        let logs = run(&["service", "logs", "--tail", "2", name]);
+        format!("{}{logs}", run(&["service", "ps", "--no-trunc", name]))
     });
     let log = host.daemon_log();
-    said.chain([log]).collect::<Vec<_>>().join("\n")
+    reports.chain([log]).collect::<Vec<_>>().join("\n")
 }
 
-/// The addresses that `service inspect` shows, and of which network they are.
+/// Returns a service's VIPs with their network ids.
 fn vips(service: &Value) -> Result<Vec<(IpAddr, String)>> {
     let listed = service["Endpoint"]["VirtualIPs"].as_array();
     let listed = listed.with_context(|| format!("{service:#}"))?;

@@ -1,15 +1,17 @@
-//! Services come, go and scale, containers die, and nobody else notices. `SHOAL_CHURN_SECONDS` says for how long.
+//! Creates, scales and removes services and kills containers, without affecting other services.
+//! `SHOAL_CHURN_SECONDS` sets the duration.
 //!
-//! Clients ask a healthy service all the while and every request is answered. Afterwards addresses, names, VIPs, rules and
-//! routes are what the store says, and links, namespaces, memory and files are what they were.
+//! Clients query a healthy service throughout, and no request may fail. Afterwards addresses, names, VIPs,
+//! rules and routes must match the store, and interfaces, namespaces, memory and files must be back at their
+//! baseline.
 
 mod equal;
-mod extent;
+mod snapshot;
 
 use anyhow::{Context, Result, ensure};
-use equal::{NETWORKS, Store};
-use extent::{Extent, Load};
-use shoal_tests::{Dice, HOST_V4, Hammer, Host, Outside, PATIENCE, SLEEP, text, until};
+use equal::{Checker, NETWORKS};
+use shoal_tests::{Dice, HOST_V4, Hammer, Host, Outside, SLEEP, WAIT_TIMEOUT, text, until};
+use snapshot::{Snapshot, Usage};
 use std::{
     collections::BTreeMap,
     env,
@@ -17,22 +19,23 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Where no time is given, as in `make test`: steps, so that a slow machine tests as much as a fast one.
+/// Default length, as in `make test`. Counted in steps so that a slow machine tests as much as a fast one.
 const STEPS: usize = 800;
 
-/// How many services come and go.
+/// Number of churn services.
 const SERVICES: usize = 6;
 
-/// What a process may have open more: connections between the two that just come or go.
-const FILES: usize = 8;
+/// Allowed growth in open files, for connections between the two processes that are just opening or closing.
+const MAX_EXTRA_FILES: usize = 8;
 
-/// What `shoald` and `shoal-net` may gain in the second half, of themselves and for each service made in it: caches fill
-/// up in the first. The daemon's history and log grow by some 140 kB for each; 200 kB more would be too much.
+/// Allowed memory growth of `shoald` and `shoal-net` in the second half: a fixed amount plus an amount per
+/// created service. Caches fill during the first half. The daemon's history and log grow by about 140 kB per
+/// service; 200 kB would be too much.
 const MEMORY_KB: [u64; 2] = [3_000, 1_000];
-const MEMORY_OF_A_SERVICE_KB: [u64; 2] = [150, 20];
+const MEMORY_PER_SERVICE_KB: [u64; 2] = [150, 20];
 
 #[test]
-fn churn_costs_others_nothing_and_leaves_nothing() -> Result<()> {
+fn churn_affects_no_other_service_and_leaks_nothing() -> Result<()> {
     let half = match env::var("SHOAL_CHURN_SECONDS") {
         Ok(seconds) => Length::Time(Duration::from_secs(seconds.parse()?) / 2),
         Err(_) => Length::Steps(STEPS / 2),
@@ -44,44 +47,49 @@ fn churn_costs_others_nothing_and_leaves_nothing() -> Result<()> {
     }
     host.create_web("web", &["--network", "blue", "--replicas", "2", "-p", "8080:80"])?;
     host.create("asker", &["--network", "blue", "--network", "red"], &SLEEP)?;
-    let asker = host.task_net(&host.running("asker", 1)?[0])?;
-    let vip = until("the service's address", PATIENCE, || {
-        let found = asker.lookup("web")?;
+    let client = host.task_net(&host.running("asker", 1)?[0])?;
+    let vip = until("the service's address", WAIT_TIMEOUT, || {
+        let found = client.lookup("web")?;
         ensure!(
-            asker.lookup("tasks.web")?.len() == 4,
-            "its tasks are not there yet"
+            client.lookup("tasks.web")?.len() == 4,
+            "its tasks do not resolve yet"
         );
         found.first().copied().context("no address")
     })?;
-    let store = Store::new(&host, &asker, &outside);
-    store.equals()?;
-    let before = Extent::of(&host)?;
-    let settled = |what: &str| {
-        until(what, PATIENCE, || Extent::of(&host)?.is(&before)).with_context(|| host.daemon_log())
+    let checker = Checker::new(&host, &client, &outside);
+    checker.wait_consistent()?;
+    let before = Snapshot::capture(&host)?;
+    let settled = |description: &str| {
+        until(description, WAIT_TIMEOUT, || {
+            Snapshot::capture(&host)?.expect_same_as(&before)
+        })
+        .with_context(|| host.daemon_log())
     };
-    // One turn of everything first: what is allocated once and kept is no leak.
+    // Warm up first, so that one-time allocations do not count as leaks.
     let mut dice = Dice::new(42);
     let mut churn = Churn::new(&host);
     for _ in 0..SERVICES * 3 {
         churn.step(&mut dice)?;
     }
-    churn.end()?;
-    settled("the first turn to leave nothing")?;
+    churn.remove_all()?;
+    settled("the warm-up to leave nothing")?;
     let hammers = [
-        Hammer::start(&asker, &SocketAddr::new(vip, 80).to_string())?,
+        Hammer::start(&client, &SocketAddr::new(vip, 80).to_string())?,
         Hammer::start(&outside.net, &format!("{HOST_V4}:8080"))?,
         Hammer::start(&host.net()?, "127.0.0.1:8080")?,
     ];
-    churn.go_on(&mut dice, half, &store)?;
+    churn.run(&mut dice, half, &checker)?;
     settled("the first half to leave nothing")?;
-    let (load, made) = (Load::of(&host)?, churn.made);
-    churn.go_on(&mut dice, half, &store)?;
+    let (load, created) = (Usage::capture(&host)?, churn.created);
+    churn.run(&mut dice, half, &checker)?;
     settled("the second half to leave nothing")?;
-    let made = churn.made - made;
-    let allowed = [0, 1].map(|process| MEMORY_KB[process] + MEMORY_OF_A_SERVICE_KB[process] * made);
-    until("memory and files to be as they were", PATIENCE, || {
-        Load::of(&host)?.is_within(&load, FILES, allowed)
-    })?;
+    let created = churn.created - created;
+    let allowed = [0, 1].map(|process| MEMORY_KB[process] + MEMORY_PER_SERVICE_KB[process] * created);
+    until(
+        "memory and open files to return to the baseline",
+        WAIT_TIMEOUT,
+        || Usage::capture(&host)?.expect_within(&load, MAX_EXTRA_FILES, allowed),
+    )?;
     for hammer in hammers {
         hammer.finish()?;
     }
@@ -94,12 +102,12 @@ enum Length {
     Time(Duration),
 }
 
-/// Services that come, go and change.
+/// Generator of random service changes.
 struct Churn<'a> {
     host: &'a Host,
     replicas: BTreeMap<usize, usize>,
-    /// How many services there were in all.
-    made: u64,
+    /// Total number of services created.
+    created: u64,
 }
 
 impl<'a> Churn<'a> {
@@ -107,30 +115,30 @@ impl<'a> Churn<'a> {
         Self {
             host,
             replicas: BTreeMap::new(),
-            made: 0,
+            created: 0,
         }
     }
 
-    /// For so long; what it made is as it should be, and so is what is left when it is gone.
-    fn go_on(&mut self, dice: &mut Dice, length: Length, store: &Store<'_>) -> Result<()> {
-        let begun = Instant::now();
-        let goes_on = |done: &usize| match length {
+    /// Runs for `length`, then checks consistency before and after removing the services.
+    fn run(&mut self, dice: &mut Dice, length: Length, checker: &Checker<'_>) -> Result<()> {
+        let started = Instant::now();
+        let should_continue = |done: &usize| match length {
             Length::Steps(steps) => *done < steps,
-            Length::Time(time) => begun.elapsed() < time,
+            Length::Time(time) => started.elapsed() < time,
         };
-        for _ in (0..).take_while(goes_on) {
+        for _ in (0..).take_while(should_continue) {
             self.step(dice)?;
         }
-        store.equals()?;
-        self.end()?;
-        store.equals()
+        checker.wait_consistent()?;
+        self.remove_all()?;
+        checker.wait_consistent()
     }
 
     fn step(&mut self, dice: &mut Dice) -> Result<()> {
         let number = dice.roll(SERVICES);
         let name = format!("s{number}");
         if !self.replicas.contains_key(&number) {
-            let (port, count) = (format!("{}:80", equal::port_of(number)), 1 + dice.roll(3));
+            let (port, count) = (format!("{}:80", equal::churn_port(number)), 1 + dice.roll(3));
             let networks = [&["blue"][..], &["red"], &["blue", "red"]][dice.roll(3)];
             let mut flags = vec![
                 "-d",
@@ -152,7 +160,7 @@ impl<'a> Churn<'a> {
             ]);
             self.host.create_web(&name, &flags)?;
             self.replicas.insert(number, count);
-            self.made += 1;
+            self.created += 1;
             return Ok(());
         }
         match dice.roll(4) {
@@ -168,16 +176,16 @@ impl<'a> Churn<'a> {
             }
             2 => {
                 let variable = format!("N={}", dice.roll(1000));
-                let words = ["service", "update", "-q", "-d", "--env-add", &variable, &name];
-                // Also in the middle of another's progress.
-                self.host.shoal(&words)?;
+                let args = ["service", "update", "-q", "-d", "--env-add", &variable, &name];
+                // This may interrupt an update in progress.
+                self.host.shoal(&args)?;
             }
             _ => self.kill_one(&name, dice)?,
         }
         Ok(())
     }
 
-    /// A container dies, if the service has one.
+    /// Kills a random container of the service, if it has any.
     fn kill_one(&self, name: &str, dice: &mut Dice) -> Result<()> {
         let rows = self.host.containers()?;
         let running: Vec<_> = rows
@@ -186,18 +194,18 @@ impl<'a> Churn<'a> {
             .collect();
         if !running.is_empty() {
             let pid = text(running[dice.roll(running.len())], "Pid");
-            // It may have ended by itself meanwhile.
+            // It may already have exited.
             self.host.command("kill").args(["-9", &pid]).output()?;
         }
         Ok(())
     }
 
-    /// All of them go, and their containers with them.
-    fn end(&mut self) -> Result<()> {
+    /// Removes all churn services and waits until their containers are gone.
+    fn remove_all(&mut self) -> Result<()> {
         for number in std::mem::take(&mut self.replicas).into_keys() {
             self.host.shoal(&["service", "rm", &format!("s{number}")])?;
         }
-        until("their containers to go", PATIENCE, || {
+        until("their containers to go", WAIT_TIMEOUT, || {
             let rows = self.host.containers()?;
             ensure!(
                 rows.iter()

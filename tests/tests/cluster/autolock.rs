@@ -1,8 +1,8 @@
-//! Autolock: a restarted manager waits for the unlock key, and its state directory is of no use without it.
+//! Autolock: a restarted manager waits for the unlock key, and its state directory is useless without it.
 
 use super::{finish, join, managers::wait_manager, wait_nodes};
 use anyhow::{Context, Result, ensure};
-use shoal_tests::{Host, Lan, PATIENCE, SLEEP, dist, until};
+use shoal_tests::{Host, Lan, SLEEP, WAIT_TIMEOUT, dist, until};
 use std::{
     fs,
     io::Write,
@@ -10,10 +10,10 @@ use std::{
 };
 
 #[test]
-fn managers_lock_and_follow_the_unlock_key() -> Result<()> {
+fn autolock_and_key_rotation() -> Result<()> {
     let lan = Lan::new()?;
     let (mut one, mut two, mut three) = (lan.host("one")?, lan.host("two")?, lan.host("three")?);
-    let old = key_in(&one.shoal(&["cluster", "init", "--autolock"])?)?;
+    let old = extract_key(&one.shoal(&["cluster", "init", "--autolock"])?)?;
     ensure!(is_sealed(&one)?);
     join(&two, &one, "manager")?;
     join(&three, &one, "worker")?;
@@ -27,25 +27,26 @@ fn managers_lock_and_follow_the_unlock_key() -> Result<()> {
 
     restart_locked(&mut two)?;
     let sealed = key_file(&two)?;
-    let new = key_in(&one.shoal(&["cluster", "unlock-key", "--rotate"])?)?;
+    let new = extract_key(&one.shoal(&["cluster", "unlock-key", "--rotate"])?)?;
     ensure!(new != old);
-    refuses_everything(&two, &new)?;
+    expect_locked(&two, &new)?;
     ensure!(key_file(&two)? == sealed);
     two.run("test", &format!("-d /proc/{pid}"))?;
-    // It was down during the rotation: it opens with the old key, and then takes the new one.
+    // It was down during the rotation, so it unlocks with the old key and then adopts the new one.
     unlock(&two, &old)?;
-    until("the key file to be sealed anew", PATIENCE, || {
+    until("the key file to be resealed", WAIT_TIMEOUT, || {
         ensure!(key_file(&two)? != sealed);
         Ok(())
     })?;
     restart_locked(&mut two)?;
     ensure!(unlock(&two, &old).is_err());
-    // The manager starts and the worker does not: the next attempt must find the manager's port and log free.
-    let worker = two.outside(&two.state_dir().join("worker"));
+    // The manager starts but the worker fails. The next attempt must find the manager's port and log
+    // released.
+    let worker = two.external_path(&two.state_dir().join("worker"));
     let aside = worker.with_extension("aside");
     fs::rename(&worker, &aside)?;
     fs::write(&worker, "")?;
-    expect_refusal(unlock(&two, &new), "worker")?;
+    expect_error(unlock(&two, &new), "worker")?;
     fs::remove_file(&worker)?;
     fs::rename(&aside, &worker)?;
     unlock(&two, &new)?;
@@ -53,14 +54,21 @@ fn managers_lock_and_follow_the_unlock_key() -> Result<()> {
 
     one.shoal(&["node", "demote", "three"])?;
     wait_sealed(&three, false)?;
-    ensure!(!three.outside(&three.state_dir().join("raft.retired")).exists());
-    ensure!(fs::read_dir(three.outside(&three.state_dir().join("raft")))?.count() == 0);
+    ensure!(
+        !three
+            .external_path(&three.state_dir().join("raft.retired"))
+            .exists()
+    );
+    ensure!(fs::read_dir(three.external_path(&three.state_dir().join("raft")))?.count() == 0);
     three.restart_daemon()?;
 
-    // Without `two` there is no majority.
+    // Without `two` there is no quorum.
     restart_locked(&mut two)?;
-    let said = two.shoal_fails(1, &["cluster", "leave"])?;
-    ensure!(said.contains("locked") && said.contains("--force"), "{said}");
+    let message = two.shoal_fails(1, &["cluster", "leave"])?;
+    ensure!(
+        message.contains("locked") && message.contains("--force"),
+        "{message}"
+    );
     two.shoal(&["cluster", "leave", "--force"])?;
     ensure!(two.containers()?.is_empty());
     restart_locked(&mut one)?;
@@ -74,33 +82,33 @@ fn managers_lock_and_follow_the_unlock_key() -> Result<()> {
     one.shoal(&["cluster", "update", "--autolock=false"])?;
     wait_sealed(&one, false)?;
     one.restart_daemon()?;
-    let said = one.shoal_fails(1, &["cluster", "unlock-key", "--rotate"])?;
-    ensure!(said.contains("autolock is off"), "{said}");
-    ensure!(key_in(&one.shoal(&["cluster", "update", "--autolock"])?)? != new);
+    let message = one.shoal_fails(1, &["cluster", "unlock-key", "--rotate"])?;
+    ensure!(message.contains("autolock is off"), "{message}");
+    ensure!(extract_key(&one.shoal(&["cluster", "update", "--autolock"])?)? != new);
     wait_sealed(&one, true)?;
     finish(vec![one, two, three])
 }
 
 #[test]
-fn dockers_client_locks_and_unlocks() -> Result<()> {
+fn docker_cli_locks_and_unlocks() -> Result<()> {
     let lan = Lan::new()?;
     let mut host = lan.host("one")?;
     let state = |host: &Host| docker(host, "info --format {{.Swarm.LocalNodeState}}", "");
-    until("Docker's API to answer", PATIENCE, || {
+    until("Docker's API to respond", WAIT_TIMEOUT, || {
         ensure!(state(&host)?.trim() == "inactive");
         Ok(())
     })?;
-    let old = key_in(&docker(&host, "swarm init --autolock", "")?)?;
+    let old = extract_key(&docker(&host, "swarm init --autolock", "")?)?;
     let sealed = key_file(&host)?;
-    let new = key_in(&docker(&host, "swarm unlock-key --rotate", "")?)?;
-    until("the key file to be sealed anew", PATIENCE, || {
+    let new = extract_key(&docker(&host, "swarm unlock-key --rotate", "")?)?;
+    until("the key file to be resealed", WAIT_TIMEOUT, || {
         ensure!(key_file(&host)? != sealed);
         Ok(())
     })?;
     restart_locked(&mut host)?;
     ensure!(state(&host)?.trim() == "locked");
-    expect_refusal(docker(&host, "service ls", ""), "is locked")?;
-    expect_refusal(docker(&host, "swarm unlock", &old), "unlock key is wrong")?;
+    expect_error(docker(&host, "service ls", ""), "is locked")?;
+    expect_error(docker(&host, "swarm unlock", &old), "unlock key is wrong")?;
     docker(&host, "swarm unlock", &new)?;
     ensure!(state(&host)?.trim() == "active");
     docker(&host, "swarm update --autolock=false", "")?;
@@ -108,35 +116,38 @@ fn dockers_client_locks_and_unlocks() -> Result<()> {
     host.finish()
 }
 
-/// Commands say that the node is locked, and bad keys are refused for what they are.
-fn refuses_everything(host: &Host, wrong_key: &str) -> Result<()> {
-    for words in [
+/// Asserts that commands report the lock, and that malformed and wrong keys get distinct errors.
+fn expect_locked(host: &Host, wrong_key: &str) -> Result<()> {
+    for args in [
         &["service", "ls"][..],
         &["ps"],
         &["cluster", "recover", "--force"],
     ] {
-        let said = host.shoal_fails(1, words)?;
+        let message = host.shoal_fails(1, args)?;
         ensure!(
-            said.contains("is locked") && said.contains("shoal cluster unlock"),
-            "{said}"
+            message.contains("is locked") && message.contains("shoal cluster unlock"),
+            "{message}"
         );
     }
-    expect_refusal(unlock(host, "hunter2"), "unlock key is malformed")?;
-    expect_refusal(unlock(host, wrong_key), "unlock key is wrong")
+    expect_error(unlock(host, "hunter2"), "unlock key is malformed")?;
+    expect_error(unlock(host, wrong_key), "unlock key is wrong")
 }
 
-fn expect_refusal(outcome: Result<String>, expected: &str) -> Result<()> {
-    let said = outcome.err().context("it was not refused")?.to_string();
-    ensure!(said.contains(expected), "expected {expected:?}, found {said}");
+fn expect_error(outcome: Result<String>, expected: &str) -> Result<()> {
+    let message = outcome.err().context("expected an error")?.to_string();
+    ensure!(
+        message.contains(expected),
+        "expected {expected:?}, found {message}"
+    );
     Ok(())
 }
 
 fn restart_locked(host: &mut Host) -> Result<()> {
     host.kill_daemon()?;
     host.spawn_daemon()?;
-    until("the daemon to say that it is locked", PATIENCE, || {
-        let said = host.shoal(&["cluster", "info"])?;
-        ensure!(said.contains("is locked"), "{said}");
+    until("the daemon to report that it is locked", WAIT_TIMEOUT, || {
+        let message = host.shoal(&["cluster", "info"])?;
+        ensure!(message.contains("is locked"), "{message}");
         Ok(())
     })
     .with_context(|| host.daemon_log())
@@ -146,25 +157,25 @@ fn unlock(host: &Host, key: &str) -> Result<String> {
     run(host.shoal_command(&["cluster", "unlock"]), key)
 }
 
-fn docker(host: &Host, words: &str, input: &str) -> Result<String> {
+fn docker(host: &Host, args: &str, input: &str) -> Result<String> {
     let mut path = std::env::var_os("PATH").unwrap_or_default();
     path.push(":");
     path.push(dist().join("../clients/docker/usr/bin"));
     let socket = host.run_dir().join("docker.sock");
     let mut command = host.command("docker");
     command
-        .args(words.split(' '))
+        .args(args.split(' '))
         .env("PATH", path)
         .env("DOCKER_HOST", format!("unix://{}", socket.display()))
-        .env("DOCKER_CONFIG", host.folder().join("docker"));
+        .env("DOCKER_CONFIG", host.dir().join("docker"));
     run(command, input)
 }
 
-/// Gives the command one line of input. Returns its output, or its error output as the error.
+/// Runs the command with one line on stdin. Returns its stdout, or its stderr as the error.
 fn run(mut command: Command, line: &str) -> Result<String> {
     let piped = command.stdin(Stdio::piped()).stdout(Stdio::piped());
     let mut child = piped.stderr(Stdio::piped()).spawn()?;
-    // A command that reads nothing closes its end.
+    // The write fails if the command does not read its stdin.
     drop(writeln!(child.stdin.take().context("no input")?, "{line}"));
     let output = child.wait_with_output()?;
     ensure!(
@@ -175,16 +186,16 @@ fn run(mut command: Command, line: &str) -> Result<String> {
     Ok(String::from_utf8(output.stdout)?)
 }
 
-fn key_in(said: &str) -> Result<String> {
-    let key = said
+fn extract_key(message: &str) -> Result<String> {
+    let key = message
         .split_whitespace()
         .find(|word| word.starts_with("SHOALKEY-1-"));
-    Ok(key.with_context(|| said.to_owned())?.to_owned())
+    Ok(key.with_context(|| message.to_owned())?.to_owned())
 }
 
 fn key_file(host: &Host) -> Result<String> {
     Ok(fs::read_to_string(
-        host.outside(&host.state_dir().join("node/key.pem")),
+        host.external_path(&host.state_dir().join("node/key.pem")),
     )?)
 }
 
@@ -195,7 +206,7 @@ fn is_sealed(host: &Host) -> Result<bool> {
 fn wait_sealed(host: &Host, sealed: bool) -> Result<()> {
     until(
         &format!("the key file of {} to change", host.name()),
-        PATIENCE,
+        WAIT_TIMEOUT,
         || {
             ensure!(is_sealed(host)? == sealed);
             Ok(())

@@ -1,11 +1,11 @@
-//! Certificates and clocks. Each host has a clock of its own, so that months pass in a moment.
+//! Certificate renewal and clock skew. Each host has a fake clock, so that tests can skip months.
 
 use super::{cluster_with, finish, wait_nodes};
 use anyhow::{Context, Result, ensure};
-use shoal_tests::{Host, HostOptions, Lan, PATIENCE, SLEEP, until};
+use shoal_tests::{Host, HostOptions, Lan, SLEEP, WAIT_TIMEOUT, until};
 
-/// A cluster whose clocks can be set.
-fn clocked(lan: &Lan, managers: &[&str], workers: &[&str]) -> Result<Vec<Host>> {
+/// Creates a cluster with fake clocks.
+fn cluster_with_clocks(lan: &Lan, managers: &[&str], workers: &[&str]) -> Result<Vec<Host>> {
     let options = HostOptions {
         clock: Some("+0"),
         ..HostOptions::default()
@@ -18,9 +18,9 @@ fn renewals(host: &Host) -> usize {
 }
 
 #[test]
-fn certificates_are_renewed_while_everything_runs() -> Result<()> {
+fn certificates_renew_without_disruption() -> Result<()> {
     let lan = Lan::new()?;
-    let hosts = clocked(&lan, &["one", "two", "three"], &["four"])?;
+    let hosts = cluster_with_clocks(&lan, &["one", "two", "three"], &["four"])?;
     hosts[0].create("web", &["--mode", "global"], &SLEEP)?;
     let before = hosts[0].running("web", 4)?;
     // A certificate is valid for 90 days, and renewed after 72 at the latest.
@@ -28,13 +28,13 @@ fn certificates_are_renewed_while_everything_runs() -> Result<()> {
         host.set_clock("+75d")?;
     }
     for host in &hosts {
-        until("a renewal", PATIENCE, || {
+        until("a renewal", WAIT_TIMEOUT, || {
             ensure!(renewals(host) > 0, "none yet");
             Ok(())
         })
         .with_context(|| host.daemon_log())?;
     }
-    // The first ones have ended: only the new ones open a session.
+    // The original certificates have expired, so only renewed ones can open a session.
     for host in &hosts {
         host.set_clock("+100d")?;
     }
@@ -45,12 +45,12 @@ fn certificates_are_renewed_while_everything_runs() -> Result<()> {
 }
 
 #[test]
-fn a_node_that_was_off_for_too_long_is_taken_back() -> Result<()> {
+fn node_with_expired_certificate_rejoins() -> Result<()> {
     let lan = Lan::new()?;
-    let mut hosts = clocked(&lan, &["one"], &["two"])?;
+    let mut hosts = cluster_with_clocks(&lan, &["one"], &["two"])?;
     hosts[1].kill_daemon()?;
     hosts[0].set_clock("+75d")?;
-    until("the manager's renewal", PATIENCE, || {
+    until("the manager's renewal", WAIT_TIMEOUT, || {
         ensure!(renewals(&hosts[0]) > 0, "none yet");
         Ok(())
     })?;
@@ -63,10 +63,10 @@ fn a_node_that_was_off_for_too_long_is_taken_back() -> Result<()> {
 }
 
 #[test]
-fn a_cluster_that_was_off_for_too_long_comes_back() -> Result<()> {
+fn cluster_with_expired_certificates_recovers() -> Result<()> {
     let lan = Lan::new()?;
-    // No manager has a certificate that the others accept, and none leads.
-    let mut hosts = clocked(&lan, &["one", "two", "three"], &["four"])?;
+    // All manager certificates will have expired, so no leader can be elected with them.
+    let mut hosts = cluster_with_clocks(&lan, &["one", "two", "three"], &["four"])?;
     for host in &mut hosts {
         host.kill_daemon()?;
         host.set_clock("+100d")?;
@@ -79,21 +79,21 @@ fn a_cluster_that_was_off_for_too_long_comes_back() -> Result<()> {
 }
 
 #[test]
-fn a_machine_with_another_time_does_not_join() -> Result<()> {
+fn join_fails_with_clock_skew() -> Result<()> {
     let lan = Lan::new()?;
-    let hosts = clocked(&lan, &["one"], &[])?;
+    let hosts = cluster_with_clocks(&lan, &["one"], &[])?;
     for (name, clock) in [("early", "-1d"), ("late", "+1d")] {
         let options = HostOptions {
             clock: Some(clock),
             ..HostOptions::default()
         };
         let host = lan.host_with(name, options)?;
-        let refused = format!("{:#}", super::join(&host, &hosts[0], "worker").unwrap_err());
+        let error = format!("{:#}", super::join(&host, &hosts[0], "worker").unwrap_err());
         ensure!(
-            refused.contains("clock says") && refused.contains("set the clock"),
-            "{refused}"
+            error.contains("clock says") && error.contains("set the clock"),
+            "{error}"
         );
-        // Mended, it joins.
+        // With a corrected clock, the join succeeds.
         host.set_clock("+0")?;
         super::join(&host, &hosts[0], "worker")?;
         host.finish()?;

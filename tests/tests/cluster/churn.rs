@@ -1,32 +1,32 @@
-//! Tasks come and go on three hosts, and daemons restart, for as long as `SHOAL_CHURN_SECONDS` says.
+//! Task churn and daemon restarts on three hosts, for `SHOAL_CHURN_SECONDS`.
 //!
-//! Containers that stay lose no packet meanwhile, and afterwards every node equals the store.
+//! Long-lived containers must lose no packets, and afterwards every node's network must match the store.
 
 use super::{
     cluster,
-    encrypted::{all_meet, create},
+    encrypted::{create, wait_all_reachable},
     finish, spread,
 };
 use anyhow::{Context, Result, ensure};
-use shoal_tests::{Datagrams, Dice, Host, Lan, PATIENCE, until};
+use shoal_tests::{Datagrams, Dice, Host, Lan, WAIT_TIMEOUT, until};
 use std::{
     env,
     time::{Duration, Instant},
 };
 
-/// In `make test`; ten minutes by hand.
+/// Default duration, as in `make test`. Use ten minutes for a manual run.
 const SECONDS: u64 = 10;
 
 const SERVICES: [&str; 3] = ["red", "green", "blue"];
 
 #[test]
-fn churn_loses_no_packet_and_leaves_every_node_equal_to_the_store() -> Result<()> {
+fn churn_loses_no_packets_and_converges() -> Result<()> {
     let seconds = env::var("SHOAL_CHURN_SECONDS").map_or(Ok(SECONDS), |text| text.parse())?;
     let lan = Lan::new()?;
     let mut hosts = cluster(&lan, &["one"], &["two", "three"])?;
     hosts[0].shoal(&["network", "create", "back"])?;
     let nets = create(&hosts, "back")?;
-    all_meet(&nets, "web-back")?;
+    wait_all_reachable(&nets, "web-back")?;
     let flags = [
         "--network",
         "back",
@@ -47,7 +47,7 @@ fn churn_loses_no_packet_and_leaves_every_node_equal_to_the_store() -> Result<()
         let number = dice.roll(SERVICES.len());
         let name = SERVICES[number];
         match dice.roll(8) {
-            // The workers reconnect, and are sent what they missed.
+            // The workers reconnect and receive the changes that they missed.
             0 => hosts[0].restart_daemon()?,
             1 | 2 => drop(hosts[0].shoal(&["service", "update", "-q", "--force", name])?),
             _ => {
@@ -61,13 +61,13 @@ fn churn_loses_no_packet_and_leaves_every_node_equal_to_the_store() -> Result<()
         let count = flow.finish()?;
         ensure!(count.sent > 0 && count.lost == 0, "{count:?}");
     }
-    until("all nodes to equal the store", PATIENCE, || {
+    until("all nodes to match the store", WAIT_TIMEOUT, || {
         hosts[0].shoal(&["network", "verify"])
     })?;
     for (name, count) in SERVICES.into_iter().zip(replicas) {
         spread(&hosts[0], name, count)?;
         for net in &nets {
-            until(&format!("all tasks of {name} to answer"), PATIENCE, || {
+            until(&format!("all tasks of {name} to respond"), WAIT_TIMEOUT, || {
                 let vip = net.lookup(name)?.pop().context("no address")?;
                 let pages = Host::pages(net, &format!("{vip}:80"), 5 * count)?;
                 let tasks = net.lookup(&format!("tasks.{name}"))?;

@@ -2,10 +2,10 @@
 
 use super::{cluster, compose_file, finish};
 use anyhow::{Result, ensure};
-use shoal_tests::{Lan, PATIENCE, until};
+use shoal_tests::{Lan, WAIT_TIMEOUT, until};
 use std::fs;
 
-/// All hosts see the same folder. The database becomes healthy once the test has created `go`.
+/// All hosts share one directory. The database becomes healthy once the test creates `go`.
 const STACK: &str = r#"
 x-all: &all
   image: busybox:1
@@ -55,7 +55,7 @@ fn services_on_three_hosts_start_restart_and_end_in_order() -> Result<()> {
     };
     let file = compose_file(manager, &stack)?;
     manager.shoal(&["stack", "deploy", "-d", "-c", &file, "app"])?;
-    until("web to wait for the migration", PATIENCE, || {
+    until("web to wait for the migration", WAIT_TIMEOUT, || {
         let why = manager.shoal(&["service", "why", "app_web"])?;
         ensure!(why.contains("waits for app_migrate to complete"), "{why}");
         Ok(())
@@ -66,12 +66,12 @@ fn services_on_three_hosts_start_restart_and_end_in_order() -> Result<()> {
     expect("db on two\nmigrated on one\nweb on three\n")?;
 
     compose_file(manager, &stack.replace("first", "second"))?;
-    let said = manager.shoal(&deploy)?;
-    ensure!(said.contains("restarted with app_db"), "{said}");
+    let output = manager.shoal(&deploy)?;
+    ensure!(output.contains("restarted with app_db"), "{output}");
     expect("db ended\ndb on two\nweb ended\nweb on three\n")?;
-    let said = manager.shoal(&deploy)?;
-    let mut changes = said.lines().filter(|line| !line.starts_with("Bind "));
-    ensure!(changes.all(|line| line.starts_with("Keeping")), "{said}");
+    let output = manager.shoal(&deploy)?;
+    let mut changes = output.lines().filter(|line| !line.starts_with("Bind "));
+    ensure!(changes.all(|line| line.starts_with("Keeping")), "{output}");
 
     manager.shoal(&["stack", "rm", "--detach=false", "app"])?;
     expect("web ended\ndb ended\n")?;

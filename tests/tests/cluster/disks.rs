@@ -2,7 +2,7 @@
 
 use super::{cluster, cluster_with, finish, join, managers::wait_manager, spread};
 use anyhow::{Context, Result, ensure};
-use shoal_tests::{Host, HostOptions, Lan, PATIENCE, SLEEP, until};
+use shoal_tests::{Host, HostOptions, Lan, SLEEP, WAIT_TIMEOUT, until};
 use std::{
     fs,
     process::{Child, Command, Stdio},
@@ -15,11 +15,11 @@ fn with_own_disk() -> HostOptions {
     }
 }
 
-/// Makes a daemon's system calls on a file of its state fail, from a moment after it is made until it is dropped.
-struct Failing(Child);
+/// Injects errors into a daemon's system calls on one state file, from shortly after creation until dropped.
+struct FaultInjector(Child);
 
-impl Failing {
-    fn calls(host: &Host, call: &str, file: &str, error: &str) -> Result<Self> {
+impl FaultInjector {
+    fn start(host: &Host, call: &str, file: &str, error: &str) -> Result<Self> {
         let mut strace = Command::new("strace");
         strace.args([
             "-f",
@@ -32,25 +32,25 @@ impl Failing {
     }
 }
 
-impl Drop for Failing {
+impl Drop for FaultInjector {
     fn drop(&mut self) {
-        // Unlike SIGKILL, this lets it finish a call that it has changed.
+        // Unlike SIGKILL, SIGTERM lets strace finish a call that it has modified.
         drop(Command::new("kill").arg(self.0.id().to_string()).status());
         drop(self.0.wait());
     }
 }
 
 #[test]
-fn a_manager_whose_disk_fails_is_started_again_and_its_tasks_go_on() -> Result<()> {
+fn manager_restarts_after_disk_failure_and_keeps_tasks() -> Result<()> {
     let lan = Lan::new()?;
     let hosts = cluster(&lan, &["one", "two", "three"], &[])?;
     let (one, three) = (&hosts[0], &hosts[2]);
     one.create("web", &["--mode=global"], &SLEEP)?;
     let before = one.running("web", 3)?;
 
-    let broken = Failing::calls(three, "fdatasync", "raft/log.redb", "EIO")?;
+    let fault = FaultInjector::start(three, "fdatasync", "raft/log.redb", "EIO")?;
     let mut writes = 0;
-    until("the manager to fail", PATIENCE, || {
+    until("the manager to fail", WAIT_TIMEOUT, || {
         writes += 1;
         one.shoal(&["node", "update", &format!("--label-add=writes={writes}"), "one"])?;
         let log = three.daemon_log();
@@ -59,9 +59,9 @@ fn a_manager_whose_disk_fails_is_started_again_and_its_tasks_go_on() -> Result<(
         Ok(())
     })?;
     one.shoal(&["network", "create", "blue"])?;
-    drop(broken);
+    drop(fault);
 
-    until("it to serve what it has missed", PATIENCE, || {
+    until("the manager to catch up", WAIT_TIMEOUT, || {
         three.shoal(&["network", "inspect", "blue"])
     })?;
     wait_manager(one, "three", &["Reachable", "Leader"])?;
@@ -71,7 +71,7 @@ fn a_manager_whose_disk_fails_is_started_again_and_its_tasks_go_on() -> Result<(
 }
 
 #[test]
-fn an_address_is_given_again_when_a_node_with_a_full_disk_has_dropped_it() -> Result<()> {
+fn address_is_reused_only_after_full_node_drops_it() -> Result<()> {
     let lan = Lan::new()?;
     let hosts = cluster_with(&lan, &["one"], &["two"], &with_own_disk())?;
     let (one, two) = (&hosts[0], &hosts[1]);
@@ -85,7 +85,7 @@ fn an_address_is_given_again_when_a_node_with_a_full_disk_has_dropped_it() -> Re
     two.fill_disk()?;
     one.shoal(&["service", "scale", "web=2"])?;
     one.shoal(&["service", "scale", "--detach", "web=3"])?;
-    until("the task to wait for the node", PATIENCE, || {
+    until("the task to wait for the node", WAIT_TIMEOUT, || {
         let why = one.shoal(&["service", "why", "web"])?;
         ensure!(
             why.contains(r#"node "two" is late with its network tables"#),
@@ -94,14 +94,14 @@ fn an_address_is_given_again_when_a_node_with_a_full_disk_has_dropped_it() -> Re
         Ok(())
     })?;
     let create = ["service", "create", "--name=other", "--network=tiny", "busybox:1"];
-    let said = one.shoal_fails(1, &create)?;
+    let output = one.shoal_fails(1, &create)?;
     ensure!(
-        said.contains("is late") && said.contains("node inspect"),
-        "{said}"
+        output.contains("is late") && output.contains("node inspect"),
+        "{output}"
     );
-    until("the node's problem to be shown", PATIENCE, || {
-        let said = one.shoal(&["node", "inspect", "--pretty", "two"])?;
-        ensure!(said.contains("full"), "{said}");
+    until("the node's problem to be shown", WAIT_TIMEOUT, || {
+        let output = one.shoal(&["node", "inspect", "--pretty", "two"])?;
+        ensure!(output.contains("full"), "{output}");
         Ok(())
     })?;
 
@@ -111,12 +111,12 @@ fn an_address_is_given_again_when_a_node_with_a_full_disk_has_dropped_it() -> Re
 }
 
 #[test]
-fn a_worker_goes_on_after_a_write_has_failed() -> Result<()> {
+fn worker_recovers_from_failed_write() -> Result<()> {
     let mut host = Host::with_busybox("failed-write")?;
-    let failing = Failing::calls(&host, "pwrite64", "worker/db", "ENOSPC")?;
+    let fault = FaultInjector::start(&host, "pwrite64", "worker/db", "ENOSPC")?;
     host.create("web", &["--detach"], &SLEEP)?;
     let mut changes = 0;
-    until("the worker to refuse a change", PATIENCE, || {
+    until("the worker to reject a change", WAIT_TIMEOUT, || {
         changes += 1;
         host.shoal(&[
             "service",
@@ -124,14 +124,14 @@ fn a_worker_goes_on_after_a_write_has_failed() -> Result<()> {
             "--detach",
             &format!("web={}", 1 + changes % 2),
         ])?;
-        ensure!(host.daemon_log().contains("until the disk takes them"));
+        ensure!(host.daemon_log().contains("cannot store new assignments"));
         Ok(())
     })?;
     host.shoal(&["service", "scale", "--detach", "web=3"])?;
-    drop(failing);
+    drop(fault);
     let before = host.running("web", 3)?;
 
-    // What it wrote after the failure is read by its next daemon.
+    // The next daemon reads what was written after the failure.
     host.kill_daemon()?;
     host.start_daemon()?;
     host.shoal(&["service", "scale", "web=4"])?;
@@ -141,21 +141,21 @@ fn a_worker_goes_on_after_a_write_has_failed() -> Result<()> {
 }
 
 #[test]
-fn a_worker_keeps_the_address_of_a_manager_that_came_while_its_disk_was_full() -> Result<()> {
+fn worker_stores_new_manager_address_after_disk_frees_up() -> Result<()> {
     let lan = Lan::new()?;
     let mut hosts = cluster_with(&lan, &["one"], &["two"], &with_own_disk())?;
     hosts[1].fill_disk()?;
     hosts.push(lan.host("three")?);
     join(&hosts[2], &hosts[0], "manager")?;
     let two = &hosts[1];
-    until("the worker to fail in keeping it", PATIENCE, || {
-        ensure!(two.daemon_log().contains("addresses are not on disk"));
+    until("the worker to fail to store the address", WAIT_TIMEOUT, || {
+        ensure!(two.daemon_log().contains("cannot save the managers' addresses"));
         Ok(())
     })?;
     two.free_disk()?;
-    until("the address to be on disk", PATIENCE, || {
-        let kept = fs::read_to_string(two.outside(&two.state_dir().join("node/node.json")))?;
-        ensure!(kept.contains("198.51.100.13:2377"), "{kept}");
+    until("the address to be on disk", WAIT_TIMEOUT, || {
+        let stored = fs::read_to_string(two.external_path(&two.state_dir().join("node/node.json")))?;
+        ensure!(stored.contains("198.51.100.13:2377"), "{stored}");
         Ok(())
     })?;
     finish(hosts)

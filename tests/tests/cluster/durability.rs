@@ -3,9 +3,9 @@
 //! The data directory is on a disk image. A copy of the mounted image has only the blocks that reached the device.
 
 use anyhow::{Result, ensure};
-use shoal_tests::{Host, HostOptions, PATIENCE, SLEEP, until};
+use shoal_tests::{Host, HostOptions, SLEEP, WAIT_TIMEOUT, until};
 
-/// The journal is only committed by a sync.
+/// Mounts the image with a long commit interval, so that only a sync commits the journal.
 fn mount(host: &Host, image: &str) -> Result<()> {
     let state = host.state_dir().display().to_string();
     host.run("mkdir", &format!("-p {state}"))?;
@@ -33,7 +33,7 @@ fn synced_files_of_containers_volumes_and_images_survive_a_power_failure() -> Re
 
     mount(&host, "/tmp/crashed")?;
     host.start_daemon()?;
-    let files = until("the container to restart", PATIENCE, || {
+    let files = until("the container to restart", WAIT_TIMEOUT, || {
         host.shoal(&["exec", "db", "sh", "-c", "cat /home/file /file; true"])
     })?;
     ensure!(files == "volume\nlayer\n", "{files}");

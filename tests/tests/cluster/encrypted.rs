@@ -1,4 +1,4 @@
-//! Encrypted networks: as any other to their members, and nothing to read for whoever is between the hosts.
+//! Encrypted networks behave like plain ones, and their traffic is unreadable on the wire.
 
 mod overlay;
 
@@ -6,22 +6,22 @@ use super::{cluster, finish};
 use anyhow::{Context, Result, ensure};
 use rustix::net::sockopt::set_socket_recv_buffer_size_force;
 use rustix::net::{AddressFamily, RecvFlags, SocketFlags, SocketType, eth, recv, socket_with};
-use shoal_tests::{Hammer, Host, Lan, Netns, PATIENCE, text, until};
+use shoal_tests::{Hammer, Host, Lan, Netns, WAIT_TIMEOUT, text, until};
 use std::net::IpAddr;
 use std::os::fd::OwnedFd;
 use std::time::Duration;
 
-/// Where the switch itself is, from which clients outside ask.
+/// Address of the switch, from which external clients connect.
 const OUTSIDE: &str = "198.51.100.1";
-/// The hosts' addresses, in their order.
+/// Address of the first host.
 const FIRST: &str = "198.51.100.11";
 
-/// What the pages' server says first, whatever version of HTTP it speaks.
-const ANSWER: &str = " 200 OK";
-/// Room for all that passes between two looks, managers' own talk among it.
-const CAPTURED: usize = 64 << 20;
+/// Part of the web server's status line, in any HTTP version.
+const STATUS_OK: &str = " 200 OK";
+/// Capture buffer size. It must hold all traffic between two reads, including the managers'.
+const CAPTURE_BYTES: usize = 64 << 20;
 
-/// Everything that passes the switch.
+/// A packet capture on the switch.
 struct Capture(OwnedFd);
 
 impl Capture {
@@ -29,23 +29,23 @@ impl Capture {
         let flags = SocketFlags::NONBLOCK | SocketFlags::CLOEXEC;
         let open = || socket_with(AddressFamily::PACKET, SocketType::RAW, flags, Some(eth::ALL));
         let socket = lan.net.inside(open)??;
-        set_socket_recv_buffer_size_force(&socket, CAPTURED)?;
+        set_socket_recv_buffer_size_force(&socket, CAPTURE_BYTES)?;
         Ok(Self(socket))
     }
 
-    /// Whether these words passed since the last time.
-    fn saw(&self, words: &str) -> bool {
+    /// Returns whether any packet since the last call contained `needle`.
+    fn saw(&self, needle: &str) -> bool {
         let mut packet = vec![0; 65_536];
         let mut found = false;
         while let Ok((length, _)) = recv(&self.0, packet.as_mut_slice(), RecvFlags::empty()) {
-            let mut parts = packet[..length].windows(words.len());
-            found |= parts.any(|part| part == words.as_bytes());
+            let mut parts = packet[..length].windows(needle.len());
+            found |= parts.any(|part| part == needle.as_bytes());
         }
         found
     }
 }
 
-/// The namespaces of a service's tasks, one on each host.
+/// Returns the namespaces of a service's tasks, one per host.
 pub(super) fn task_on_each(hosts: &[Host], service: &str) -> Result<Vec<Netns>> {
     let tasks = hosts[0].running(service, hosts.len())?;
     let on = |host: &Host| {
@@ -57,17 +57,17 @@ pub(super) fn task_on_each(hosts: &[Host], service: &str) -> Result<Vec<Netns>> 
     hosts.iter().map(on).collect()
 }
 
-/// Both a global service on a network and the pages that its name leads to.
+/// Creates a global web service on a network and returns its tasks' namespaces.
 pub(super) fn create(hosts: &[Host], network: &str) -> Result<Vec<Netns>> {
     let flags = ["--mode", "global", "--network", network];
     hosts[0].create_web(&format!("web-{network}"), &flags)?;
     task_on_each(hosts, &format!("web-{network}"))
 }
 
-/// Every task reaches all tasks under the service's name.
-pub(super) fn all_meet(nets: &[Netns], service: &str) -> Result<()> {
+/// Waits until every task reaches all tasks through the service name.
+pub(super) fn wait_all_reachable(nets: &[Netns], service: &str) -> Result<()> {
     for net in nets {
-        until(&format!("all pages of {service}"), PATIENCE, || {
+        until(&format!("all pages of {service}"), WAIT_TIMEOUT, || {
             let vip = net.lookup(service)?;
             let vip = vip.first().context("no address")?;
             let pages = Host::pages(net, &format!("{vip}:80"), 30)?;
@@ -79,18 +79,21 @@ pub(super) fn all_meet(nets: &[Netns], service: &str) -> Result<()> {
 }
 
 #[test]
-fn an_encrypted_network_is_one_across_hosts_and_nobody_between_them_reads_it() -> Result<()> {
+fn encrypted_network_spans_hosts_and_hides_traffic() -> Result<()> {
     let lan = Lan::new()?;
     let mut hosts = cluster(&lan, &["one"], &["two", "three"])?;
     hosts[0].shoal(&["network", "create", "--opt", "encrypted", "sealed"])?;
     hosts[0].shoal(&["network", "create", "--opt", "encrypted=false", "open"])?;
-    let (sealed, open) = (create(&hosts, "sealed")?, create(&hosts, "open")?);
+    let (encrypted_tasks, plain_tasks) = (create(&hosts, "sealed")?, create(&hosts, "open")?);
     let capture = Capture::start(&lan)?;
-    all_meet(&sealed, "web-sealed")?;
-    // Every answer has this line.
-    ensure!(!capture.saw(ANSWER), "an encrypted network is read on the way");
-    all_meet(&open, "web-open")?;
-    ensure!(capture.saw(ANSWER), "the capture sees nothing at all");
+    wait_all_reachable(&encrypted_tasks, "web-sealed")?;
+    // Every response contains this text.
+    ensure!(
+        !capture.saw(STATUS_OK),
+        "encrypted traffic is readable on the wire"
+    );
+    wait_all_reachable(&plain_tasks, "web-open")?;
+    ensure!(capture.saw(STATUS_OK), "the capture saw no plain traffic");
 
     let encrypted = hosts[0].inspect("network", "sealed")?["Encrypted"].clone();
     ensure!(encrypted == true, "{encrypted}");
@@ -107,22 +110,22 @@ fn an_encrypted_network_is_one_across_hosts_and_nobody_between_them_reads_it() -
     };
     ensure!(node["WireGuard"] == kind, "{node} with {link}");
 
-    // Connections go on without any daemon.
+    // Traffic keeps flowing without any daemon.
     hosts.iter_mut().try_for_each(Host::kill_daemon)?;
-    all_meet(&sealed, "web-sealed")?;
+    wait_all_reachable(&encrypted_tasks, "web-sealed")?;
     hosts.iter_mut().try_for_each(Host::start_daemon)?;
-    all_meet(&sealed, "web-sealed")?;
+    wait_all_reachable(&encrypted_tasks, "web-sealed")?;
     finish(hosts)
 }
 
 #[test]
-fn keys_are_changed_and_nobody_notices() -> Result<()> {
+fn key_rotation_does_not_disrupt_traffic() -> Result<()> {
     let lan = Lan::new()?;
     let hosts = cluster(&lan, &["one"], &["two", "three"])?;
     let network = hosts[0].shoal(&["network", "create", "back"])?;
     ensure!(hosts[0].inspect("network", network.trim())?["Encrypted"] == true);
     let nets = create(&hosts, "back")?;
-    all_meet(&nets, "web-back")?;
+    wait_all_reachable(&nets, "web-back")?;
     let keys = || -> Result<Vec<String>> {
         let key = |host: &Host| {
             let node = hosts[0].inspect("node", host.name())?;
@@ -139,12 +142,12 @@ fn keys_are_changed_and_nobody_notices() -> Result<()> {
                 .into_iter()
                 .find(IpAddr::is_ipv4)
                 .context("no address")?;
-            Hammer::start_kept(&nets[0], &format!("{address}:80"))
+            Hammer::start_keep_alive(&nets[0], &format!("{address}:80"))
         })
         .collect();
-    let said = hosts[0].shoal(&["cluster", "rotate-keys"])?;
-    ensure!(said.lines().count() == hosts.len(), "{said}");
-    until("the managers know all new keys", PATIENCE, || {
+    let printed = hosts[0].shoal(&["cluster", "rotate-keys"])?;
+    ensure!(printed.lines().count() == hosts.len(), "{printed}");
+    until("the managers to know all new keys", WAIT_TIMEOUT, || {
         let after = keys()?;
         ensure!(
             after.iter().zip(&before).all(|(after, before)| after != before),
@@ -154,23 +157,23 @@ fn keys_are_changed_and_nobody_notices() -> Result<()> {
     })?;
     for hammer in hammers? {
         ensure!(
-            hammer.slowest() < Duration::from_secs(3),
+            hammer.max_latency() < Duration::from_secs(3),
             "{:?}",
-            hammer.slowest()
+            hammer.max_latency()
         );
         hammer.finish()?;
     }
-    all_meet(&nets, "web-back")?;
+    wait_all_reachable(&nets, "web-back")?;
     finish(hosts)
 }
 
 #[test]
-fn verify_names_a_way_that_is_blocked() -> Result<()> {
+fn verify_reports_blocked_path() -> Result<()> {
     let lan = Lan::new()?;
     let mut hosts = cluster(&lan, &["one"], &["two"])?;
     let verify = ["network", "verify"];
-    let said = until("all is as it should be", PATIENCE, || hosts[0].shoal(&verify))?;
-    ensure!(said.contains("2 nodes"), "{said}");
+    let printed = until("network verify to pass", WAIT_TIMEOUT, || hosts[0].shoal(&verify))?;
+    ensure!(printed.contains("2 nodes"), "{printed}");
     for rule in [
         "add table inet wall",
         "add chain inet wall input { type filter hook input priority -300; }",
@@ -179,16 +182,16 @@ fn verify_names_a_way_that_is_blocked() -> Result<()> {
         hosts[1].run("nft", rule)?;
     }
     let output = hosts[0].shoal_output(&verify)?;
-    let said = String::from_utf8(output.stdout)?;
-    ensure!(output.status.code() == Some(1), "{}: {said}", output.status);
-    ensure!(said.contains("UDP port 51877"), "{said}");
-    until("the nodes' list shows it", PATIENCE, || {
+    let printed = String::from_utf8(output.stdout)?;
+    ensure!(output.status.code() == Some(1), "{}: {printed}", output.status);
+    ensure!(printed.contains("UDP port 51877"), "{printed}");
+    until("node ls to show the blocked path", WAIT_TIMEOUT, || {
         let listed = hosts[0].shoal(&["node", "ls"])?;
         ensure!(listed.contains("blocked: two"), "{listed}");
         Ok(())
     })?;
     hosts[1].kill_daemon()?;
-    let listed = until("the node to be down", PATIENCE, || {
+    let listed = until("the node to be down", WAIT_TIMEOUT, || {
         let listed = hosts[0].shoal(&["node", "ls"])?;
         ensure!(listed.contains("Down"), "{listed}");
         Ok(listed)
@@ -198,12 +201,14 @@ fn verify_names_a_way_that_is_blocked() -> Result<()> {
     ensure!(!listed.contains("blocked") && !listed.contains("two"), "{listed}");
     hosts[1].start_daemon()?;
     hosts[1].run("nft", "delete table inet wall")?;
-    until("all is well again", PATIENCE, || hosts[0].shoal(&verify))?;
+    until("network verify to pass again", WAIT_TIMEOUT, || {
+        hosts[0].shoal(&verify)
+    })?;
     finish(hosts)
 }
 
 #[test]
-fn a_published_port_of_an_encrypted_network_keeps_the_clients_address() -> Result<()> {
+fn published_port_preserves_client_address() -> Result<()> {
     let lan = Lan::new()?;
     let hosts = cluster(&lan, &["one"], &["two"])?;
     hosts[0].shoal(&["network", "create", "--opt", "encrypted", "sealed"])?;
@@ -217,8 +222,8 @@ fn a_published_port_of_an_encrypted_network_keeps_the_clients_address() -> Resul
     ];
     hosts[0].create_web("web", &flags)?;
     let task = hosts[0].running("web", 1)?.remove(0);
-    hosts[1].task_net(&task)?.tell_who_asks(8001)?;
-    let seen = until("an answer by the other node", PATIENCE, || {
+    hosts[1].task_net(&task)?.serve_client_address(8001)?;
+    let seen = until("a response through the other node", WAIT_TIMEOUT, || {
         lan.net.get(&format!("{FIRST}:8080"))
     })?;
     ensure!(seen == OUTSIDE, "the task saw {seen}");

@@ -1,18 +1,18 @@
-//! The files of `compose-examples/` on three hosts.
+//! Deploys `compose-examples/` on three hosts.
 //!
-//! The managers accept all of them; those whose programs come from this tree or from Debian's packages run.
+//! All examples are planned. Those whose programs come from this tree or from Debian packages are also run.
 
 use super::{cluster, finish, spread};
 use anyhow::{Context, Result, ensure};
-use shoal_tests::{Host, Lan, PATIENCE, dist, until};
+use shoal_tests::{Host, Lan, WAIT_TIMEOUT, dist, until};
 use std::fs;
 
 const EXAMPLES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../compose-examples");
 
-/// The published port of the examples on each host.
+/// The examples' published port on each host.
 const ADDRESSES: [&str; 3] = ["198.51.100.11:8080", "198.51.100.12:8080", "198.51.100.13:8080"];
 
-/// Debian's redis and busybox, in place of Docker Hub's image with the same programs.
+/// Stand-in for Docker Hub's Redis image, built from Debian's redis and busybox.
 const REDIS: &str = r#"
 FROM shoal-example/redis:1
 COPY --from=busybox:1 /bin /bin
@@ -60,7 +60,7 @@ fn hello(lan: &Lan, manager: &Host) -> Result<()> {
         "the workers share a host"
     );
     for address in ADDRESSES {
-        until("the port to be published", PATIENCE, || lan.net.get(address))?;
+        until("the port to be published", WAIT_TIMEOUT, || lan.net.get(address))?;
     }
     manager
         .shoal(&["stack", "rm", "--detach=false", "hello"])
@@ -75,7 +75,7 @@ fn web_and_redis(lan: &Lan, manager: &Host) -> Result<()> {
     );
     let mut last = 0;
     for address in ADDRESSES {
-        let count: u32 = until("the page to reach redis", PATIENCE, || {
+        let count: u32 = until("the page to reach redis", WAIT_TIMEOUT, || {
             let page = lan.net.get(address)?;
             let count = page
                 .strip_prefix("Visit ")
@@ -89,7 +89,7 @@ fn web_and_redis(lan: &Lan, manager: &Host) -> Result<()> {
 }
 
 fn batch(manager: &Host) -> Result<()> {
-    let context = manager.folder().join("redis");
+    let context = manager.dir().join("redis");
     fs::create_dir(&context)?;
     fs::write(context.join("Dockerfile"), REDIS)?;
     manager.shoal(&[

@@ -1,9 +1,11 @@
-//! Neither the caller's umask nor an unprivileged user of the host changes how the daemon works.
+//! Neither the caller's umask nor an unprivileged user can affect the daemon.
 //!
-//! Also here: containers that mount the host's `/run` find Shoal's socket in it.
+//! Also tests that containers that mount the host's `/run` find Shoal's socket there.
 
 use anyhow::{Context, Result, ensure};
-use shoal_tests::{Host, HostOptions, Lan, PATIENCE, SLEEP, cluster, finish, tag_of, until, wait_nodes};
+use shoal_tests::{
+    Host, HostOptions, Lan, SLEEP, WAIT_TIMEOUT, cluster, finish, read_tag, until, wait_nodes,
+};
 use std::{
     collections::BTreeSet,
     net::TcpListener,
@@ -27,7 +29,7 @@ secrets: { token: { file: token } }
 configs: { site: { file: token } }
 ";
 
-/// Returns the modes that a container sees, and those of the daemon's files, after `dev up` under a umask.
+/// Runs `dev up` under a umask and returns the file modes inside a container and of the daemon's files.
 fn modes(umask: &str) -> Result<(String, BTreeSet<String>)> {
     let host = Host::new("umask", HostOptions::default())?;
     let (state, run) = (host.state_dir().display().to_string(), host.run_dir());
@@ -77,10 +79,10 @@ fn as_nobody(host: &Host) -> Command {
 }
 
 #[test]
-fn a_user_can_open_no_file_of_the_run_directory() -> Result<()> {
+fn unprivileged_user_cannot_read_run_directory() -> Result<()> {
     let host = Host::with_busybox("locks")?;
     host.create("app", &[], &SLEEP)?;
-    // The router's file is a namespace, which the daemon never locks.
+    // `router` is a namespace file, which the daemon never locks.
     let find = "find /run/shoal -type f -readable ! -name router";
     let found = as_nobody(&host).args(find.split(' ')).output()?;
     ensure!(found.stdout.is_empty(), "{found:?}");
@@ -88,7 +90,7 @@ fn a_user_can_open_no_file_of_the_run_directory() -> Result<()> {
 }
 
 #[test]
-fn the_daemon_starts_while_its_ports_are_occupied_and_takes_them_later() -> Result<()> {
+fn daemon_starts_with_ports_in_use_and_binds_them_later() -> Result<()> {
     let lan = Lan::new()?;
     let mut hosts = cluster(&lan, &["one"], &[])?;
     let host = &mut hosts[0];
@@ -97,21 +99,21 @@ fn the_daemon_starts_while_its_ports_are_occupied_and_takes_them_later() -> Resu
     host.kill_daemon()?;
     let net = host.net()?;
     let occupy = |address| {
-        until("the port", PATIENCE, || {
+        until("the port", WAIT_TIMEOUT, || {
             Ok(net.inside(|| TcpListener::bind(address))??)
         })
     };
     let occupied = [occupy("0.0.0.0:2377")?, occupy("127.0.0.1:9323")?];
     host.set_daemon_args(&["--metrics-address", "127.0.0.1:9323"]);
     host.start_daemon()?;
-    until("the reason in `cluster info`", PATIENCE, || {
+    until("the reason in `cluster info`", WAIT_TIMEOUT, || {
         let info = host.shoal(&["cluster", "info"])?;
         ensure!(info.contains("2377") && info.contains("in use"), "{info}");
         Ok(())
     })?;
     drop(occupied);
     wait_nodes(host, 1)?;
-    until("the metrics", PATIENCE, || {
+    until("the metrics", WAIT_TIMEOUT, || {
         host.run("curl", "-sf --max-time 2 http://127.0.0.1:9323/metrics")
     })?;
     ensure!(host.running("app", 1)? == tasks, "the task was replaced");
@@ -121,23 +123,24 @@ fn the_daemon_starts_while_its_ports_are_occupied_and_takes_them_later() -> Resu
 #[test]
 fn a_users_process_is_not_mistaken_for_a_helper() -> Result<()> {
     let mut host = Host::with_cluster("namesake")?;
-    let tag = tag_of(&host.state_dir()).context("no tag")?;
+    let tag = read_tag(&host.state_dir()).context("no tag")?;
     host.power_off()?;
-    // A shell with the helper's name, the node's tag as its first argument, and a listening socket as its input.
+    // A shell that imitates a helper: the same name, the node's tag as first argument, and a listening socket
+    // as stdin.
     host.write_file(format!("/srv/{tag}"), "sleep 1000 <&- & wait")?;
-    let mut namesakes = Vec::new();
+    let mut impostors = Vec::new();
     for name in ["shoal-net", "shoal-docker"] {
         host.run("cp", &format!("/bin/sh /srv/{name}"))?;
         let listener = host.net()?.inside(|| TcpListener::bind("127.0.0.1:0"))??;
         let mut command = as_nobody(&host);
         command.args(["env", "--chdir=/srv", &format!("/srv/{name}"), &tag]);
-        namesakes.push(
+        impostors.push(
             command
                 .stdin(OwnedFd::from(listener))
                 .stdout(Stdio::null())
                 .spawn()?,
         );
-        until("the user's process", PATIENCE, || host.only_process(name))?;
+        until("the user's process", WAIT_TIMEOUT, || host.only_process(name))?;
     }
     host.start_daemon()?;
     host.restart_daemon()?;
@@ -145,16 +148,16 @@ fn a_users_process_is_not_mistaken_for_a_helper() -> Result<()> {
         "curl",
         "-sf --max-time 30 --unix-socket /run/shoal/docker.sock http://docker/_ping",
     )?;
-    for namesake in &mut namesakes {
+    for impostor in &mut impostors {
         ensure!(
-            namesake.try_wait()?.is_none(),
+            impostor.try_wait()?.is_none(),
             "the daemon signalled a user's process"
         );
     }
     host.power_off()?;
-    namesakes
+    impostors
         .iter_mut()
-        .try_for_each(|namesake| namesake.wait().map(drop))?;
+        .try_for_each(|impostor| impostor.wait().map(drop))?;
     host.finish_bare()
 }
 
@@ -169,11 +172,11 @@ fn a_bind_of_run_contains_the_docker_socket() -> Result<()> {
         ("-v /run:/host/run:ro", "/host/run/docker.sock"),
         ("-v /var/run:/var/run", "/var/run/docker.sock"),
     ] {
-        let words = format!("run --rm --network none {mounts} busybox:1 test -S {socket}");
-        host.shoal(&words.split(' ').collect::<Vec<_>>())?;
+        let args = format!("run --rm --network none {mounts} busybox:1 test -S {socket}");
+        host.shoal(&args.split(' ').collect::<Vec<_>>())?;
     }
-    let words = "run --rm --network none -v /etc:/site:ro -v data:/site/missing busybox:1 true";
-    let output = host.shoal_output(&words.split(' ').collect::<Vec<_>>())?;
+    let args = "run --rm --network none -v /etc:/site:ro -v data:/site/missing busybox:1 true";
+    let output = host.shoal_output(&args.split(' ').collect::<Vec<_>>())?;
     let error = String::from_utf8(output.stderr)?;
     ensure!(
         error.contains("/site/missing does not exist, and /site is mounted read-only"),

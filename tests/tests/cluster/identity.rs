@@ -1,8 +1,8 @@
-//! Nodes whose addresses, names, roles or histories change without the cluster being asked.
+//! Nodes whose address, name, role or history changes outside the cluster's control.
 
 use super::{cluster, finish, leader, managers::wait_manager, named, wait_nodes};
 use anyhow::{Context, Result, ensure};
-use shoal_tests::{Host, Lan, PATIENCE, SLEEP, until};
+use shoal_tests::{Host, Lan, SLEEP, WAIT_TIMEOUT, until};
 
 /// Replaces a host's address, as DHCP does.
 fn renumber(host: &Host, number: usize) -> Result<()> {
@@ -12,9 +12,9 @@ fn renumber(host: &Host, number: usize) -> Result<()> {
 }
 
 fn wait_output(host: &Host, command: &str, expect: &str) -> Result<()> {
-    let words: Vec<&str> = command.split(' ').collect();
-    until(&format!("`{command}` to print {expect:?}"), PATIENCE, || {
-        let output = host.shoal(&words)?;
+    let args: Vec<&str> = command.split(' ').collect();
+    until(&format!("`{command}` to print {expect:?}"), WAIT_TIMEOUT, || {
+        let output = host.shoal(&args)?;
         ensure!(output.contains(expect), "{output}");
         Ok(())
     })
@@ -22,7 +22,7 @@ fn wait_output(host: &Host, command: &str, expect: &str) -> Result<()> {
 }
 
 #[test]
-fn a_running_node_follows_its_address_and_name_but_takes_no_other_nodes() -> Result<()> {
+fn node_follows_address_and_name_changes_unless_taken() -> Result<()> {
     let lan = Lan::new()?;
     let mut hosts = cluster(&lan, &["one"], &["two"])?;
     renumber(&hosts[1], 112)?;
@@ -43,12 +43,12 @@ fn a_running_node_follows_its_address_and_name_but_takes_no_other_nodes() -> Res
 }
 
 #[test]
-fn members_are_pointed_at_managers_that_have_all_moved() -> Result<()> {
+fn join_reconnects_members_after_all_managers_move() -> Result<()> {
     let lan = Lan::new()?;
     let hosts = cluster(&lan, &["one", "two", "three"], &["four"])?;
     hosts[0].create("web", &["--constraint", "node.hostname==four"], &SLEEP)?;
     let before = hosts[0].running("web", 1)?;
-    // No manager may learn another's new address by itself.
+    // Take the switch down, so that no manager learns another's new address by itself.
     lan.net.run("ip", "link set lan down")?;
     for (index, host) in hosts[..3].iter().enumerate() {
         renumber(host, 101 + index)?;
@@ -68,7 +68,7 @@ fn members_are_pointed_at_managers_that_have_all_moved() -> Result<()> {
 }
 
 #[test]
-fn a_manager_returns_that_was_demoted_and_promoted_while_it_was_down() -> Result<()> {
+fn manager_rejoins_after_demotion_and_promotion_while_down() -> Result<()> {
     let lan = Lan::new()?;
     let mut hosts = cluster(&lan, &["one", "two", "three"], &[])?;
     hosts[2].kill_daemon()?;
@@ -103,21 +103,21 @@ fn a_worker_follows_a_manager_that_was_restored_from_a_backup() -> Result<()> {
     hosts[0].run("rm", &format!("-r {state}/raft"))?;
     hosts[0].run("mv", &format!("{state}/backup {state}/raft"))?;
     hosts[0].start_daemon()?;
-    until("the task of the lost history to end", PATIENCE, || {
+    until("the task from the lost history to stop", WAIT_TIMEOUT, || {
         let containers = hosts[1].containers()?;
         ensure!(containers.is_empty(), "{containers:?}");
         Ok(())
     })?;
     hosts[0].create("new", &on_two("8002:80"), &SLEEP)?;
     hosts[0].running("new", 1)?;
-    until("the networks to be as desired", PATIENCE, || {
+    until("network verify to pass", WAIT_TIMEOUT, || {
         hosts[0].shoal(&["network", "verify"])
     })?;
     finish(hosts)
 }
 
 #[test]
-fn a_write_moves_to_the_next_leader_when_the_leader_goes_silent() -> Result<()> {
+fn write_fails_over_when_leader_is_partitioned() -> Result<()> {
     let lan = Lan::new()?;
     let mut hosts = cluster(&lan, &["one", "two", "three"], &[])?;
     let first = leader(&hosts[0])?;
@@ -125,6 +125,6 @@ fn a_write_moves_to_the_next_leader_when_the_leader_goes_silent() -> Result<()> 
     hosts[other].shoal(&["network", "create", "before"])?;
     named(&mut hosts, &first)?.run("ip", "link set lan down")?;
     hosts[other].shoal(&["network", "create", "after"])?;
-    ensure!(leader(&hosts[other])? != first, "{first} still leads");
+    ensure!(leader(&hosts[other])? != first, "{first} is still the leader");
     finish(hosts)
 }

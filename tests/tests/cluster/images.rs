@@ -1,11 +1,11 @@
-//! Images that one host has and the others need.
+//! Distribution of images from one node to the others.
 
 use super::{finish, join, spread, wait_nodes};
 use anyhow::{Result, ensure};
 use shoal_tests::{Host, HostOptions, Lan, Registry, SLEEP};
 
-/// A manager and two workers without any image.
-fn bare(lan: &Lan, options: &HostOptions) -> Result<Vec<Host>> {
+/// Creates a manager and two workers without any image.
+fn empty_cluster(lan: &Lan, options: &HostOptions) -> Result<Vec<Host>> {
     let mut hosts = Vec::new();
     for name in ["one", "two", "three"] {
         let host = lan.host_with(name, options.clone())?;
@@ -19,36 +19,36 @@ fn bare(lan: &Lan, options: &HostOptions) -> Result<Vec<Host>> {
     Ok(hosts)
 }
 
-/// The same, and a registry on the first host's loopback device: the others cannot ask it.
+/// Like `empty_cluster`, plus a registry on the first host's loopback, which the others cannot reach.
 fn with_registry(lan: &Lan) -> Result<(Vec<Host>, Registry)> {
     let options = HostOptions {
         daemon_args: Registry::daemon_args(),
         ..HostOptions::default()
     };
-    let hosts = bare(lan, &options)?;
+    let hosts = empty_cluster(lan, &options)?;
     let registry = Registry::start(&hosts[0])?;
     Ok((hosts, registry))
 }
 
 #[test]
-fn an_image_that_one_worker_has_runs_everywhere() -> Result<()> {
+fn image_on_one_worker_runs_everywhere() -> Result<()> {
     let lan = Lan::new()?;
-    let hosts = bare(&lan, &HostOptions::default())?;
-    // The manager that is asked for the service has never seen it.
+    let hosts = empty_cluster(&lan, &HostOptions::default())?;
+    // The manager that receives the request does not have the image.
     hosts[1].load_busybox()?;
-    saved_where_the_client_is(&hosts[0])?;
+    check_remote_save(&hosts[0])?;
     hosts[0].create("web", &["--replicas", "1"], &SLEEP)?;
     hosts[0].shoal(&["service", "scale", "web=6"])?;
     let spread = spread(&hosts[0], "web", 6)?;
     ensure!(spread.len() == 3, "{spread:?}");
-    built_where_the_client_is(&hosts[0])?;
+    check_local_build(&hosts[0])?;
     finish(hosts)
 }
 
 #[test]
-fn an_image_that_is_mounted_is_fetched_by_every_node_too() -> Result<()> {
+fn mounted_image_is_distributed_too() -> Result<()> {
     let lan = Lan::new()?;
-    let hosts = bare(&lan, &HostOptions::default())?;
+    let hosts = empty_cluster(&lan, &HostOptions::default())?;
     hosts[1].load_busybox()?;
     hosts[2].import_busybox("site:1")?;
     let flags = [
@@ -64,33 +64,33 @@ fn an_image_that_is_mounted_is_fetched_by_every_node_too() -> Result<()> {
     finish(hosts)
 }
 
-/// A stack whose image only the node has that was asked to build it.
-fn built_where_the_client_is(host: &Host) -> Result<()> {
+/// Deploys a stack whose image exists only on the node that built it.
+fn check_local_build(host: &Host) -> Result<()> {
     host.load_busybox()?;
-    let file = host.folder().join("compose.yaml");
+    let file = host.dir().join("compose.yaml");
     let stack = "services:\n  made:\n    build: {dockerfile_inline: \"FROM busybox:1\\nRUN echo made > /made\"}\n    \
         command: [sleep, '100000']\n    stop_signal: KILL\n    network_mode: none\n    deploy: {mode: global}\n";
     std::fs::write(&file, stack)?;
     host.shoal(&["stack", "deploy", "-c", &file.display().to_string(), "app"])?;
     let spread = spread(host, "app_made", 3)?;
     ensure!(spread.len() == 3, "{spread:?}");
-    // Another node asks for the files when it needs them.
+    // A build on another node fetches the context from the client.
     std::fs::write(
-        host.folder().join("Dockerfile"),
+        host.dir().join("Dockerfile"),
         "FROM busybox:1\nCOPY compose.yaml /\n",
     )?;
-    let directory = host.folder().display().to_string();
+    let directory = host.dir().display().to_string();
     host.shoal(&["build", "--node", "two", "-t", "there:1", &directory])?;
     let images = host.shoal(&["image", "ls", "--node", "two"])?;
     ensure!(images.contains("there"), "{images}");
     Ok(())
 }
 
-/// The image of node `two`, in an archive that another tool reads whole.
-fn saved_where_the_client_is(host: &Host) -> Result<()> {
-    let path = host.folder().join("saved.tar").display().to_string();
-    let said = host.shoal_fails(1, &["image", "save", "-o", &path, "busybox:1"])?;
-    ensure!(said.contains("busybox:1"), "{said}");
+/// Saves node `two`'s image and checks that skopeo can read the archive.
+fn check_remote_save(host: &Host) -> Result<()> {
+    let path = host.dir().join("saved.tar").display().to_string();
+    let error = host.shoal_fails(1, &["image", "save", "-o", &path, "busybox:1"])?;
+    ensure!(error.contains("busybox:1"), "{error}");
     host.shoal(&["image", "save", "--node", "two", "-o", &path, "busybox:1"])?;
     let id = [
         "image",
@@ -103,22 +103,22 @@ fn saved_where_the_client_is(host: &Host) -> Result<()> {
     ];
     let id = host.shoal(&id)?.trim().replace("sha256:", "");
     for form in ["docker-archive", "oci-archive"] {
-        let copy = host.folder().join(form).display().to_string();
+        let copy = host.dir().join(form).display().to_string();
         host.run(
             "skopeo",
             &format!("copy -q --insecure-policy {form}:{path} dir:{copy}"),
         )?;
-        // It is named by its digest, which skopeo has checked.
+        // The file is named by its digest, which skopeo has verified.
         ensure!(
-            host.folder().join(form).join(&id).exists(),
-            "{form} has another configuration"
+            host.dir().join(form).join(&id).exists(),
+            "{form} has a different configuration"
         );
     }
     Ok(())
 }
 
 #[test]
-fn a_registry_that_one_host_reaches_serves_all() -> Result<()> {
+fn registry_reachable_from_one_host_serves_all() -> Result<()> {
     let lan = Lan::new()?;
     let (hosts, registry) = with_registry(&lan)?;
     hosts[0].shoal(&[
@@ -153,11 +153,11 @@ fn a_registry_that_one_host_reaches_serves_all() -> Result<()> {
 }
 
 #[test]
-fn a_registry_that_all_hosts_reach_is_asked_once_for_each_blob() -> Result<()> {
+fn each_blob_is_pulled_from_registry_once() -> Result<()> {
     let lan = Lan::new()?;
     let (hosts, registry) = with_registry(&lan)?;
     for host in &hosts {
-        registry.slowly_from(host, &hosts[0])?;
+        registry.start_slow_proxy_on(host, &hosts[0])?;
     }
     let create = "service create -q --name hello --network none --mode global 127.0.0.1:5001/hello:1 stamp";
     hosts[0].shoal(&create.split(' ').collect::<Vec<_>>())?;
@@ -170,19 +170,19 @@ fn a_registry_that_all_hosts_reach_is_asked_once_for_each_blob() -> Result<()> {
 }
 
 #[test]
-fn an_image_that_nobody_has_is_refused_in_the_registrys_words() -> Result<()> {
+fn missing_image_reports_registry_error() -> Result<()> {
     let lan = Lan::new()?;
     let (hosts, registry) = with_registry(&lan)?;
-    let said = hosts[0].shoal_fails(
+    let error = hosts[0].shoal_fails(
         1,
         &["service", "create", "--name", "web", "127.0.0.1:5000/nothing:1"],
     )?;
-    ensure!(said.contains("127.0.0.1:5000 has no"), "{said}");
+    ensure!(error.contains("127.0.0.1:5000 has no"), "{error}");
     drop(registry);
     finish(hosts)
 }
 
-/// The registry has an image of this name, which has no file `/built`.
+/// The registry also has an image of this name, but without `/built`.
 const NEVER_PULLED: &str = r#"
 services:
   web:
@@ -195,10 +195,10 @@ services:
 "#;
 
 #[test]
-fn pull_policy_never_takes_the_nodes_image_and_not_the_registrys() -> Result<()> {
+fn pull_policy_never_uses_local_image() -> Result<()> {
     let host = Host::with_busybox("never")?;
     let registry = Registry::start(&host)?;
-    let context = host.folder().join("context");
+    let context = host.dir().join("context");
     std::fs::create_dir(&context)?;
     let without_build = NEVER_PULLED.replace("build:", "x-build:");
     let file = super::compose_file(&host, &without_build)?;
@@ -220,8 +220,8 @@ fn pull_policy_never_takes_the_nodes_image_and_not_the_registrys() -> Result<()>
 }
 
 #[test]
-fn a_daemon_pulls_from_the_mirror_of_a_registry() -> Result<()> {
-    // Nothing listens on the registry's own port.
+fn daemon_pulls_from_registry_mirror() -> Result<()> {
+    // Nothing listens on the upstream registry's port.
     let options = HostOptions {
         daemon_args: vec!["--registry-mirror=127.0.0.1:9=http://127.0.0.1:5000".to_owned()],
         ..HostOptions::default()

@@ -1,14 +1,14 @@
-//! The data path port, snapshot settings and external CAs, as `cluster init` and `cluster update` set them.
+//! The data path port, snapshot settings and external CAs, as set by `cluster init` and `cluster update`.
 //!
-//! The external CA is the real CFSSL.
+//! The external CA is a real CFSSL server.
 
 use super::{
-    encrypted::{all_meet, create},
+    encrypted::{create, wait_all_reachable},
     finish, join, nodes, wait_nodes,
 };
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
-use shoal_tests::{Host, Lan, PATIENCE, until};
+use shoal_tests::{Host, Lan, WAIT_TIMEOUT, until};
 use std::{
     fs,
     net::UdpSocket,
@@ -18,13 +18,13 @@ use std::{
 /// The first host's address.
 const FIRST: &str = "198.51.100.11";
 
-fn shoal(host: &Host, words: &str) -> Result<String> {
-    host.shoal(&words.split(' ').collect::<Vec<_>>())
+fn shoal(host: &Host, args: &str) -> Result<String> {
+    host.shoal(&args.split(' ').collect::<Vec<_>>())
 }
 
-fn refused(host: &Host, words: &str, reason: &str) -> Result<()> {
-    let said = host.shoal_fails(1, &words.split(' ').collect::<Vec<_>>())?;
-    ensure!(said.contains(reason), "{words}: {said}");
+fn expect_error(host: &Host, args: &str, reason: &str) -> Result<()> {
+    let output = host.shoal_fails(1, &args.split(' ').collect::<Vec<_>>())?;
+    ensure!(output.contains(reason), "{args}: {output}");
     Ok(())
 }
 
@@ -32,28 +32,28 @@ fn info(host: &Host) -> Result<Value> {
     Ok(serde_json::from_str(&shoal(host, "cluster info --format json")?)?)
 }
 
-fn wait_log(host: &Host, words: &str) -> Result<()> {
-    until(words, PATIENCE, || {
+fn wait_log(host: &Host, needle: &str) -> Result<()> {
+    until(needle, WAIT_TIMEOUT, || {
         let log = host.daemon_log();
-        ensure!(log.contains(words), "{log}");
+        ensure!(log.contains(needle), "{log}");
         Ok(())
     })
 }
 
 #[test]
-fn nodes_use_the_data_path_port_and_managers_the_snapshot_settings() -> Result<()> {
+fn data_path_port_and_snapshot_settings_apply() -> Result<()> {
     let lan = Lan::new()?;
     let mut hosts = vec![lan.host("one")?, lan.host("two")?];
     let (one, two) = (&hosts[0], &hosts[1]);
     hosts.iter().try_for_each(Host::load_busybox)?;
-    refused(one, "cluster init --data-path-port=49152", "1024 to 49151")?;
+    expect_error(one, "cluster init --data-path-port=49152", "1024 to 49151")?;
     shoal(one, "cluster init --data-path-port=4790 --max-snapshots=3")?;
     shoal(one, "node inspect one")?;
     ensure!(info(one)?["DataPathPort"] == 4790);
 
     let taken = two.net()?.inside(|| UdpSocket::bind("0.0.0.0:4790"))??;
     join(two, one, "worker")?;
-    until("the taken port to be named", PATIENCE, || {
+    until("the port conflict to be reported", WAIT_TIMEOUT, || {
         let node = one.inspect("node", "two")?.to_string();
         ensure!(node.contains("another program uses UDP port 4790"), "{node}");
         Ok(())
@@ -65,21 +65,21 @@ fn nodes_use_the_data_path_port_and_managers_the_snapshot_settings() -> Result<(
     shoal(one, "cluster update --snapshot-interval=1")?;
     shoal(one, "network create --opt encrypted=false plain")?;
     let nets = create(&hosts, "plain")?;
-    all_meet(&nets, "web-plain")?;
-    until("four snapshots", PATIENCE, || {
+    wait_all_reachable(&nets, "web-plain")?;
+    until("four snapshots", WAIT_TIMEOUT, || {
         let count = snapshots()?;
         ensure!(count == 4, "{count}");
         Ok(())
     })?;
 
-    a_firewall_before_the_port_is_named(one, two)?;
+    check_blocked_port_is_reported(one, two)?;
 
-    // The worker makes its tunnel again from what it has on disk.
+    // The worker recreates its tunnel from the state on disk.
     hosts[0].kill_daemon()?;
     hosts[1].kill_daemon()?;
     hosts[1].router()?.run("ip", "link delete nodes")?;
     hosts[1].start_daemon()?;
-    all_meet(&nets, "web-plain")?;
+    wait_all_reachable(&nets, "web-plain")?;
     for host in &hosts {
         let sockets = host.run("ss", "-Huln")?;
         ensure!(
@@ -93,13 +93,13 @@ fn nodes_use_the_data_path_port_and_managers_the_snapshot_settings() -> Result<(
     finish(hosts)
 }
 
-fn a_firewall_before_the_port_is_named(manager: &Host, worker: &Host) -> Result<()> {
+fn check_blocked_port_is_reported(manager: &Host, worker: &Host) -> Result<()> {
     let rules = "add table inet wall; add chain inet wall input { type filter hook input priority -300; }; \
                  add rule inet wall input udp dport 4790 drop";
     worker.run("nft", rules)?;
-    let said = String::from_utf8(manager.shoal_output(&["network", "verify"])?.stdout)?;
-    ensure!(said.contains("UDP port 4790"), "{said}");
-    until("the nodes' list to show it", PATIENCE, || {
+    let output = String::from_utf8(manager.shoal_output(&["network", "verify"])?.stdout)?;
+    ensure!(output.contains("UDP port 4790"), "{output}");
+    until("node ls to show the blocked port", WAIT_TIMEOUT, || {
         let listed = shoal(manager, "node ls")?;
         ensure!(listed.contains("blocked: two"), "{listed}");
         Ok(())
@@ -107,19 +107,19 @@ fn a_firewall_before_the_port_is_named(manager: &Host, worker: &Host) -> Result<
     worker.run("nft", "delete table inet wall").map(drop)
 }
 
-/// `cfssl serve` on the first host, with the files of `make_certificates`.
+/// A `cfssl serve` process on the first host, using the files from `make_certificates`.
 struct Cfssl(Child);
 
 impl Cfssl {
     fn serve(lan: &Lan, host: &Host, port: u16, flags: &str) -> Result<Self> {
-        let folder = host.folder().display();
+        let dir = host.dir().display();
         let script = format!(
-            "cd {folder} && exec cfssl serve -address {FIRST} -port {port} -ca root.pem -ca-key root-key.pem \
+            "cd {dir} && exec cfssl serve -address {FIRST} -port {port} -ca root.pem -ca-key root-key.pem \
              -config profile.json {flags}"
         );
         let mut command = host.command("sh");
         let server = Self(command.args(["-c", &script]).stderr(Stdio::null()).spawn()?);
-        until("cfssl to listen", PATIENCE, || {
+        until("cfssl to listen", WAIT_TIMEOUT, || {
             lan.net.connect(&format!("{FIRST}:{port}"))
         })?;
         Ok(server)
@@ -133,13 +133,13 @@ impl Drop for Cfssl {
     }
 }
 
-/// Two roots, the signing profile of the documentation, and a certificate for the CA's HTTPS.
+/// Creates two roots, the documented signing profile, and the CA server's TLS certificate.
 fn make_certificates(host: &Host) -> Result<()> {
     let usages = ["digital signature", "client auth", "server auth"];
     let profile = json!({"signing": {"default": {"expiry": "2160h", "backdate": "1h", "usages": usages}}});
-    fs::write(host.folder().join("profile.json"), profile.to_string())?;
+    fs::write(host.dir().join("profile.json"), profile.to_string())?;
     let request = json!({"CN": "Test", "key": {"algo": "ecdsa", "size": 256}});
-    fs::write(host.folder().join("request.json"), request.to_string())?;
+    fs::write(host.dir().join("request.json"), request.to_string())?;
     let script = format!(
         "for name in root other; do cfssl genkey -initca request.json | cfssljson -bare $name; done && \
          sed -i s/Test/Server/ request.json && \
@@ -147,10 +147,7 @@ fn make_certificates(host: &Host) -> Result<()> {
          test -s server.pem"
     );
     let mut command = std::process::Command::new("sh");
-    let output = command
-        .args(["-c", &script])
-        .current_dir(host.folder())
-        .output()?;
+    let output = command.args(["-c", &script]).current_dir(host.dir()).output()?;
     ensure!(output.status.success(), "is golang-cfssl installed? {output:?}");
     Ok(())
 }
@@ -161,19 +158,19 @@ fn an_external_ca_signs_the_certificates_of_nodes_and_clients() -> Result<()> {
     let hosts = vec![lan.host("one")?, lan.host("two")?];
     let (one, two) = (&hosts[0], &hosts[1]);
     make_certificates(one)?;
-    let cacert = |name: &str| format!("cacert={}/{name}.pem", one.folder().display());
+    let cacert = |name: &str| format!("cacert={}/{name}.pem", one.dir().display());
     let (root, other) = (cacert("root"), cacert("other"));
     let http = format!("--external-ca=protocol=cfssl,url=http://{FIRST}:8888");
     let https = format!("--external-ca=protocol=cfssl,url=https://{FIRST}:8889/api/v1/cfssl/sign");
 
-    refused(
+    expect_error(
         one,
         &format!("cluster init {http},{root}"),
         ":8888 cannot be reached",
     )?;
     let ca = Cfssl::serve(&lan, one, 8888, "")?;
-    refused(one, &format!("cluster init {http}"), "cacert=FILE")?;
-    refused(
+    expect_error(one, &format!("cluster init {http}"), "cacert=FILE")?;
+    expect_error(
         one,
         &format!("cluster init {http},{other}"),
         "not signed by the cluster's root",
@@ -192,7 +189,7 @@ fn an_external_ca_signs_the_certificates_of_nodes_and_clients() -> Result<()> {
 
     let mutual_tls = "-tls-cert server.pem -tls-key server-key.pem -mutual-tls-ca root.pem";
     let ca = Cfssl::serve(&lan, one, 8889, mutual_tls)?;
-    refused(
+    expect_error(
         one,
         &format!("cluster update {https},{other}"),
         "the root cannot be changed",
@@ -201,21 +198,21 @@ fn an_external_ca_signs_the_certificates_of_nodes_and_clients() -> Result<()> {
     join(two, one, "manager")?;
     wait_nodes(two, 2)?;
 
-    let context = two.folder().join("context.toml");
+    let context = two.dir().join("context.toml");
     fs::write(&context, shoal(two, "cluster client-cert --name me")?)?;
     let context = context.display().to_string();
-    for words in [
+    for args in [
         &["context", "import", "far", &context][..],
         &["--context", "far", "node", "ls"],
     ] {
         let output = two
-            .shoal_command(words)
-            .env("XDG_CONFIG_HOME", two.folder())
+            .shoal_command(args)
+            .env("XDG_CONFIG_HOME", two.dir())
             .output()?;
         ensure!(output.status.success(), "{output:?}");
     }
 
-    // A new role needs a new certificate.
+    // A role change requires a new certificate.
     drop(ca);
     shoal(one, "node demote two")?;
     wait_log(two, "no external CA signed")?;

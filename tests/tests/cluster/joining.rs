@@ -1,13 +1,13 @@
-//! Machines that join: what they then do, and why some are refused.
+//! Joining a cluster, and the reasons why a join is rejected.
 //!
-//! A refusal names its cause and what to do, and changes nothing.
+//! A rejection names its cause and the next step, and changes nothing.
 
 use super::{cluster, finish, join, nodes, spread};
 use anyhow::{Context, Result, ensure};
-use shoal_tests::{Lan, PATIENCE, SLEEP, text, until};
+use shoal_tests::{Lan, SLEEP, WAIT_TIMEOUT, text, until};
 
 #[test]
-fn a_worker_takes_its_part_of_a_service() -> Result<()> {
+fn worker_runs_its_share_of_a_service() -> Result<()> {
     let lan = Lan::new()?;
     let hosts = cluster(&lan, &["one"], &["two"])?;
     let (one, two) = (&hosts[0], &hosts[1]);
@@ -18,30 +18,30 @@ fn a_worker_takes_its_part_of_a_service() -> Result<()> {
         "{spread:?}"
     );
     ensure!(two.containers()?.len() == 2, "{:?}", two.containers()?);
-    // A manager leads to the tasks of every node.
+    // A manager can exec into tasks on every node.
     for task in one.running("web", 4)? {
-        let said = one.shoal(&["exec", &task, "echo", "here"])?;
-        ensure!(said.trim_end() == "here", "{said}");
+        let output = one.shoal(&["exec", &task, "echo", "here"])?;
+        ensure!(output.trim_end() == "here", "{output}");
     }
-    // On a worker the cluster is not seen, the node itself is.
-    let said = two.shoal_fails(1, &["service", "ls"])?;
+    // A worker serves node commands but not cluster commands.
+    let output = two.shoal_fails(1, &["service", "ls"])?;
     ensure!(
-        said.contains("is a worker") && said.contains("node promote"),
-        "{said}"
+        output.contains("is a worker") && output.contains("node promote"),
+        "{output}"
     );
-    // The image of a stack that it cannot deploy is not built first.
-    std::fs::write(two.folder().join("Dockerfile"), "FROM busybox:1\nRUN true\n")?;
-    let file = two.folder().join("compose.yaml");
+    // It fails before building the image of a stack that it cannot deploy.
+    std::fs::write(two.dir().join("Dockerfile"), "FROM busybox:1\nRUN true\n")?;
+    let file = two.dir().join("compose.yaml");
     std::fs::write(&file, "services: {app: {build: ., image: app:1}}\n")?;
-    let said = two.shoal_fails(1, &["stack", "deploy", "-c", &file.display().to_string(), "app"])?;
+    let output = two.shoal_fails(1, &["stack", "deploy", "-c", &file.display().to_string(), "app"])?;
     ensure!(
-        said.contains("is a worker") && !said.contains("Building"),
-        "{said}"
+        output.contains("is a worker") && !output.contains("Building"),
+        "{output}"
     );
-    let said = two.shoal(&["cluster", "info"])?;
+    let output = two.shoal(&["cluster", "info"])?;
     ensure!(
-        said.contains("(worker)") && said.contains("198.51.100.11:2377"),
-        "{said}"
+        output.contains("(worker)") && output.contains("198.51.100.11:2377"),
+        "{output}"
     );
     let again = join(two, one, "manager")?;
     ensure!(
@@ -52,7 +52,7 @@ fn a_worker_takes_its_part_of_a_service() -> Result<()> {
 }
 
 #[test]
-fn a_worker_that_was_restarted_finds_its_managers_again() -> Result<()> {
+fn restarted_worker_reconnects() -> Result<()> {
     let lan = Lan::new()?;
     let mut hosts = cluster(&lan, &["one"], &["two"])?;
     hosts[0].create("web", &["--mode", "global"], &SLEEP)?;
@@ -66,10 +66,10 @@ fn a_worker_that_was_restarted_finds_its_managers_again() -> Result<()> {
 }
 
 #[test]
-fn who_may_not_join_hears_why_and_what_to_do() -> Result<()> {
+fn rejected_join_reports_cause_and_next_step() -> Result<()> {
     let lan = Lan::new()?;
     let hosts = cluster(&lan, &["one"], &[])?;
-    let stranger = lan.host("stranger")?;
+    let candidate = lan.host("stranger")?;
     let other = lan.host("other")?;
     other.shoal(&["cluster", "init"])?;
     let token = |host: &shoal_tests::Host| -> Result<String> {
@@ -78,56 +78,63 @@ fn who_may_not_join_hears_why_and_what_to_do() -> Result<()> {
             .trim_end()
             .to_owned())
     };
-    let (own, foreign) = (token(&hosts[0])?, token(&other)?);
-    let (start, _) = own.rsplit_once('-').context("no token")?;
+    let (valid, foreign) = (token(&hosts[0])?, token(&other)?);
+    let (start, _) = valid.rsplit_once('-').context("no token")?;
     let wrong = format!("{start}-{}", "0".repeat(25));
     let manager = "198.51.100.11";
     for (token, address, expected) in [
         ("nonsense", manager, &["--token", "copy the whole"][..]),
         (&wrong, manager, &["join token is not", "shoal cluster"]),
-        (&foreign, manager, &["not of the cluster", "join-token"]),
-        (&own, "198.51.100.99", &["198.51.100.99:2377", "firewall"]),
-        (&own, "198.51.100.1", &["refused", "does shoald run there"]),
+        (
+            &foreign,
+            manager,
+            &["belongs to a different cluster", "join-token"],
+        ),
+        (&valid, "198.51.100.99", &["198.51.100.99:2377", "firewall"]),
+        (&valid, "198.51.100.1", &["refused", "shoald runs there"]),
     ] {
         let code = if token == "nonsense" { 2 } else { 1 };
-        let said = stranger.shoal_fails(code, &["cluster", "join", "--token", token, address])?;
+        let output = candidate.shoal_fails(code, &["cluster", "join", "--token", token, address])?;
         for part in expected {
-            ensure!(said.contains(part), "{part:?} is missing: {said}");
+            ensure!(output.contains(part), "{part:?} is missing: {output}");
         }
     }
     hosts[0].shoal(&["cluster", "join-token", "--rotate", "-q", "worker"])?;
-    let said = stranger.shoal_fails(1, &["cluster", "join", "--token", &own, manager])?;
-    ensure!(said.contains("no longer"), "a token that was replaced: {said}");
-    // Containers could not reach what it reaches by this route.
-    stranger.run("ip", "route add 10.129.4.0/24 dev lan")?;
-    let said = format!("{:#}", join(&stranger, &hosts[0], "worker").unwrap_err());
+    let output = candidate.shoal_fails(1, &["cluster", "join", "--token", &valid, manager])?;
+    ensure!(output.contains("no longer"), "a rotated token: {output}");
+    // The cluster's subnets would hide this route from containers.
+    candidate.run("ip", "route add 10.129.4.0/24 dev lan")?;
+    let output = format!("{:#}", join(&candidate, &hosts[0], "worker").unwrap_err());
     ensure!(
-        said.contains("ingress (10.128.0.0/15) overlaps 10.129.4.0/24")
-            && said.contains("--default-addr-pool"),
-        "{said}"
+        output.contains("ingress (10.128.0.0/15) overlaps 10.129.4.0/24")
+            && output.contains("--default-addr-pool"),
+        "{output}"
     );
-    stranger.run("ip", "route del 10.129.4.0/24")?;
-    // An address counts even if no route covers it.
-    stranger.run("ip", "address add 10.129.4.5/32 dev lo")?;
-    let said = format!("{:#}", join(&stranger, &hosts[0], "worker").unwrap_err());
-    ensure!(said.contains("(10.128.0.0/15) overlaps 10.129.4.5/32"), "{said}");
-    stranger.run("ip", "address del 10.129.4.5/32 dev lo")?;
-    // The unused part of the pool is no obstacle to the join below.
-    stranger.run("ip", "address add 10.132.0.5/20 dev lan")?;
-    ensure!(nodes(&hosts[0])?.len() == 1, "a refused machine is a node");
-    let said = stranger.shoal_fails(1, &["cluster", "info"])?;
-    ensure!(said.contains("in no cluster"), "{said}");
-    // What was refused did not spoil it.
-    join(&stranger, &hosts[0], "worker")?;
+    candidate.run("ip", "route del 10.129.4.0/24")?;
+    // An address conflicts even if no route covers it.
+    candidate.run("ip", "address add 10.129.4.5/32 dev lo")?;
+    let output = format!("{:#}", join(&candidate, &hosts[0], "worker").unwrap_err());
+    ensure!(
+        output.contains("(10.128.0.0/15) overlaps 10.129.4.5/32"),
+        "{output}"
+    );
+    candidate.run("ip", "address del 10.129.4.5/32 dev lo")?;
+    // An overlap with an unused part of the pool does not block the join below.
+    candidate.run("ip", "address add 10.132.0.5/20 dev lan")?;
+    ensure!(nodes(&hosts[0])?.len() == 1, "a rejected machine became a node");
+    let output = candidate.shoal_fails(1, &["cluster", "info"])?;
+    ensure!(output.contains("in no cluster"), "{output}");
+    // The failed attempts left no state behind.
+    join(&candidate, &hosts[0], "worker")?;
     let rows = super::wait_nodes(&hosts[0], 2)?;
     ensure!(text(&rows["stranger"], "ManagerStatus").is_empty(), "{rows:#?}");
-    stranger.finish()?;
+    candidate.finish()?;
     other.finish()?;
     finish(hosts)
 }
 
 #[test]
-fn of_two_namesakes_that_join_at_once_one_is_refused() -> Result<()> {
+fn concurrent_joins_with_same_hostname_admit_one() -> Result<()> {
     let lan = Lan::new()?;
     let hosts = cluster(&lan, &["one"], &[])?;
     let twins = [lan.host("twin")?, lan.host("twin")?];
@@ -137,42 +144,42 @@ fn of_two_namesakes_that_join_at_once_one_is_refused() -> Result<()> {
             .map(|twin| scope.spawn(|| join(twin, &hosts[0], "worker")));
         joining.map(|thread| thread.join().unwrap())
     });
-    let refused: Vec<_> = joined.into_iter().filter_map(Result::err).collect();
-    ensure!(refused.len() == 1, "{refused:?}");
+    let rejected: Vec<_> = joined.into_iter().filter_map(Result::err).collect();
+    ensure!(rejected.len() == 1, "{rejected:?}");
     ensure!(
-        format!("{:#}", refused[0]).contains("host name \"twin\""),
-        "{refused:?}"
+        format!("{:#}", rejected[0]).contains("host name \"twin\""),
+        "{rejected:?}"
     );
     super::wait_nodes(&hosts[0], 2)?;
     finish(twins.into_iter().chain(hosts).collect())
 }
 
 #[test]
-fn a_name_or_an_address_that_is_taken_is_refused() -> Result<()> {
+fn duplicate_hostname_or_address_is_rejected() -> Result<()> {
     let lan = Lan::new()?;
     let hosts = cluster(&lan, &["one"], &["two"])?;
-    let namesake = lan.host("two")?;
-    let refused = format!("{:#}", join(&namesake, &hosts[0], "worker").unwrap_err());
+    let duplicate = lan.host("two")?;
+    let rejected = format!("{:#}", join(&duplicate, &hosts[0], "worker").unwrap_err());
     ensure!(
-        refused.contains("host name \"two\"") && refused.contains("node rm"),
-        "{refused}"
+        rejected.contains("host name \"two\"") && rejected.contains("node rm"),
+        "{rejected}"
     );
     let third = lan.host("three")?;
     let manager = "198.51.100.11";
-    // A worker's address is as taken as a manager's.
+    // A worker's address conflicts just like a manager's.
     let token = hosts[0].shoal(&["cluster", "join-token", "-q", "worker"])?;
     let joining = ["cluster", "join", "--token", token.trim_end()];
-    let said = third.shoal_fails(
+    let output = third.shoal_fails(
         1,
         &[&joining[..], &["--advertise-addr", "198.51.100.12", manager]].concat(),
     )?;
     ensure!(
-        said.contains("has a node with the address 198.51.100.12 already"),
-        "{said}"
+        output.contains("has a node with the address 198.51.100.12 already"),
+        "{output}"
     );
     let token = hosts[0].shoal(&["cluster", "join-token", "-q", "manager"])?;
     let token = token.trim_end();
-    let said = third.shoal_fails(
+    let output = third.shoal_fails(
         1,
         &[
             "cluster",
@@ -184,24 +191,24 @@ fn a_name_or_an_address_that_is_taken_is_refused() -> Result<()> {
             manager,
         ],
     )?;
-    ensure!(said.contains("198.51.100.11:2377"), "{said}");
-    // Its own port is taken: it could not be a manager.
+    ensure!(output.contains("198.51.100.11:2377"), "{output}");
+    // The manager port is in use, so it cannot join as a manager.
     third.net()?.listen("0.0.0.0:2377", drop)?;
-    let said = third.shoal_fails(1, &["cluster", "join", "--token", token, manager])?;
+    let output = third.shoal_fails(1, &["cluster", "join", "--token", token, manager])?;
     ensure!(
-        said.contains("listening on 0.0.0.0:2377") && said.contains("--listen-addr"),
-        "{said}"
+        output.contains("listening on 0.0.0.0:2377") && output.contains("--listen-addr"),
+        "{output}"
     );
-    ensure!(nodes(&hosts[0])?.len() == 2, "a refused machine is a node");
-    // A worker needs none.
+    ensure!(nodes(&hosts[0])?.len() == 2, "a rejected machine became a node");
+    // A worker does not need the port.
     join(&third, &hosts[0], "worker")?;
-    namesake.finish()?;
+    duplicate.finish()?;
     third.finish()?;
     finish(hosts)
 }
 
 #[test]
-fn a_copy_of_a_node_does_not_start() -> Result<()> {
+fn cloned_state_directory_does_not_start() -> Result<()> {
     let lan = Lan::new()?;
     let mut hosts = cluster(&lan, &["one"], &["two"])?;
     let mut copy = lan.host("copy")?;
@@ -214,7 +221,7 @@ fn a_copy_of_a_node_does_not_start() -> Result<()> {
         .status()?;
     ensure!(status.success(), "cp: {status}");
     copy.spawn_daemon()?;
-    until("the daemon to say why it does not start", PATIENCE, || {
+    until("the daemon to log why it does not start", WAIT_TIMEOUT, || {
         let log = copy.daemon_log();
         ensure!(
             log.contains("was copied from elsewhere") && log.contains("join anew"),
@@ -222,7 +229,7 @@ fn a_copy_of_a_node_does_not_start() -> Result<()> {
         );
         Ok(())
     })?;
-    // The node itself is not disturbed.
+    // The original node is unaffected.
     hosts[1].kill_daemon()?;
     hosts[1].start_daemon()?;
     super::wait_nodes(&hosts[0], 2)?;

@@ -1,6 +1,6 @@
-//! Following logs while the daemons of a cluster restart.
+//! Following logs while the cluster's daemons restart.
 //!
-//! The task numbers its lines, so that a lost or repeated one shows.
+//! The task numbers its lines, so that a lost or repeated line is detected.
 
 use super::*;
 use shoal_tests::Lan;
@@ -17,7 +17,7 @@ fn followed_logs_resume_after_restarts_of_the_worker_and_the_manager() -> Result
         &["--constraint", "node.hostname==two"],
         &["sh", "-c", COUNTER],
     )?;
-    let path = hosts[0].folder().join("followed");
+    let path = hosts[0].dir().join("followed");
     let mut follower = hosts[0]
         .shoal_command(&["service", "logs", "--raw", "-f", "-n0", "counter"])
         .stdout(fs::File::create(&path)?)
@@ -32,7 +32,7 @@ fn followed_logs_resume_after_restarts_of_the_worker_and_the_manager() -> Result
     };
     let wait_for_more = || {
         let before = numbers()?.len();
-        until("further lines", PATIENCE, || {
+        until("further lines", WAIT_TIMEOUT, || {
             ensure!(numbers()?.len() > before + 5, "only {before} lines");
             Ok(())
         })
@@ -49,7 +49,7 @@ fn followed_logs_resume_after_restarts_of_the_worker_and_the_manager() -> Result
         "{numbers:?}"
     );
     hosts[0].shoal(&["service", "rm", "counter"])?;
-    until("the follower to exit", PATIENCE, || {
+    until("the follower to exit", WAIT_TIMEOUT, || {
         ensure!(follower.try_wait()?.is_some_and(|status| status.success()));
         Ok(())
     })?;

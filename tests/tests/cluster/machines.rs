@@ -3,7 +3,7 @@
 //! Other tests rely on these properties without checking them.
 
 use anyhow::{Context, Result, ensure};
-use shoal_tests::{HostOptions, Lan, Netns, PATIENCE, echo_over, finish, text, until};
+use shoal_tests::{HostOptions, Lan, Netns, WAIT_TIMEOUT, echo_over, finish, text, until};
 use std::{
     fs,
     io::{ErrorKind, Read},
@@ -13,26 +13,26 @@ use std::{
 const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
 
 #[test]
-fn a_file_of_one_host_is_on_no_other_host() -> Result<()> {
+fn hosts_share_no_files() -> Result<()> {
     let lan = Lan::new()?;
     let (one, two) = (lan.client("one")?, lan.client("two")?);
-    let in_folder = one.folder().join("file");
-    fs::write(&in_folder, "one")?;
-    ensure!(one.read_file(&in_folder)? == "one" && two.read_file(&in_folder).is_err());
-    for folder in ["/etc", "/srv/site", "/tmp", "/var/tmp", "/run", "/dev/shm"] {
-        let file = Path::new(folder).join("only-on-one");
+    let in_host_dir = one.dir().join("file");
+    fs::write(&in_host_dir, "one")?;
+    ensure!(one.read_file(&in_host_dir)? == "one" && two.read_file(&in_host_dir).is_err());
+    for dir in ["/etc", "/srv/site", "/tmp", "/var/tmp", "/run", "/dev/shm"] {
+        let file = Path::new(dir).join("only-on-one");
         one.write_file(&file, "one")?;
         ensure!(one.read_file(&file)? == "one");
-        ensure!(two.read_file(&file).is_err() && !file.exists(), "{folder}");
+        ensure!(two.read_file(&file).is_err() && !file.exists(), "{dir}");
     }
-    two.mount_shared(one.folder())?;
-    ensure!(two.read_file(&in_folder)? == "one");
+    two.mount_shared(one.dir())?;
+    ensure!(two.read_file(&in_host_dir)? == "one");
     two.finish_bare()?;
     one.finish_bare()
 }
 
 #[test]
-fn a_power_off_resets_no_connection_and_keeps_only_files() -> Result<()> {
+fn power_off_sends_no_reset_and_keeps_only_files() -> Result<()> {
     let lan = Lan::new()?;
     let options = HostOptions {
         disk: Some("64m"),
@@ -43,7 +43,7 @@ fn a_power_off_resets_no_connection_and_keeps_only_files() -> Result<()> {
     let flags = ["--network", "bridge", "-p", "7007:7"];
     host.create("echo", &flags, &shoal_tests::ECHO)?;
     let echo = || {
-        until("the published port", PATIENCE, || {
+        until("the published port", WAIT_TIMEOUT, || {
             let mut connection = lan.net.connect("198.51.100.11:7007")?;
             echo_over(&mut connection, "hello").map(|()| connection)
         })
@@ -55,7 +55,7 @@ fn a_power_off_resets_no_connection_and_keeps_only_files() -> Result<()> {
     let boot = host.read_file(BOOT_ID)?;
 
     host.power_off()?;
-    ensure!(Netns::of(&pid).is_err(), "the container survived");
+    ensure!(Netns::from_pid(&pid).is_err(), "the container survived");
     connection.set_nonblocking(true)?;
     let read = connection.read(&mut [0]).map_err(|error| error.kind());
     ensure!(read == Err(ErrorKind::WouldBlock), "{read:?}");

@@ -1,6 +1,6 @@
-//! Clusters of several hosts on one machine, joined by a switch, driven as users do.
+//! Multi-node tests: several hosts on one machine, connected by a virtual switch and driven through the CLI.
 //!
-//! One file for each part of a cluster's life.
+//! Each module covers one aspect of cluster operation.
 
 mod autolock;
 mod certificates;
@@ -27,32 +27,32 @@ mod project_files;
 mod restarts;
 mod secrets;
 mod settings;
+mod stack_errors;
 mod stack_history;
-mod stack_refusals;
 mod updates;
 mod volumes;
 
 use anyhow::{Result, ensure};
 use serde_json::Value;
 use shoal_tests::{
-    Host, PATIENCE, cluster, cluster_with, finish, is_running, join, leader, named, nodes, text, until,
+    Host, WAIT_TIMEOUT, cluster, cluster_with, finish, is_running, join, leader, named, nodes, text, until,
     wait_nodes,
 };
 use std::collections::BTreeMap;
 
-/// Writes a compose file into the host's folder and returns its path.
+/// Writes a Compose file into the host's directory and returns its path.
 fn compose_file(host: &Host, content: &str) -> Result<String> {
-    let file = host.folder().join("compose.yaml");
+    let file = host.dir().join("compose.yaml");
     std::fs::write(&file, content)?;
     Ok(file.display().to_string())
 }
 
-/// Waits until a service has so many tasks that run and shall run, and says how many of them each host has.
+/// Waits until `count` tasks are running and desired to run, and returns the number per host.
 fn spread(manager: &Host, service: &str, count: usize) -> Result<BTreeMap<String, usize>> {
-    until(&format!("{count} tasks of {service}"), PATIENCE, || {
+    until(&format!("{count} tasks of {service}"), WAIT_TIMEOUT, || {
         let mut spread = BTreeMap::new();
         let tasks = manager.tasks(service)?;
-        // What ran on a node that has gone is shown as it was last heard of.
+        // Tasks on a lost node keep their last reported state.
         let current = |task: &&Value| is_running(task) && text(task, "DesiredState") == "Running";
         for task in tasks.iter().filter(current) {
             *spread.entry(text(task, "Node")).or_default() += 1;

@@ -1,18 +1,18 @@
-//! Several managers: the cluster goes on while one is gone, and nodes become managers and cease to be.
+//! Multiple managers: failover, promotion, demotion and recovery.
 
 use super::{cluster, finish, join, leader, named, nodes, wait_nodes};
 use anyhow::{Context, Result, ensure};
-use shoal_tests::{Host, Lan, PATIENCE, SLEEP, text, until};
+use shoal_tests::{Host, Lan, SLEEP, WAIT_TIMEOUT, text, until};
 use std::{
     fs::{self, File},
     io::{self, Read as _},
     net::TcpListener,
 };
 
-/// Waits until `node ls` says this of a node's manager.
-pub(crate) fn wait_manager(asked: &Host, name: &str, status: &[&str]) -> Result<()> {
-    until(&format!("{name} to be {status:?}"), PATIENCE, || {
-        let rows = nodes(asked)?;
+/// Waits until `node ls` shows one of these manager statuses for a node.
+pub(crate) fn wait_manager(manager: &Host, name: &str, status: &[&str]) -> Result<()> {
+    until(&format!("{name} to be {status:?}"), WAIT_TIMEOUT, || {
+        let rows = nodes(manager)?;
         let found = rows
             .get(name)
             .map(|row| text(row, "ManagerStatus"))
@@ -30,20 +30,20 @@ fn another_manager_leads_when_the_leader_is_killed() -> Result<()> {
     let before = hosts[0].running("web", 4)?;
     let first = leader(&hosts[0])?;
     named(&mut hosts, &first)?.kill_daemon()?;
-    let left = hosts
+    let survivor = hosts
         .iter()
         .position(|host| host.name() != first)
         .unwrap_or_default();
-    // Whoever is asked passes the write on to the next leader.
-    hosts[left].shoal(&["network", "create", "blue"])?;
-    ensure!(leader(&hosts[left])? != first, "{first} still leads");
-    wait_manager(&hosts[left], &first, &["Unreachable"])?;
+    // Any manager forwards the write to the new leader.
+    hosts[survivor].shoal(&["network", "create", "blue"])?;
+    ensure!(leader(&hosts[survivor])? != first, "{first} is still the leader");
+    wait_manager(&hosts[survivor], &first, &["Unreachable"])?;
     named(&mut hosts, &first)?.start_daemon()?;
-    wait_manager(&hosts[left], &first, &["Reachable", "Leader"])?;
-    wait_nodes(&hosts[left], 4)?;
-    // The containers went on, and nobody started any of them a second time.
-    until("the same tasks on every node", PATIENCE, || {
-        let after = hosts[left].running("web", 4)?;
+    wait_manager(&hosts[survivor], &first, &["Reachable", "Leader"])?;
+    wait_nodes(&hosts[survivor], 4)?;
+    // The containers kept running, and none was started twice.
+    until("the same tasks on every node", WAIT_TIMEOUT, || {
+        let after = hosts[survivor].running("web", 4)?;
         ensure!(after == before, "{before:?} became {after:?}");
         Ok(())
     })?;
@@ -55,15 +55,15 @@ fn another_manager_leads_when_the_leader_is_killed() -> Result<()> {
             host.containers()?
         );
     }
-    // The one that was away has what was written meanwhile.
-    let said = named(&mut hosts, &first)?.shoal(&["network", "ls"])?;
-    ensure!(said.contains("blue"), "{said}");
-    the_worker_starts_without_the_manager_that_it_joined(&mut hosts)?;
+    // The restarted manager has caught up.
+    let output = named(&mut hosts, &first)?.shoal(&["network", "ls"])?;
+    ensure!(output.contains("blue"), "{output}");
+    check_worker_starts_without_its_first_manager(&mut hosts)?;
     finish(hosts)
 }
 
-/// It has kept the addresses of the other managers.
-fn the_worker_starts_without_the_manager_that_it_joined(hosts: &mut [Host]) -> Result<()> {
+/// Checks that the worker has stored the other managers' addresses.
+fn check_worker_starts_without_its_first_manager(hosts: &mut [Host]) -> Result<()> {
     hosts[3].kill_daemon()?;
     hosts[0].kill_daemon()?;
     hosts[3].start_daemon()?;
@@ -74,13 +74,13 @@ fn the_worker_starts_without_the_manager_that_it_joined(hosts: &mut [Host]) -> R
 }
 
 #[test]
-fn a_manager_that_joins_gets_a_snapshot_of_many_chunks() -> Result<()> {
+fn joining_manager_receives_multi_chunk_snapshot() -> Result<()> {
     const CONFIG_BYTES: u64 = 400_000;
     let lan = Lan::new()?;
     let hosts = vec![lan.host("one")?, lan.host("two")?];
     let (one, two) = (&hosts[0], &hosts[1]);
     one.shoal(&["cluster", "init", "--snapshot-interval=1"])?;
-    let file = one.folder().join("config");
+    let file = one.dir().join("config");
     io::copy(
         &mut File::open("/dev/urandom")?.take(CONFIG_BYTES),
         &mut File::create(&file)?,
@@ -96,10 +96,10 @@ fn a_manager_that_joins_gets_a_snapshot_of_many_chunks() -> Result<()> {
         ensure!(sizes.iter().any(|size| *size > 3 * CONFIG_BYTES), "{sizes:?}");
         Ok(())
     };
-    until("a snapshot with all configs", PATIENCE, || {
+    until("a snapshot with all configs", WAIT_TIMEOUT, || {
         has_large_snapshot(one)
     })?;
-    // So that the new manager makes none by itself.
+    // Prevents the new manager from taking its own snapshot.
     one.shoal(&["cluster", "update", "--snapshot-interval=10000"])?;
     join(two, one, "manager")?;
     has_large_snapshot(two)?;
@@ -109,45 +109,45 @@ fn a_manager_that_joins_gets_a_snapshot_of_many_chunks() -> Result<()> {
 }
 
 #[test]
-fn a_worker_becomes_a_manager_and_a_worker_again() -> Result<()> {
+fn promote_and_demote() -> Result<()> {
     let lan = Lan::new()?;
     let hosts = cluster(&lan, &["one"], &["two", "three"])?;
     let (one, two) = (&hosts[0], &hosts[1]);
     one.create("web", &["--mode", "global"], &SLEEP)?;
     let before = one.running("web", 3)?;
-    let said = one.shoal(&["node", "promote", "two", "three"])?;
-    ensure!(said.contains("two promoted to a manager"), "{said}");
+    let output = one.shoal(&["node", "promote", "two", "three"])?;
+    ensure!(output.contains("two promoted to a manager"), "{output}");
     for name in ["two", "three"] {
         wait_manager(one, name, &["Reachable"])?;
     }
-    // A new manager answers itself.
-    until("the new manager to answer", PATIENCE, || {
+    // A new manager serves requests itself.
+    until("the new manager to respond", WAIT_TIMEOUT, || {
         two.shoal(&["service", "ls"])
     })?;
-    let said = one.shoal(&["node", "promote", "two"])?;
-    ensure!(said.contains("already a manager"), "{said}");
-    // Whoever changes their mind has a manager again, another member of Raft.
+    let output = one.shoal(&["node", "promote", "two"])?;
+    ensure!(output.contains("already a manager"), "{output}");
+    // Promoting right after a demotion yields a manager again, as a new Raft member.
     one.shoal(&["node", "demote", "two"])?;
     one.shoal(&["node", "promote", "two"])?;
     wait_manager(one, "two", &["Reachable"])?;
-    until("the manager to answer again", PATIENCE, || {
+    until("the manager to respond again", WAIT_TIMEOUT, || {
         two.shoal(&["service", "ls"])
     })?;
-    let said = two.shoal(&["node", "demote", "two"])?;
-    ensure!(said.contains("two demoted"), "{said}");
+    let output = two.shoal(&["node", "demote", "two"])?;
+    ensure!(output.contains("two demoted"), "{output}");
     wait_manager(one, "two", &[""])?;
-    until("it to be a worker", PATIENCE, || {
-        let said = two.shoal(&["cluster", "info"])?;
-        ensure!(said.contains("(worker)"), "{said}");
+    until("the node to be a worker", WAIT_TIMEOUT, || {
+        let output = two.shoal(&["cluster", "info"])?;
+        ensure!(output.contains("(worker)"), "{output}");
         Ok(())
     })?;
-    // The last but one may go, the last may not.
+    // The second-to-last manager can be demoted, but the last cannot.
     one.shoal(&["node", "demote", "three"])?;
     wait_manager(one, "three", &[""])?;
-    let said = one.shoal_fails(1, &["node", "demote", "one"])?;
+    let output = one.shoal_fails(1, &["node", "demote", "one"])?;
     ensure!(
-        said.contains("last manager") && said.contains("node promote"),
-        "{said}"
+        output.contains("last manager") && output.contains("node promote"),
+        "{output}"
     );
     let after = one.running("web", 3)?;
     ensure!(before == after, "{before:?} became {after:?}");
@@ -161,10 +161,10 @@ fn a_manager_that_cannot_start_is_retried() -> Result<()> {
     let (one, two) = (&hosts[0], &hosts[1]);
     let listener = two.net()?.inside(|| TcpListener::bind("0.0.0.0:2377"))??;
     one.shoal(&["node", "promote", "two"])?;
-    until("the reason in `cluster info`", PATIENCE, || {
-        let said = two.shoal(&["cluster", "info"])?;
+    until("the reason in `cluster info`", WAIT_TIMEOUT, || {
+        let output = two.shoal(&["cluster", "info"])?;
         for part in ["started again", "2377", "in use"] {
-            ensure!(said.contains(part), "expected {part:?}, found {said}");
+            ensure!(output.contains(part), "expected {part:?}, found {output}");
         }
         Ok(())
     })?;
@@ -181,9 +181,9 @@ fn a_manager_leaves_and_comes_back() -> Result<()> {
     one.create("web", &["--replicas", "3"], &SLEEP)?;
     three.shoal(&["cluster", "leave"])?;
     ensure!(three.containers()?.is_empty(), "{:?}", three.containers()?);
-    let said = three.shoal_fails(1, &["cluster", "info"])?;
-    ensure!(said.contains("in no cluster"), "{said}");
-    // Its task runs elsewhere at once: it said goodbye.
+    let output = three.shoal_fails(1, &["cluster", "info"])?;
+    ensure!(output.contains("in no cluster"), "{output}");
+    // Its task is rescheduled immediately, because the node announced its departure.
     let spread = super::spread(one, "web", 3)?;
     ensure!(!spread.contains_key("three"), "{spread:?}");
     let rows = nodes(one)?;
@@ -191,47 +191,52 @@ fn a_manager_leaves_and_comes_back() -> Result<()> {
     one.shoal(&["node", "rm", "three"])?;
     join(three, one, "manager")?;
     wait_manager(one, "three", &["Reachable"])?;
-    // The last manager would take the cluster with it.
+    // If the last manager left, the cluster would be lost.
     one.shoal(&["node", "demote", "two", "three"])?;
-    let said = one.shoal_fails(1, &["cluster", "leave"])?;
+    let output = one.shoal_fails(1, &["cluster", "leave"])?;
     ensure!(
-        said.contains("last manager") && said.contains("--force"),
-        "{said}"
+        output.contains("last manager") && output.contains("--force"),
+        "{output}"
     );
     finish(hosts)
 }
 
 #[test]
-fn a_manager_goes_on_alone_after_the_others_are_lost() -> Result<()> {
+fn recover_after_quorum_loss() -> Result<()> {
     let lan = Lan::new()?;
     let mut hosts = cluster(&lan, &["one", "two", "three"], &["four"])?;
     for lost in [1, 2] {
         hosts[lost].kill_daemon()?;
     }
     let one = &hosts[0];
-    until("the manager to say that it has no leader", PATIENCE, || {
-        let said = one.shoal(&["cluster", "info"])?;
-        ensure!(said.contains("no leader"), "{said}");
-        Ok(())
-    })?;
-    let said = one.shoal_fails(2, &["cluster", "recover"])?;
-    ensure!(said.contains("--force"), "{said}");
-    let said = one.shoal(&["cluster", "recover", "--force"])?;
-    ensure!(said.contains("only manager"), "{said}");
+    until(
+        "the manager to report that it has no leader",
+        WAIT_TIMEOUT,
+        || {
+            let output = one.shoal(&["cluster", "info"])?;
+            ensure!(output.contains("no leader"), "{output}");
+            Ok(())
+        },
+    )?;
+    let output = one.shoal_fails(2, &["cluster", "recover"])?;
+    ensure!(output.contains("--force"), "{output}");
+    let output = one.shoal(&["cluster", "recover", "--force"])?;
+    ensure!(output.contains("only manager"), "{output}");
     wait_manager(one, "one", &["Leader"])?;
-    // The worker that is left takes the recovered cluster's word.
+    // The surviving worker accepts the recovered cluster.
     let here = ["--constraint", "node.hostname==four"];
     one.create("after", &here, &SLEEP)?;
     let spread = super::spread(one, "after", 1)?;
     ensure!(spread == [("four".to_owned(), 1)].into(), "{spread:?}");
-    // The lost ones are a majority of the managers that they know. They hear that the cluster went on without them.
+    // The lost managers form a quorum of the old membership, but must learn that the cluster recovered
+    // without them.
     for lost in [1, 2] {
         hosts[lost].start_daemon()?;
     }
     for lost in [1, 2] {
-        until("a lost manager to be a worker", PATIENCE, || {
-            let said = hosts[lost].shoal_fails(1, &["service", "ls"])?;
-            ensure!(said.contains("is a worker"), "{said}");
+        until("a lost manager to be a worker", WAIT_TIMEOUT, || {
+            let output = hosts[lost].shoal_fails(1, &["service", "ls"])?;
+            ensure!(output.contains("is a worker"), "{output}");
             Ok(())
         })
         .with_context(|| hosts[lost].daemon_log())?;
@@ -244,34 +249,34 @@ fn a_manager_goes_on_alone_after_the_others_are_lost() -> Result<()> {
 }
 
 #[test]
-fn a_manager_that_is_removed_while_it_runs_stops_and_says_what_to_do() -> Result<()> {
+fn force_removed_manager_stops_and_reports_next_step() -> Result<()> {
     let lan = Lan::new()?;
     let hosts = cluster(&lan, &["one", "two", "three"], &[])?;
     let (one, three) = (&hosts[0], &hosts[2]);
     one.create("web", &["--mode", "global"], &SLEEP)?;
     one.running("web", 3)?;
     one.shoal(&["node", "rm", "--force", "three"])?;
-    until("its tasks to end", PATIENCE, || {
+    until("its tasks to stop", WAIT_TIMEOUT, || {
         let left = three.containers()?;
         ensure!(left.is_empty(), "{left:?}");
         Ok(())
     })
     .with_context(|| three.daemon_log())?;
-    until("its manager to have stopped", PATIENCE, || {
-        let said = three.shoal_fails(1, &["service", "ls"])?;
+    until("its manager to have stopped", WAIT_TIMEOUT, || {
+        let output = three.shoal_fails(1, &["service", "ls"])?;
         ensure!(
-            said.contains("removed") && said.contains("cluster leave"),
-            "{said}"
+            output.contains("removed") && output.contains("cluster leave"),
+            "{output}"
         );
         Ok(())
     })
     .with_context(|| three.daemon_log())?;
-    let said = three.shoal(&["cluster", "info"])?;
+    let output = three.shoal(&["cluster", "info"])?;
     ensure!(
-        said.contains("removed") && said.contains("cluster leave"),
-        "{said}"
+        output.contains("removed") && output.contains("cluster leave"),
+        "{output}"
     );
-    // The others are two of two.
+    // The other two still have a quorum.
     let rows = wait_nodes(one, 2)?;
     ensure!(!rows.contains_key("three"), "{rows:#?}");
     one.shoal(&["network", "create", "blue"])?;

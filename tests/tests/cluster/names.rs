@@ -1,11 +1,12 @@
-//! Tasks find each other across nodes by host name, short id and slot, and a start does not wait for unrelated nodes.
+//! Tasks resolve each other across nodes by hostname, short id and slot, and a start does not wait for
+//! unrelated nodes.
 
 use super::{cluster, finish};
 use anyhow::{Result, ensure};
-use shoal_tests::{Lan, PATIENCE, SLEEP, WEB, until};
+use shoal_tests::{Lan, SLEEP, WAIT_TIMEOUT, WEB, until};
 
 #[test]
-fn tasks_are_reached_by_their_own_names_before_they_are_healthy() -> Result<()> {
+fn task_names_resolve_before_task_is_healthy() -> Result<()> {
     let lan = Lan::new()?;
     let hosts = cluster(&lan, &["one"], &["two"])?;
     let host = &hosts[0];
@@ -26,7 +27,7 @@ fn tasks_are_reached_by_their_own_names_before_they_are_healthy() -> Result<()> 
         "--health-start-period=1h",
     ];
     host.create("peer", &flags, &WEB)?;
-    let addresses = until("the unhealthy task to answer", PATIENCE, || {
+    let addresses = until("the unhealthy task to respond", WAIT_TIMEOUT, || {
         let addresses = client.lookup("1.peer")?;
         ensure!(addresses.len() == 2, "{addresses:?}");
         for address in &addresses {
@@ -41,7 +42,7 @@ fn tasks_are_reached_by_their_own_names_before_they_are_healthy() -> Result<()> 
     let vip = client.lookup("peer")?[0];
     ensure!(
         client.get(&format!("{vip}:80")).is_err(),
-        "the VIP leads to an unhealthy task"
+        "the VIP routes to an unhealthy task"
     );
 
     let default_name = host.shoal(&["exec", "client.1", "hostname"])?;
@@ -72,10 +73,10 @@ fn tasks_are_reached_by_their_own_names_before_they_are_healthy() -> Result<()> 
     finish(hosts)
 }
 
-/// A wait that times out is logged, so the log shows it without a measurement. The stop of a task with a published port does
-/// wait, because other nodes send connections to it.
+/// A wait for other nodes that times out is logged, so the test checks the log instead of measuring time.
+/// Stopping a task with a published port does wait, because other nodes forward connections to it.
 #[test]
-fn a_container_without_a_named_network_starts_and_stops_without_other_nodes() -> Result<()> {
+fn default_network_container_does_not_wait_for_other_nodes() -> Result<()> {
     let lan = Lan::new()?;
     let mut hosts = cluster(&lan, &["one"], &["two"])?;
     hosts[0].create("everywhere", &["--network", "bridge", "--mode=global"], &SLEEP)?;

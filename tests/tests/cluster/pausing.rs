@@ -1,11 +1,11 @@
-//! A user pauses and resumes rolling updates and rollbacks, of one service or of a stack.
+//! Pausing and resuming rolling updates and rollbacks, of a service or a stack.
 
 use super::compose_file;
 use anyhow::{Result, ensure};
-use shoal_tests::{Host, PATIENCE, until};
+use shoal_tests::{Host, WAIT_TIMEOUT, until};
 use std::fs;
 
-/// A task is healthy once the test has created the file that is named after its color.
+/// A task becomes healthy once the test creates the file named after its color.
 const STACK: &str = "
 services:
   web:
@@ -32,9 +32,9 @@ fn colors(host: &Host) -> Result<Vec<String>> {
 #[test]
 fn a_paused_update_replaces_no_further_task_until_it_is_resumed() -> Result<()> {
     let host = Host::with_busybox("pausing")?;
-    fs::write(host.folder().join("red"), "")?;
+    fs::write(host.dir().join("red"), "")?;
     host.shoal(&["stack", "deploy", "-q", "-c", &compose_file(&host, STACK)?, "app"])?;
-    for (change, (old, new), (noun, name), state) in [
+    for (change, (old, new), (kind, name), state) in [
         (
             "--env-add=COLOR=blue",
             ("red", "blue"),
@@ -43,23 +43,23 @@ fn a_paused_update_replaces_no_further_task_until_it_is_resumed() -> Result<()> 
         ),
         ("--rollback", ("blue", "red"), ("stack", "app"), "rollback-paused"),
     ] {
-        for (verb, expected) in [("pause", "that is in progress"), ("resume", "that is paused")] {
-            let error = host.shoal_fails(1, &[noun, verb, name])?;
+        for (command, expected) in [("pause", "that is in progress"), ("resume", "that is paused")] {
+            let error = host.shoal_fails(1, &[kind, command, name])?;
             ensure!(error.contains(expected), "{error}");
         }
-        fs::remove_file(host.folder().join(old))?;
+        fs::remove_file(host.dir().join(old))?;
         host.shoal(&["service", "update", "-d", change, "app_web"])?;
         host.wait_running("app_web", 1)?;
-        host.shoal(&[noun, "pause", name])?;
-        fs::write(host.folder().join(new), "")?;
-        until("both revisions to run", PATIENCE, || {
+        host.shoal(&[kind, "pause", name])?;
+        fs::write(host.dir().join(new), "")?;
+        until("both revisions to run", WAIT_TIMEOUT, || {
             let colors = colors(&host)?;
             ensure!(colors == ["blue", "red"], "{colors:?}");
             Ok(())
         })?;
         let why = host.shoal(&["service", "why", "app_web"])?;
         ensure!(why.contains(state) && why.contains("paused by a user"), "{why}");
-        host.shoal(&[noun, "resume", "-q", name])?;
+        host.shoal(&[kind, "resume", "-q", name])?;
         ensure!(colors(&host)? == [new, new]);
     }
     host.finish()

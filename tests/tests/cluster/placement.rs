@@ -1,10 +1,11 @@
-//! Where tasks run as nodes are labelled, paused, drained and lost.
+//! Task placement as nodes are labelled, paused, drained and lost.
 //!
-//! The scheduler's rules are tested in `core`; these tests show that real nodes feed and follow them.
+//! The scheduler's rules are tested in `core`. These tests show that real nodes supply its inputs and follow
+//! its decisions.
 
 use super::{cluster, finish, nodes, spread, wait_nodes};
 use anyhow::{Result, ensure};
-use shoal_tests::{Host, Lan, PATIENCE, SLEEP, text, until};
+use shoal_tests::{Host, Lan, SLEEP, WAIT_TIMEOUT, text, until};
 
 fn expect_spread(manager: &Host, service: &str, expect: &[(&str, usize)]) -> Result<()> {
     let count = expect.iter().map(|(_, tasks)| tasks).sum();
@@ -12,11 +13,15 @@ fn expect_spread(manager: &Host, service: &str, expect: &[(&str, usize)]) -> Res
         .iter()
         .map(|(node, tasks)| ((*node).to_owned(), *tasks))
         .collect();
-    until(&format!("{service} to be spread as {expect:?}"), PATIENCE, || {
-        let found = spread(manager, service, count)?;
-        ensure!(found == expect, "{found:?}");
-        Ok(())
-    })
+    until(
+        &format!("{service} to be spread as {expect:?}"),
+        WAIT_TIMEOUT,
+        || {
+            let found = spread(manager, service, count)?;
+            ensure!(found == expect, "{found:?}");
+            Ok(())
+        },
+    )
 }
 
 #[test]
@@ -25,20 +30,20 @@ fn labels_pauses_and_drains_decide_where_tasks_run() -> Result<()> {
     let mut hosts = cluster(&lan, &["one"], &["two", "three"])?;
     let flags = ["--detach", "--replicas=2", "--constraint=engine.labels.disk==ssd"];
     hosts[0].create("fast", &flags, &SLEEP)?;
-    until("the task to wait for the label", PATIENCE, || {
-        let said = hosts[0].shoal_output(&["service", "why", "fast"])?;
-        let said = String::from_utf8(said.stdout)?;
-        ensure!(said.contains("engine.labels.disk"), "{said}");
+    until("the task to wait for the label", WAIT_TIMEOUT, || {
+        let output = hosts[0].shoal_output(&["service", "why", "fast"])?;
+        let output = String::from_utf8(output.stdout)?;
+        ensure!(output.contains("engine.labels.disk"), "{output}");
         Ok(())
     })?;
     hosts[2].set_daemon_args(&["--label", "disk=ssd"]);
     hosts[2].restart_daemon()?;
     let one = &hosts[0];
     expect_spread(one, "fast", &[("three", 2)])?;
-    let said = one.shoal(&["node", "inspect", "--pretty", "three"])?;
-    ensure!(said.contains("disk=ssd"), "{said}");
-    let said = one.shoal(&["node", "ls", "--filter=label=disk=ssd", "--format={{.Hostname}}"])?;
-    ensure!(said == "three\n", "{said}");
+    let output = one.shoal(&["node", "inspect", "--pretty", "three"])?;
+    ensure!(output.contains("disk=ssd"), "{output}");
+    let output = one.shoal(&["node", "ls", "--filter=label=disk=ssd", "--format={{.Hostname}}"])?;
+    ensure!(output == "three\n", "{output}");
     one.shoal(&["service", "rm", "fast"])?;
 
     for (node, zone) in [("one", "zone=a"), ("two", "zone=b"), ("three", "zone=b")] {
@@ -73,13 +78,16 @@ fn a_removal_does_not_wait_for_a_node_that_is_down() -> Result<()> {
     hosts[1].kill_daemon()?;
     let removal = ["service", "rm", "--detach=false", "web"];
     let ended = hosts[0].shoal_output(&removal)?;
-    let said = String::from_utf8_lossy(&ended.stderr);
-    ensure!(ended.status.success() && said.contains("down (two)"), "{said}");
+    let output = String::from_utf8_lossy(&ended.stderr);
+    ensure!(
+        ended.status.success() && output.contains("down (two)"),
+        "{output}"
+    );
     for host in [&hosts[0], &hosts[2]] {
         ensure!(host.shoal(&["ps", "-q"])?.is_empty());
     }
     hosts[1].start_daemon()?;
-    until("its container to end", PATIENCE, || {
+    until("its container to stop", WAIT_TIMEOUT, || {
         ensure!(hosts[1].containers()?.is_empty());
         Ok(())
     })?;
@@ -87,7 +95,7 @@ fn a_removal_does_not_wait_for_a_node_that_is_down() -> Result<()> {
 }
 
 #[test]
-fn workers_that_are_cut_off_together_keep_their_tasks() -> Result<()> {
+fn workers_partitioned_together_keep_their_tasks() -> Result<()> {
     let lan = Lan::new()?;
     let hosts = cluster(&lan, &["one"], &["two", "three"])?;
     let one = &hosts[0];
@@ -102,17 +110,23 @@ fn workers_that_are_cut_off_together_keep_their_tasks() -> Result<()> {
     let containers_before = containers()?;
 
     lan.net.run("ip", "link set host11 nomaster")?;
-    until("both workers to be missed", PATIENCE, || {
+    until("both workers to miss their heartbeats", WAIT_TIMEOUT, || {
         let rows = nodes(one)?;
         let states = ["two", "three"].map(|node| text(&rows[node], "Status"));
         ensure!(states == ["Unknown", "Unknown"], "{states:?}");
         Ok(())
     })?;
-    ensure!(containers()? == containers_before, "containers came or went");
+    ensure!(
+        containers()? == containers_before,
+        "the set of containers changed"
+    );
 
     lan.net.run("ip", "link set host11 master lan")?;
     wait_nodes(one, 3)?;
     ensure!(one.running("web", 3)? == before, "tasks were replaced");
-    ensure!(containers()? == containers_before, "containers came or went");
+    ensure!(
+        containers()? == containers_before,
+        "the set of containers changed"
+    );
     finish(hosts)
 }

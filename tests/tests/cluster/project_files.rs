@@ -1,8 +1,8 @@
-//! A compose project on machines that do not have its files: shipped files, data folders and absolute paths.
+//! A Compose project on machines that lack its files: shipped files, data directories and absolute paths.
 
 use super::{cluster, finish, spread};
 use anyhow::{Context, Result, ensure};
-use shoal_tests::{Host, Lan, PATIENCE, until};
+use shoal_tests::{Host, Lan, WAIT_TIMEOUT, until};
 
 const FILE: &str = "/srv/shop/compose.yaml";
 
@@ -39,7 +39,7 @@ fn availability(manager: &Host, node: &str, availability: &str) -> Result<()> {
 }
 
 fn wait_why(manager: &Host, service: &str, expected: &str) -> Result<()> {
-    until("the task to wait for its data", PATIENCE, || {
+    until("the task to wait for its data", WAIT_TIMEOUT, || {
         let why = manager.shoal(&["service", "why", &format!("shop_{service}")])?;
         ensure!(why.contains(expected), "{why}");
         Ok(())
@@ -57,11 +57,11 @@ fn laptop(lan: &Lan, manager: &Host) -> Result<Host> {
 }
 
 #[test]
-fn a_remote_project_brings_its_files_and_seeds_its_data_once() -> Result<()> {
+fn remote_project_ships_files_and_seeds_data_once() -> Result<()> {
     let lan = Lan::new()?;
     let mut hosts = cluster(&lan, &["one", "two", "three"], &[])?;
     let laptop = laptop(&lan, &hosts[0])?;
-    let prod = |words: &[&str]| laptop.shoal(&[&["--context", "prod"], words].concat());
+    let prod = |args: &[&str]| laptop.shoal(&[&["--context", "prod"], args].concat());
     let deploy = || prod(&["stack", "deploy", "-c", FILE, "shop"]);
     write_project(
         &laptop,
@@ -108,7 +108,7 @@ fn a_remote_project_brings_its_files_and_seeds_its_data_once() -> Result<()> {
     node_of(two, "db")?;
     ensure!(exec(two, "db", "cat /data/rows")? == "seed\norder\n");
 
-    // The first manager received the files. Pruning removes none that a rollback needs.
+    // The first manager received the files. Pruning must keep those that a rollback needs.
     hosts[0].power_off()?;
     let two = &hosts[1];
     for host in &hosts[1..] {
@@ -123,7 +123,7 @@ fn a_remote_project_brings_its_files_and_seeds_its_data_once() -> Result<()> {
 }
 
 #[test]
-fn a_data_folder_on_a_manager_holds_all_that_share_it() -> Result<()> {
+fn data_directory_pins_all_its_users_to_one_node() -> Result<()> {
     let lan = Lan::new()?;
     let hosts = cluster(&lan, &["one"], &["two"])?;
     let one = &hosts[0];
@@ -138,7 +138,7 @@ fn a_data_folder_on_a_manager_holds_all_that_share_it() -> Result<()> {
     );
     ensure!(
         one.run("ls", "/srv/shop/data").is_err(),
-        "the plan created the folder"
+        "the plan created the directory"
     );
     deploy(one, &[])?;
     exec(one, "db", "echo order > /data/rows")?;
@@ -157,7 +157,7 @@ fn a_data_folder_on_a_manager_holds_all_that_share_it() -> Result<()> {
 }
 
 #[test]
-fn tasks_go_to_the_node_that_has_an_absolute_path_and_stay_with_a_created_one() -> Result<()> {
+fn tasks_follow_existing_and_created_host_paths() -> Result<()> {
     let lan = Lan::new()?;
     let hosts = cluster(&lan, &["one"], &["two"])?;
     let (one, two) = (&hosts[0], &hosts[1]);
@@ -172,7 +172,7 @@ fn tasks_go_to_the_node_that_has_an_absolute_path_and_stay_with_a_created_one() 
     ensure!(exec(one, "a", "cat /media/film")? == "film\n" && exec(one, "b", "cat /film")? == "film\n");
     ensure!(
         one.run("ls", "/srv/media").is_err(),
-        "an empty folder was created"
+        "an empty directory was created"
     );
     let created = node_of(one, "c")?;
     ensure!(node_of(one, "d")? == created);

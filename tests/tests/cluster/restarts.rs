@@ -1,15 +1,15 @@
-//! An upgrade restarts one daemon after the other, and the users of a service do not notice.
+//! Restarting the daemons one by one, as an upgrade does, must not affect a service's clients.
 
 use super::{cluster, finish, wait_nodes};
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
-use shoal_tests::{Hammer, Host, Lan, PATIENCE, until};
+use shoal_tests::{Hammer, Host, Lan, WAIT_TIMEOUT, until};
 use std::time::Duration;
 
-/// What a client asks meanwhile before the next daemon is restarted: a second's worth.
+/// Requests to wait for before the next restart: one second's worth.
 const REQUESTS: usize = 50;
 
-/// What takes as long may be a connection whose first packet was lost and sent again.
+/// A request this slow may have had its first packet dropped and retransmitted.
 const RETRANSMISSION: Duration = Duration::from_secs(1);
 
 #[test]
@@ -23,34 +23,34 @@ fn no_request_is_lost_while_every_daemon_is_restarted() -> Result<()> {
     let addresses = (11..15).map(|number| format!("198.51.100.{number}:8080"));
     let addresses: Vec<String> = addresses.collect();
     for address in &addresses {
-        until("the port to be published", PATIENCE, || lan.net.get(address))?;
+        until("the port to be published", WAIT_TIMEOUT, || lan.net.get(address))?;
     }
-    // 200 requests a second, a quarter of them to each host.
+    // 200 requests per second, a quarter to each host.
     let clients = addresses.iter().map(|address| Hammer::start(&lan.net, address));
     let clients = clients.collect::<Result<Vec<_>>>()?;
     for number in 0..hosts.len() {
         hosts[number].restart_daemon()?;
         wait_session(&hosts[number]).with_context(|| hosts[number].daemon_log())?;
         wait_nodes(&hosts[0], 4)?;
-        let answered = clients[number].answered();
-        until("further answers", PATIENCE, || {
-            ensure!(clients[number].answered() >= answered + REQUESTS, "too few");
+        let succeeded = clients[number].succeeded();
+        until("more responses", WAIT_TIMEOUT, || {
+            ensure!(clients[number].succeeded() >= succeeded + REQUESTS, "too few");
             Ok(())
         })?;
     }
     for client in clients {
-        let slowest = client.slowest();
+        let slowest = client.max_latency();
         client.finish()?;
-        ensure!(slowest < RETRANSMISSION, "an answer took {slowest:?}");
+        ensure!(slowest < RETRANSMISSION, "a response took {slowest:?}");
     }
     let after = hosts[0].running("web", 3)?;
     ensure!(before == after, "{before:?} became {after:?}");
     finish(hosts)
 }
 
-/// Waits until the node's worker has a session with a manager: before that its status is the one from before the restart.
+/// Waits until the node's worker has a session with a manager. Until then the node's status is stale.
 fn wait_session(host: &Host) -> Result<()> {
-    until("a session with a manager", PATIENCE, || {
+    until("a session with a manager", WAIT_TIMEOUT, || {
         let info: Value = serde_json::from_str(&host.shoal(&["cluster", "info", "--format", "json"])?)?;
         let manager = info["Node"]["Manager"].as_str().unwrap_or_default();
         ensure!(!manager.is_empty(), "{info:#}");

@@ -16,7 +16,7 @@ use std::{
 
 const SIGABRT: i32 = 6;
 
-/// Lifts the limit on core dumps, so that only the process itself can prevent one.
+/// Sends SIGABRT after lifting the core size limit, so that only the process itself can prevent a dump.
 fn abort(host: &Host, pid: u32) -> Result<()> {
     host.run("prlimit", &format!("--core=unlimited --pid {pid}"))?;
     host.signal("-ABRT", &pid.to_string())
@@ -37,8 +37,8 @@ fn neither_the_daemon_nor_the_docker_api_dumps_core() -> Result<()> {
     expect_no_dump(host.wait_daemon()?)?;
     host.start_daemon()?;
 
-    // Only its parent learns whether a process dumped core, so the test starts one.
-    let socket = host.folder().join("docker.sock");
+    // Only the parent learns whether a process dumped core, so the test starts its own instance.
+    let socket = host.dir().join("docker.sock");
     let mut api = host
         .command(dist().join("dev/shoal-docker"))
         .arg("dumps")
@@ -60,7 +60,7 @@ fn a_secret_from_standard_input_arrives_unchanged() -> Result<()> {
     let mut create = create.stdin(Stdio::piped()).stdout(Stdio::null()).spawn()?;
     let content = b"\xff\0two\r\nlines\n";
     create.stdin.take().context("no input")?.write_all(content)?;
-    ensure!(create.wait()?.success(), "the secret was refused");
+    ensure!(create.wait()?.success(), "secret create failed");
     host.create("web", &["--secret", "key"], &SLEEP)?;
     let found = host.shoal_output(&["exec", "web.1", "cat", "/run/secrets/key"])?;
     ensure!(found.stdout == content, "{found:?}");

@@ -1,21 +1,22 @@
-//! The flags of `cluster init`, `join` and `update`: addresses by interface, a separate data path, the cluster's settings.
+//! Flags of `cluster init`, `join` and `update`: addresses by interface, a separate data path, and cluster
+//! settings.
 //!
-//! A refused flag leaves the node outside any cluster. What is no client changes nothing on a manager's port.
+//! A rejected flag leaves the node outside any cluster. Garbage on a manager's port has no effect.
 
 use super::{
     cluster,
-    encrypted::{all_meet, create},
+    encrypted::{create, wait_all_reachable},
     finish, join, wait_nodes,
 };
 use anyhow::{Result, ensure};
-use shoal_tests::{Host, Lan, PATIENCE, until};
+use shoal_tests::{Host, Lan, WAIT_TIMEOUT, until};
 use std::{
     io::{Read, Write},
     net::TcpStream,
 };
 
-fn shoal(host: &Host, words: &str) -> Result<String> {
-    host.shoal(&words.split(' ').collect::<Vec<_>>())
+fn shoal(host: &Host, args: &str) -> Result<String> {
+    host.shoal(&args.split(' ').collect::<Vec<_>>())
 }
 
 fn settings(host: &Host) -> Result<String> {
@@ -27,7 +28,7 @@ fn containers_use_the_data_path_and_settings_take_effect() -> Result<()> {
     let lan = Lan::new()?;
     let hosts = vec![lan.host("one")?, lan.host("two")?];
     let (one, two) = (&hosts[0], &hosts[1]);
-    // A second link between them; the first one carries no UDP, so no tunnel.
+    // Add a second link and block UDP on the first, so that tunnels can only use the second.
     for (host, number) in [(one, 1), (two, 2)] {
         host.load_busybox()?;
         host.run("ip", "link add data link lan up type macvlan mode bridge")?;
@@ -42,15 +43,15 @@ fn containers_use_the_data_path_and_settings_take_effect() -> Result<()> {
         ("--dispatcher-heartbeat=1ms", "200ms to 60s"),
         ("--cert-expiry=1m", "at least 1h"),
     ] {
-        let said = one.shoal_fails(1, &["cluster", "init", flag])?;
-        ensure!(said.contains(reason), "{said}");
+        let output = one.shoal_fails(1, &["cluster", "init", flag])?;
+        ensure!(output.contains(reason), "{output}");
     }
     let addresses = "--advertise-addr=lan --listen-addr=lan --data-path-addr=data";
-    let said = shoal(
+    let output = shoal(
         one,
         &format!("cluster init {addresses} --cert-expiry=1h --task-history-limit=0"),
     )?;
-    ensure!(said.contains("198.51.100.11:2377"), "{said}");
+    ensure!(output.contains("198.51.100.11:2377"), "{output}");
     let token = shoal(one, "cluster join-token -q worker")?;
     shoal(
         two,
@@ -58,27 +59,27 @@ fn containers_use_the_data_path_and_settings_take_effect() -> Result<()> {
     )?;
     wait_nodes(one, 2)?;
     shoal(one, "network create back")?;
-    all_meet(&create(&hosts, "back")?, "web-back")?;
+    wait_all_reachable(&create(&hosts, "back")?, "web-back")?;
 
-    // The certificate has the life that was asked for, from the first one on.
+    // The requested lifetime applies from the first certificate on.
     let certificate = one.state_dir().join("node/cert.pem");
     let lasts = |seconds: u32| {
-        let words = format!("x509 -noout -checkend {seconds} -in {}", certificate.display());
-        one.run("openssl", &words).is_ok()
+        let args = format!("x509 -noout -checkend {seconds} -in {}", certificate.display());
+        one.run("openssl", &args).is_ok()
     };
     ensure!(
         lasts(1800) && !lasts(3700),
-        "the certificate does not last an hour"
+        "the certificate is not valid for one hour"
     );
 
     shoal(one, "cluster update --dispatcher-heartbeat=5s")?;
-    let said = settings(one)?;
+    let output = settings(one)?;
     for part in [
         r#""HeartbeatPeriod":5000000000"#,
         r#""NodeCertExpiry":3600000000000"#,
         r#""TaskHistoryRetentionLimit":0"#,
     ] {
-        ensure!(said.contains(part), "{part} is missing: {said}");
+        ensure!(output.contains(part), "{part} is missing: {output}");
     }
     for host in &hosts {
         host.run("nft", "delete table ip test")?;
@@ -88,7 +89,7 @@ fn containers_use_the_data_path_and_settings_take_effect() -> Result<()> {
 }
 
 fn wait_address(manager: &Host, node: &str, address: &str) -> Result<()> {
-    until(&format!("{node} to be at {address}"), PATIENCE, || {
+    until(&format!("{node} to be at {address}"), WAIT_TIMEOUT, || {
         let status = &manager.inspect("node", node)?["Status"];
         ensure!(status["Addr"] == address, "{status}");
         Ok(())
@@ -101,7 +102,7 @@ fn a_node_is_advertised_by_name_and_moves_when_its_setting_changes() -> Result<(
     let mut hosts = cluster(&lan, &["one"], &[])?;
     let two = lan.host("two")?;
     two.load_busybox()?;
-    let names = two.folder().join("hosts");
+    let names = two.dir().join("hosts");
     std::fs::write(&names, "127.0.1.1 two.test\n198.51.100.22 two.test\n")?;
     two.run("mount", &format!("--bind {} /etc/hosts", names.display()))?;
     two.run("ip", "address add 198.51.100.22/24 dev lan")?;
@@ -117,29 +118,29 @@ fn a_node_is_advertised_by_name_and_moves_when_its_setting_changes() -> Result<(
     wait_address(&hosts[0], "two", "198.51.100.22")?;
     shoal(&hosts[0], "network create back")?;
     let nets = create(&hosts, "back")?;
-    all_meet(&nets, "web-back")?;
+    wait_all_reachable(&nets, "web-back")?;
 
     hosts[1].set_daemon_args(&["--advertise", "198.51.100.12"]);
     hosts[1].restart_daemon()?;
     hosts[1].run("ip", "address del 198.51.100.22/24 dev lan")?;
     wait_address(&hosts[0], "two", "198.51.100.12")?;
-    all_meet(&nets, "web-back")?;
+    wait_all_reachable(&nets, "web-back")?;
     drop(nets);
     hosts[1].run("umount", "/etc/hosts")?;
     finish(hosts)
 }
 
 #[test]
-fn garbage_and_silence_on_the_managers_port_keep_no_node_from_joining() -> Result<()> {
+fn garbage_on_manager_port_does_not_block_joins() -> Result<()> {
     let lan = Lan::new()?;
     let mut hosts = cluster(&lan, &["one"], &[])?;
     let send = |bytes: &[u8]| -> Result<TcpStream> {
         let mut stream = lan.net.connect("198.51.100.11:2377")?;
-        stream.set_read_timeout(Some(PATIENCE))?;
+        stream.set_read_timeout(Some(WAIT_TIMEOUT))?;
         stream.write_all(bytes)?;
         Ok(stream)
     };
-    // Nothing, plain HTTP, no protocol at all, and the start of a TLS record that never ends.
+    // Silence, plain HTTP, garbage, and an unfinished TLS record.
     let kinds: [&[u8]; 4] = [
         b"",
         b"GET / HTTP/1.1\r\n\r\n",
@@ -151,13 +152,13 @@ fn garbage_and_silence_on_the_managers_port_keep_no_node_from_joining() -> Resul
         .into_iter()
         .map(send)
         .collect::<Result<Vec<_>>>()?;
-    // The start of a record of 16 KiB, whose rest comes a byte at a time.
+    // The start of a 16 KiB record whose remainder is sent one byte at a time.
     let mut slow = send(&[0x16, 3, 1, 0x40, 0, 1, 0, 0x3f, 0xfc])?;
     hosts.push(lan.host("two")?);
     join(&hosts[1], &hosts[0], "manager")?;
     wait_nodes(&hosts[1], 2)?;
-    until("the manager to close a slow connection", PATIENCE, || {
-        ensure!(slow.write_all(&[0]).is_err(), "it takes more");
+    until("the manager to close a slow connection", WAIT_TIMEOUT, || {
+        ensure!(slow.write_all(&[0]).is_err(), "the connection is still open");
         Ok(())
     })?;
     for mut stream in streams {

@@ -1,5 +1,5 @@
-//! `stack history` lists the deploys of a stack, and `stack rollback` repeats one without its files.
-//! `service rollback` does the same for one service, and `events` tells how a stack ended.
+//! `stack history` lists a stack's deploys, and `stack rollback` reapplies one without its files. `service
+//! rollback` does the same for one service, and `events` reports a stack's removal.
 
 use super::compose_file;
 use anyhow::{Result, ensure};
@@ -20,7 +20,7 @@ services:
 ";
 
 fn deploy(host: &Host, stack: &str, password: &str) -> Result<String> {
-    fs::write(host.folder().join("password"), password)?;
+    fs::write(host.dir().join("password"), password)?;
     host.shoal(&[
         "stack",
         "deploy",
@@ -32,7 +32,7 @@ fn deploy(host: &Host, stack: &str, password: &str) -> Result<String> {
     ])
 }
 
-/// One column of the history, newest first.
+/// Returns one column of the history, newest first.
 fn history(host: &Host, column: &str) -> Result<Vec<String>> {
     let rows = json_lines(&host.shoal(&["stack", "history", "--format", "json", "app"])?)?;
     Ok(rows.iter().map(|row| text(row, column)).collect())
@@ -51,7 +51,7 @@ fn expect_running(host: &Host, service: &str, expected: &str) -> Result<()> {
     Ok(())
 }
 
-fn expect_refusal(host: &Host, flags: &[&str], expected: &str) -> Result<()> {
+fn expect_rollback_error(host: &Host, flags: &[&str], expected: &str) -> Result<()> {
     let error = host.shoal_fails(1, &[&["stack", "rollback", "app"], flags].concat())?;
     ensure!(error.contains(expected), "{error}");
     Ok(())
@@ -61,7 +61,7 @@ fn expect_refusal(host: &Host, flags: &[&str], expected: &str) -> Result<()> {
 fn a_rollback_restores_services_and_secrets() -> Result<()> {
     let mut host = Host::with_busybox("stack-rollback")?;
     deploy(&host, STACK, "first")?;
-    expect_refusal(&host, &[], "has no earlier revision")?;
+    expect_rollback_error(&host, &[], "has no earlier revision")?;
     deploy(
         &host,
         &(STACK.replace("red", "blue") + "  extra: *web\n"),
@@ -86,26 +86,26 @@ fn a_rollback_restores_services_and_secrets() -> Result<()> {
     host.shoal(&["stack", "rollback", "-q", "--to=2", "app"])?;
     expect_running(&host, "app_web", "blue second")?;
     expect_running(&host, "app_extra", "blue second")?;
-    expect_refusal(&host, &["--to=4"], "is at revision 4 already")?;
+    expect_rollback_error(&host, &["--to=4"], "is at revision 4 already")?;
     host.finish()
 }
 
 #[test]
-fn five_earlier_revisions_are_kept_and_no_secret_that_was_removed() -> Result<()> {
+fn history_keeps_five_revisions_but_no_removed_secret() -> Result<()> {
     let host = Host::with_busybox("stack-history")?;
     let idle = STACK.replace("replicas: 1", "replicas: 0");
     for number in 1..=7 {
         deploy(&host, &idle, &number.to_string())?;
     }
-    // A deploy that only undoes a manual change takes no further place in the history.
+    // A deploy that only reverts a manual change does not add a history entry.
     host.shoal(&["service", "update", "-d", "--label-add=by=hand", "app_web"])?;
     deploy(&host, &idle, "7")?;
     let numbers = history(&host, "Revision")?;
     ensure!(numbers == ["8", "6", "5", "4", "3", "2"], "{numbers:?}");
-    expect_refusal(&host, &["--to=1"], "has no revision 1")?;
+    expect_rollback_error(&host, &["--to=1"], "has no revision 1")?;
     host.shoal(&["stack", "rollback", "-q", "--to=2", "app"])?;
     deploy(&host, &idle.replace("[password]", "[]"), "unused")?;
-    expect_refusal(&host, &[], "\"app_password\" had in revision 9 is no longer kept")?;
+    expect_rollback_error(&host, &[], "\"app_password\" had in revision 9 is no longer kept")?;
     host.finish()
 }
 
@@ -124,15 +124,15 @@ fn a_service_returns_to_a_numbered_revision_with_its_secret() -> Result<()> {
 }
 
 #[test]
-fn events_of_a_removed_stack_name_it_until_its_last_task_is_gone() -> Result<()> {
+fn events_keep_stack_name_until_last_task_is_gone() -> Result<()> {
     let host = Host::with_busybox("stack-events")?;
     let dependent = STACK.to_owned() + "  front: { <<: *web, depends_on: [web] }\n";
     deploy(&host, &dependent, "first")?;
     host.shoal(&["stack", "rm", "--detach=false", "app"])?;
-    let words =
+    let args =
         "events --since=1h --until=0s --filter=stack=app --filter=type=task --filter=event=die --format";
-    let words: Vec<_> = words.split(' ').chain(["{{.Actor.Attributes.name}}"]).collect();
-    let ended = host.shoal(&words)?;
+    let args: Vec<_> = args.split(' ').chain(["{{.Actor.Attributes.name}}"]).collect();
+    let ended = host.shoal(&args)?;
     ensure!(ended == "app_front.1\napp_web.1\n", "{ended}");
     host.finish()
 }

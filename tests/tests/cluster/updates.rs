@@ -1,4 +1,4 @@
-//! Users of a service do not notice that it is replaced on all hosts.
+//! Clients of a service are unaffected while its tasks are replaced on all hosts.
 
 use super::{cluster, finish};
 use anyhow::{Context, Result, ensure};
@@ -8,12 +8,12 @@ use std::collections::BTreeSet;
 const REPLICAS: usize = 6;
 
 #[test]
-fn a_rolling_update_costs_no_request() -> Result<()> {
+fn rolling_update_drops_no_request() -> Result<()> {
     let lan = Lan::new()?;
     let hosts = cluster(&lan, &["one"], &["two", "three"])?;
     let manager = &hosts[0];
     let addresses = start_smooth(&lan, &hosts, REPLICAS)?;
-    // 300 requests a second, half of them on connections that are kept.
+    // 300 requests per second, half of them on keep-alive connections.
     let clients = Hammers::start(&lan.net, &addresses, 1)?;
     let mut before: BTreeSet<String> = manager.running("smooth_web", REPLICAS)?.into_iter().collect();
     for change in [
@@ -41,13 +41,13 @@ fn a_rolling_update_costs_no_request() -> Result<()> {
         );
         before = after;
     }
-    let (answered, failures) = clients.finish();
+    let (succeeded, failures) = clients.finish();
     ensure!(
         failures.is_empty(),
         "{} of {} requests were lost: {failures:#?}",
         failures.len(),
-        answered + failures.len()
+        succeeded + failures.len()
     );
-    ensure!(answered > 1000, "only {answered} requests were made");
+    ensure!(succeeded > 1000, "only {succeeded} requests were made");
     finish(hosts).context("after the updates")
 }

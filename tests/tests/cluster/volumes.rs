@@ -1,10 +1,11 @@
-//! Named volumes are on the disk of one node: a service returns there, or says what it waits for.
+//! A named volume lives on one node's disk. Its service returns to that node, or reports what it is waiting
+//! for.
 
 use super::{cluster, finish, spread};
 use anyhow::{Context, Result, ensure};
-use shoal_tests::{Host, HostOptions, Lan, PATIENCE, until};
+use shoal_tests::{Host, HostOptions, Lan, WAIT_TIMEOUT, until};
 
-/// Every task of the database adds a line to its volume.
+/// Each database task appends a line to its volume.
 const DATABASE: [&str; 3] = ["sh", "-c", "echo begun >> /data/log; exec sleep 100000"];
 
 fn availability(manager: &Host, node: &str, availability: &str) -> Result<()> {
@@ -12,21 +13,21 @@ fn availability(manager: &Host, node: &str, availability: &str) -> Result<()> {
     Ok(())
 }
 
-/// What the database's only task has found in its volume.
+/// Returns the log in the volume of the database's only task, which must run on `node`.
 fn log(manager: &Host, node: &Host) -> Result<String> {
     let spread = spread(manager, "db", 1)?;
     ensure!(spread.contains_key(node.name()), "it runs on {spread:?}");
-    until("the database to write", PATIENCE, || {
-        let said = manager.shoal(&["exec", "db.1", "cat", "/data/log"])?;
-        ensure!(!said.is_empty(), "nothing yet");
-        Ok(said)
+    until("the database to write", WAIT_TIMEOUT, || {
+        let content = manager.shoal(&["exec", "db.1", "cat", "/data/log"])?;
+        ensure!(!content.is_empty(), "nothing yet");
+        Ok(content)
     })
 }
 
 fn wait_why(manager: &Host, expect: &[&str]) -> Result<()> {
-    until("the task to wait for its volume", PATIENCE, || {
+    until("the task to wait for its volume", WAIT_TIMEOUT, || {
         let why = manager.shoal(&["service", "why", "db"])?;
-        ensure!(expect.iter().all(|words| why.contains(words)), "{why}");
+        ensure!(expect.iter().all(|part| why.contains(part)), "{why}");
         Ok(())
     })
     .with_context(|| manager.daemon_log())
@@ -41,8 +42,8 @@ fn a_database_returns_to_the_node_of_its_volume() -> Result<()> {
     let mount = "type=volume,source=data,target=/data";
     one.create("db", &["--mount", mount], &DATABASE)?;
     availability(one, "one", "active")?;
-    ensure!(log(one, two)? == "begun\n", "it has just begun");
-    until("the managers to know the volume", PATIENCE, || {
+    ensure!(log(one, two)? == "begun\n", "expected the first start");
+    until("the managers to know the volume", WAIT_TIMEOUT, || {
         let volumes = one.shoal(&["node", "inspect", "-f", "{{json .Description.Volumes}}", "two"])?;
         ensure!(volumes.trim() == r#"["data"]"#, "{volumes}");
         Ok(())
@@ -58,12 +59,15 @@ fn a_database_returns_to_the_node_of_its_volume() -> Result<()> {
         ],
     )?;
     availability(one, "two", "active")?;
-    ensure!(log(one, two)? == "begun\nbegun\n", "it found another volume");
+    ensure!(
+        log(one, two)? == "begun\nbegun\n",
+        "the task got a different volume"
+    );
 
-    // Whoever removes the volume begins with an empty one elsewhere.
+    // After the volume is removed, the service starts elsewhere with an empty one.
     availability(one, "two", "drain")?;
     wait_why(one, &["volume data is on node two"])?;
-    until("the volume to be free", PATIENCE, || {
+    until("the volume to be free", WAIT_TIMEOUT, || {
         one.shoal(&["volume", "--node", "two", "rm", "data"]).map(drop)
     })?;
     ensure!(log(one, one)? == "begun\n", "the volume is not new");
@@ -101,7 +105,7 @@ services:
 ";
 
 #[test]
-fn a_tmpfs_with_options_is_in_memory_and_goes_with_its_task() -> Result<()> {
+fn tmpfs_with_options_is_removed_with_its_task() -> Result<()> {
     let host = Host::with_busybox("tmpfs")?;
     let file = super::compose_file(&host, TMPFS)?;
     host.shoal(&["stack", "deploy", "-q", "-c", &file, "app"])?;
@@ -109,7 +113,7 @@ fn a_tmpfs_with_options_is_in_memory_and_goes_with_its_task() -> Result<()> {
     let found = host.shoal(&["exec", "app_web.1", "sh", "-c", script])?;
     ensure!(found == "tmpfs\n5\nruns\n", "{found}");
     host.shoal(&["stack", "rm", "--detach=false", "app"])?;
-    until("the volume to be removed", PATIENCE, || {
+    until("the volume to be removed", WAIT_TIMEOUT, || {
         let volumes = host.shoal(&["volume", "ls", "-q"])?;
         ensure!(volumes.is_empty(), "{volumes}");
         Ok(())
@@ -117,7 +121,7 @@ fn a_tmpfs_with_options_is_in_memory_and_goes_with_its_task() -> Result<()> {
     host.finish()
 }
 
-/// A container that only holds data, as files for one machine have them.
+/// A data-only container, as found in single-host Compose files.
 const DATA_CONTAINER: &str = "
 x-all: &all { image: 'busybox:1', network_mode: none, stop_signal: SIGKILL }
 services:

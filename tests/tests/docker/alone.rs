@@ -1,10 +1,10 @@
-//! What users of Docker do with containers whatever their state, and with a node that nobody has made a cluster of.
+//! Docker containers on a node without a cluster, and operations on containers in any state.
 //!
-//! Networks joined and left by a program that runs, files of one that has not, ports from a range.
+//! Covers connecting a running container to networks, copying files of a stopped one, and port ranges.
 
 use super::{docker, docker_fails, docker_with, inspected, rows};
 use anyhow::{Context, Result, ensure};
-use shoal_tests::{Host, HostOptions, PATIENCE, busybox_root, text, until};
+use shoal_tests::{Host, HostOptions, WAIT_TIMEOUT, busybox_root, text, until};
 
 fn swarm(host: &Host) -> Result<String> {
     Ok(docker(host, &["info", "--format", "{{.Swarm.LocalNodeState}}"])?
@@ -26,7 +26,7 @@ fn a_node_without_a_cluster_runs_containers() -> Result<()> {
         docker(&host, &["run", "--rm", "busybox:1", "echo", "ran"])? == "ran\n",
         "nothing ran"
     );
-    ensure!(swarm(&host)? == "inactive", "it is a swarm");
+    ensure!(swarm(&host)? == "inactive", "the node reports a swarm");
     docker_fails(&host, &["swarm", "leave", "--force"], "not part of a swarm")?;
 
     docker(
@@ -53,7 +53,7 @@ fn a_node_without_a_cluster_runs_containers() -> Result<()> {
     docker_fails(&host, &init, "remove them first")?;
     docker(&host, &["rm", "-f", "web"])?;
     docker(&host, &init)?;
-    ensure!(swarm(&host)? == "active", "it is no swarm");
+    ensure!(swarm(&host)? == "active", "the node reports no swarm");
     host.finish()
 }
 
@@ -64,11 +64,11 @@ fn networks_are_joined_and_left_while_a_container_runs() -> Result<()> {
         docker(&host, &["network", "create", network])?;
     }
     let sleep = ["busybox:1", "sleep", "1000"];
-    let run = |words: &[&str]| docker(&host, &[&["run", "-d", "--init"], words, &sleep].concat());
+    let run = |args: &[&str]| docker(&host, &[&["run", "-d", "--init"], args, &sleep].concat());
     run(&["--name", "db", "--network", "back"])?;
     run(&["--name", "web"])?;
     let ping = || docker(&host, &["exec", "web", "ping", "-c1", "-w1", "db"]);
-    ensure!(ping().is_err(), "it is not in that network yet");
+    ensure!(ping().is_err(), "db is reachable before connecting");
     let networks = || -> Result<Vec<String>> {
         let found = inspected(&host, "container", "web")?["NetworkSettings"]["Networks"].take();
         Ok(found
@@ -79,20 +79,24 @@ fn networks_are_joined_and_left_while_a_container_runs() -> Result<()> {
             .collect())
     };
     docker(&host, &["network", "connect", "--alias", "www", "back", "web"])?;
-    until("the way to db", PATIENCE, ping)?;
+    until("db to be reachable", WAIT_TIMEOUT, ping)?;
     ensure!(networks()? == ["back", "bridge"], "{:?}", networks()?);
-    until("the alias", PATIENCE, || {
+    until("the alias", WAIT_TIMEOUT, || {
         docker(&host, &["exec", "db", "ping", "-c1", "-w1", "www"])
     })?;
     docker_fails(&host, &["network", "connect", "back", "web"], "named twice")?;
 
-    // The first link goes, and what is left is whole.
+    // Removing the first interface must leave the others working.
     docker(&host, &["network", "connect", "front", "web"])?;
     docker(&host, &["network", "disconnect", "bridge", "web"])?;
-    until("the way after a change of links", PATIENCE, ping)?;
+    until(
+        "db to be reachable after the interface change",
+        WAIT_TIMEOUT,
+        ping,
+    )?;
     docker(&host, &["network", "disconnect", "back", "web"])?;
-    until("the end of the way", PATIENCE, || {
-        ensure!(ping().is_err(), "it is still there");
+    until("db to be unreachable", WAIT_TIMEOUT, || {
+        ensure!(ping().is_err(), "db is still reachable");
         Ok(())
     })?;
     docker(&host, &["restart", "-t", "1", "web"])?;
@@ -106,19 +110,19 @@ fn networks_are_joined_and_left_while_a_container_runs() -> Result<()> {
 #[test]
 fn files_ports_and_limits_of_containers() -> Result<()> {
     let mut host = Host::with_busybox("details")?;
-    files_of_a_stopped_one(&host)?;
-    ports_and_limits(&host)?;
-    runs_while_it_is_unhealthy(&host)?;
-    stopped_by_hand(&mut host)?;
+    check_files_of_stopped_container(&host)?;
+    check_ports_and_limits(&host)?;
+    check_unhealthy_container_keeps_running(&host)?;
+    check_manual_stop(&mut host)?;
     docker(&host, &["rm", "-f", "one", "two", "always"])?;
     docker(&host, &["system", "prune", "-f"])?;
     ensure!(docker(&host, &["ps", "-aq"])?.is_empty(), "a container is left");
     host.finish()
 }
 
-/// Before its first start, and in a volume while it does not run.
-fn files_of_a_stopped_one(host: &Host) -> Result<()> {
-    let file = host.folder().join("page");
+/// Copies files before the first start, and into a volume of a stopped container.
+fn check_files_of_stopped_container(host: &Host) -> Result<()> {
+    let file = host.dir().join("page");
     std::fs::write(&file, "hello\n")?;
     let file = file.display().to_string();
 
@@ -140,7 +144,7 @@ fn files_of_a_stopped_one(host: &Host) -> Result<()> {
     docker(host, &["cp", &file, "web:/data/"])?;
     ensure!(
         inspected(host, "container", "web")?["State"]["Status"] == "created",
-        "it ran"
+        "cp started the container"
     );
     ensure!(
         docker(host, &["start", "-a", "web"])? == "hello\nhello\n",
@@ -148,11 +152,11 @@ fn files_of_a_stopped_one(host: &Host) -> Result<()> {
     );
     ensure!(
         docker(host, &["cp", "web:/data/page", "-"])?.contains("hello"),
-        "nothing comes out"
+        "cp returned no file"
     );
     ensure!(
         docker(host, &["diff", "web"])?.contains("A /page"),
-        "it is no change"
+        "diff does not list the file"
     );
 
     let from = [
@@ -173,8 +177,8 @@ fn files_of_a_stopped_one(host: &Host) -> Result<()> {
     Ok(())
 }
 
-fn ports_and_limits(host: &Host) -> Result<()> {
-    // The first port that is free.
+fn check_ports_and_limits(host: &Host) -> Result<()> {
+    // Each container gets the first free port of the range.
     let range = ["-d", "--init", "-p", "8000-8001:80", "busybox:1", "sleep", "1000"];
     for (name, port) in [("one", "8000"), ("two", "8001")] {
         docker(host, &[&["run", "--name", name], &range[..]].concat())?;
@@ -194,7 +198,7 @@ fn ports_and_limits(host: &Host) -> Result<()> {
     Ok(())
 }
 
-fn runs_while_it_is_unhealthy(host: &Host) -> Result<()> {
+fn check_unhealthy_container_keeps_running(host: &Host) -> Result<()> {
     let check = [
         "--health-cmd",
         "false",
@@ -208,7 +212,7 @@ fn runs_while_it_is_unhealthy(host: &Host) -> Result<()> {
         host,
         &[&["run", "-d", "--init", "--name", "sick"], &check[..], &program].concat(),
     )?;
-    until("a check that fails", PATIENCE, || {
+    until("a check that fails", WAIT_TIMEOUT, || {
         let state = inspected(host, "container", "sick")?["State"].take();
         ensure!(state["Health"]["Status"] == "unhealthy", "{state:#}");
         ensure!(state["Status"] == "running", "{state:#}");
@@ -218,8 +222,8 @@ fn runs_while_it_is_unhealthy(host: &Host) -> Result<()> {
     Ok(())
 }
 
-/// What was stopped by hand stays so, unless it shall always run.
-fn stopped_by_hand(host: &mut Host) -> Result<()> {
+/// After a daemon restart, a manually stopped container stays stopped unless its policy is `always`.
+fn check_manual_stop(host: &mut Host) -> Result<()> {
     for (name, policy) in [("always", "always"), ("unless", "unless-stopped")] {
         docker(
             host,
@@ -239,12 +243,16 @@ fn stopped_by_hand(host: &mut Host) -> Result<()> {
         docker(host, &["stop", "-t", "1", name])?;
     }
     host.restart_daemon()?;
-    until("the container that shall always run", PATIENCE, || {
-        let running = rows(host, &["ps"])?;
-        let names: Vec<String> = running.iter().map(|row| text(row, "Names")).collect();
-        ensure!(names.iter().any(|name| name == "always"), "{names:?}");
-        ensure!(!names.iter().any(|name| name == "unless"), "{names:?}");
-        Ok(())
-    })?;
+    until(
+        "the container with policy always to restart",
+        WAIT_TIMEOUT,
+        || {
+            let running = rows(host, &["ps"])?;
+            let names: Vec<String> = running.iter().map(|row| text(row, "Names")).collect();
+            ensure!(names.iter().any(|name| name == "always"), "{names:?}");
+            ensure!(!names.iter().any(|name| name == "unless"), "{names:?}");
+            Ok(())
+        },
+    )?;
     Ok(())
 }

@@ -1,23 +1,23 @@
-//! Clients that misbehave: they stop reading, cut a body short, or never end one.
+//! Misbehaving clients: they stop reading, truncate a body, or never finish one.
 //!
-//! Other clients must not notice, and nothing may stay behind.
+//! Other clients must be unaffected, and nothing may be left behind.
 
 use super::{call, docker, get_json, request};
 use anyhow::{Result, ensure};
 use rustix::net::RecvFlags;
 use serde_json::json;
-use shoal_tests::{Host, HostOptions, PATIENCE, busybox_root, text, until};
+use shoal_tests::{Host, HostOptions, WAIT_TIMEOUT, busybox_root, text, until};
 use std::{
     io::{Read, Write},
     net::Shutdown,
     os::unix::net::UnixStream,
 };
 
-/// Sends the head of a request that announces a body of this length.
-fn begin(host: &Host, line: &str, length: usize) -> Result<UnixStream> {
-    let mut stream = UnixStream::connect(host.outside(&host.run_dir().join("docker.sock")))?;
-    stream.set_read_timeout(Some(PATIENCE))?;
-    stream.set_write_timeout(Some(PATIENCE))?;
+/// Sends the head of a request with this `Content-Length`.
+fn send_head(host: &Host, line: &str, length: usize) -> Result<UnixStream> {
+    let mut stream = UnixStream::connect(host.external_path(&host.run_dir().join("docker.sock")))?;
+    stream.set_read_timeout(Some(WAIT_TIMEOUT))?;
+    stream.set_write_timeout(Some(WAIT_TIMEOUT))?;
     write!(
         stream,
         "{line} HTTP/1.1\r\nHost: docker\r\nConnection: close\r\nContent-Length: {length}\r\n\r\n"
@@ -25,8 +25,8 @@ fn begin(host: &Host, line: &str, length: usize) -> Result<UnixStream> {
     Ok(stream)
 }
 
-/// What the server sends until it closes; it resets a connection whose body it has not read.
-fn answer(mut stream: &UnixStream) -> Result<String> {
+/// Reads until the server closes. The server resets a connection whose body it has not read.
+fn read_response(mut stream: &UnixStream) -> Result<String> {
     let mut bytes = Vec::new();
     match stream.read_to_end(&mut bytes) {
         Err(error) if error.kind() != std::io::ErrorKind::ConnectionReset => Err(error.into()),
@@ -34,8 +34,8 @@ fn answer(mut stream: &UnixStream) -> Result<String> {
     }
 }
 
-fn nothing_is_staged(host: &Host) -> Result<()> {
-    until("unfinished files to be removed", PATIENCE, || {
+fn wait_no_staged_files(host: &Host) -> Result<()> {
+    until("unfinished files to be removed", WAIT_TIMEOUT, || {
         let left = host.run(
             "find",
             &format!("{}/runtime/tmp -mindepth 1", host.state_dir().display()),
@@ -46,8 +46,8 @@ fn nothing_is_staged(host: &Host) -> Result<()> {
 }
 
 #[test]
-fn clients_that_stop_reading_hold_up_nobody() -> Result<()> {
-    /// More than all buffers between the daemon and a client hold.
+fn stalled_clients_do_not_block_others() -> Result<()> {
+    /// Larger than all buffers between the daemon and a client.
     const LARGE: usize = 16 << 20;
     let host = Host::with_busybox("stalled")?;
     docker(
@@ -59,7 +59,7 @@ fn clients_that_stop_reading_hold_up_nobody() -> Result<()> {
     docker(&host, &["exec", "web", "sh", "-c", &script])?;
     let mut stalled = Vec::new();
     for path in ["archive?path=/large", "logs?stdout=1&follow=1", "export"].repeat(2) {
-        let mut stream = begin(&host, &format!("GET /containers/web/{path}"), 0)?;
+        let mut stream = send_head(&host, &format!("GET /containers/web/{path}"), 0)?;
         let mut status = [0; 12];
         stream.read_exact(&mut status)?;
         ensure!(&status == b"HTTP/1.1 200", "{path}: {status:?}");
@@ -80,8 +80,8 @@ fn clients_that_stop_reading_hold_up_nobody() -> Result<()> {
         whole.len()
     );
     ensure!(
-        answer(&stalled[0])?.len() > LARGE,
-        "a client that reads again misses bytes"
+        read_response(&stalled[0])?.len() > LARGE,
+        "a client that resumed reading lost bytes"
     );
     request(
         &host,
@@ -98,16 +98,16 @@ fn clients_that_stop_reading_hold_up_nobody() -> Result<()> {
     host.finish()
 }
 
-/// docker-py loses output that one read returns together with the headers, however late that read is.
+/// docker-py loses any output that one read returns together with the headers, however late it reads.
 #[test]
-fn a_slow_docker_py_reads_the_headers_alone() -> Result<()> {
+fn docker_py_reads_headers_separately() -> Result<()> {
     let host = Host::with_busybox("headers")?;
     let program = "echo out; exec sleep 1000";
     docker(
         &host,
         &["run", "-d", "--name", "web", "busybox:1", "sh", "-c", program],
     )?;
-    until("the first line", PATIENCE, || {
+    until("the first line", WAIT_TIMEOUT, || {
         ensure!(docker(&host, &["logs", "web"])? == "out\n", "no output yet");
         Ok(())
     })?;
@@ -118,8 +118,8 @@ fn a_slow_docker_py_reads_the_headers_alone() -> Result<()> {
         "/containers/web/attach?stdout=1&logs=1".to_owned(),
         "/containers/web/attach?stdout=1&logs=1&stream=1".to_owned(),
     ] {
-        let mut stream = UnixStream::connect(host.outside(&host.run_dir().join("docker.sock")))?;
-        stream.set_read_timeout(Some(PATIENCE))?;
+        let mut stream = UnixStream::connect(host.external_path(&host.run_dir().join("docker.sock")))?;
+        stream.set_read_timeout(Some(WAIT_TIMEOUT))?;
         write!(
             stream,
             "POST {path} HTTP/1.1\r\nHost: docker\r\nUser-Agent: docker-sdk-python/7.1.0\r\n\
@@ -127,7 +127,7 @@ fn a_slow_docker_py_reads_the_headers_alone() -> Result<()> {
         )?;
         let frame = b"\x01\0\0\0\0\0\0\x04out\n";
         let mut buffer = [0; 4096];
-        until("output to be queued behind the headers", PATIENCE, || {
+        until("output to be queued behind the headers", WAIT_TIMEOUT, || {
             let queued = usize::try_from(rustix::io::ioctl_fionread(&stream)?)?;
             let (length, _) = rustix::net::recv(&stream, &mut buffer, RecvFlags::PEEK)?;
             let end = buffer[..length].windows(4).position(|bytes| bytes == b"\r\n\r\n");
@@ -148,11 +148,11 @@ fn a_slow_docker_py_reads_the_headers_alone() -> Result<()> {
 }
 
 #[test]
-fn a_body_that_is_cut_short_changes_nothing() -> Result<()> {
+fn truncated_body_changes_nothing() -> Result<()> {
     let host = Host::with_busybox("cut")?;
     let archive = busybox_root()?;
-    let one_file = member("Dockerfile", b"FROM busybox:1\nLABEL a=b\n")?;
-    // Some of them look complete: only the announced length tells that they are not.
+    let one_file = tar_entry("Dockerfile", b"FROM busybox:1\nLABEL a=b\n")?;
+    // Some of these look complete; only `Content-Length` shows that they are not.
     for (line, body) in [
         ("POST /containers/create", &br#"{"Image":"busybox:1"}"#[..]),
         ("POST /volumes/create", br#"{"Name":"da"#),
@@ -164,24 +164,24 @@ fn a_body_that_is_cut_short_changes_nothing() -> Result<()> {
         ("POST /images/load", &one_file),
         ("POST /build?t=cut", &one_file),
     ] {
-        let mut stream = begin(&host, line, body.len() + 4096)?;
+        let mut stream = send_head(&host, line, body.len() + 4096)?;
         stream.write_all(body)?;
         stream.shutdown(Shutdown::Write)?;
-        let said = answer(&stream)?;
-        ensure!(said.contains("\"message\""), "{line}: {said}");
+        let response = read_response(&stream)?;
+        ensure!(response.contains("\"message\""), "{line}: {response}");
     }
-    nothing_is_staged(&host)?;
+    wait_no_staged_files(&host)?;
     let info = get_json(&host, "/info")?;
     ensure!(info["Containers"] == 0 && info["Images"] == 1, "{info:#}");
     ensure!(
         docker(&host, &["volume", "ls", "-q"])?.is_empty(),
-        "a volume was made"
+        "a volume was created"
     );
     host.finish()
 }
 
-/// One file of a tar archive, without the archive's end mark.
-fn member(name: &str, content: &[u8]) -> Result<Vec<u8>> {
+/// Returns one tar entry, without the end-of-archive marker.
+fn tar_entry(name: &str, content: &[u8]) -> Result<Vec<u8>> {
     let mut header = tar::Header::new_gnu();
     header.set_size(content.len() as u64);
     header.set_mode(0o644);
@@ -193,25 +193,29 @@ fn member(name: &str, content: &[u8]) -> Result<Vec<u8>> {
 }
 
 #[test]
-fn a_context_without_end_is_refused_before_the_disk_is_full() -> Result<()> {
+fn endless_context_is_rejected_before_disk_fills() -> Result<()> {
     let options = HostOptions {
         disk: Some("128m"),
         ..HostOptions::default()
     };
     let mut host = Host::new("endless", options)?;
     host.start_daemon()?;
-    let stream = begin(&host, "POST /build", 1 << 50)?;
+    let stream = send_head(&host, "POST /build", 1 << 50)?;
     let content = vec![b'x'; 256 << 10];
-    let said = std::thread::scope(|scope| {
+    let response = std::thread::scope(|scope| {
         scope.spawn(|| -> Result<()> {
-            (0_u64..).try_for_each(|number| Ok((&stream).write_all(&member(&number.to_string(), &content)?)?))
+            (0_u64..)
+                .try_for_each(|number| Ok((&stream).write_all(&tar_entry(&number.to_string(), &content)?)?))
         });
-        let said = answer(&stream);
+        let response = read_response(&stream);
         drop(stream.shutdown(Shutdown::Both));
-        said
+        response
     })?;
-    ensure!(said.contains("is full") && !said.contains(", 0 KiB"), "{said}");
-    nothing_is_staged(&host)?;
+    ensure!(
+        response.contains("is full") && !response.contains(", 0 KiB"),
+        "{response}"
+    );
+    wait_no_staged_files(&host)?;
     host.import_busybox("busybox:1")?;
     docker(&host, &["run", "--rm", "busybox:1", "true"])?;
     host.finish()

@@ -1,4 +1,5 @@
-//! `docker build` and `docker compose build` as they are without any setting: by buildx, which speaks BuildKit's protocol.
+//! `docker build` and `docker compose build` with default settings, which use buildx and the BuildKit
+//! protocol.
 
 use super::{api_command, client, compose_program, docker, inspected, is_unavailable};
 use anyhow::{Result, ensure};
@@ -15,18 +16,18 @@ COPY --from=first /etc/passwd /copied
 RUN ls /all && echo ran
 ";
 
-/// `docker` with the plugin buildx, in this directory.
-fn with_buildx(host: &Host, directory: &str, words: &[&str]) -> Result<Output> {
+/// Runs `docker` with the buildx plugin in this directory.
+fn with_buildx(host: &Host, directory: &str, args: &[&str]) -> Result<Output> {
     let mut command = api_command(host, "env");
-    let command = command.args(["--chdir", directory, "docker"]).args(words);
-    // The other tests choose the classic builder.
+    let command = command.args(["--chdir", directory, "docker"]).args(args);
+    // The other tests select the classic builder through this variable.
     Ok(command.env_remove("DOCKER_BUILDKIT").output()?)
 }
 
 fn install(host: &Host) -> Result<()> {
-    let plugins = host.folder().join("docker/cli-plugins");
+    let plugins = host.dir().join("docker/cli-plugins");
     fs::create_dir_all(&plugins)?;
-    // conda-forge's build does not know its version, which compose asks for.
+    // conda-forge's build does not report its version, which Compose requires.
     let metadata =
         r#"{"SchemaVersion":"0.1.0","Vendor":"Docker Inc.","Version":"v0.34.1","ShortDescription":"Buildx"}"#;
     let program = client("buildx/conda/bin/docker-buildx", "docker-buildx");
@@ -44,10 +45,10 @@ fn install(host: &Host) -> Result<()> {
     )
 }
 
-/// A directory with what a Dockerfile copies and what it does not.
+/// Creates a build context with included and ignored files.
 fn context(host: &Host) -> Result<PathBuf> {
-    let folder = host.folder().join("context");
-    fs::create_dir(&folder)?;
+    let dir = host.dir().join("context");
+    fs::create_dir(&dir)?;
     let large = vec![b'x'; 5 << 20];
     for (name, content) in [
         ("Dockerfile", DOCKERFILE.as_bytes()),
@@ -61,23 +62,23 @@ fn context(host: &Host) -> Result<PathBuf> {
             b"services:\n  web:\n    build: .\n    image: web:1\n    secrets: []\n",
         ),
     ] {
-        fs::write(folder.join(name), content)?;
+        fs::write(dir.join(name), content)?;
     }
-    Ok(folder)
+    Ok(dir)
 }
 
 #[test]
-fn clients_build_without_any_setting() -> Result<()> {
+fn clients_build_with_default_settings() -> Result<()> {
     if is_unavailable("buildx") {
         return Ok(());
     }
     let host = Host::with_busybox("buildkit")?;
     install(&host)?;
-    let folder = context(&host)?;
-    let token = host.folder().join("token");
+    let dir = context(&host)?;
+    let token = host.dir().join("token");
     fs::write(&token, "s3cret")?;
-    let directory = folder.display().to_string();
-    let run = |words: &[&str]| with_buildx(&host, &directory, words);
+    let directory = dir.display().to_string();
+    let run = |args: &[&str]| with_buildx(&host, &directory, args);
     let secret = format!("id=token,src={}", token.display());
     let build = [
         "build",
@@ -95,12 +96,15 @@ fn clients_build_without_any_setting() -> Result<()> {
     ];
 
     let first = run(&build)?;
-    let said = String::from_utf8_lossy(&first.stderr).into_owned();
-    ensure!(first.status.success(), "{said}\n{}", host.daemon_log());
+    let stderr = String::from_utf8_lossy(&first.stderr).into_owned();
+    ensure!(first.status.success(), "{stderr}\n{}", host.daemon_log());
     for expect in ["v=7 s3cret", "wrong", "Dockerfile", "large", "ran"] {
-        ensure!(said.contains(expect), "{expect} is missing: {said}");
+        ensure!(stderr.contains(expect), "{expect} is missing: {stderr}");
     }
-    ensure!(!said.contains("b.key") && !said.contains("ignored"), "{said}");
+    ensure!(
+        !stderr.contains("b.key") && !stderr.contains("ignored"),
+        "{stderr}"
+    );
     let image = inspected(&host, "image", "app:2")?;
     ensure!(image["Config"]["Labels"]["c"] == "d", "{image:#}");
     let files = docker(
@@ -116,8 +120,8 @@ fn clients_build_without_any_setting() -> Result<()> {
     )?;
     ensure!(files == "one5242880\n/copied\n", "{files}");
 
-    // What a step was shown is in no layer and no history.
-    let archive = host.folder().join("saved.tar");
+    // The secret appears in no layer and no history entry.
+    let archive = host.dir().join("saved.tar");
     docker(&host, &["save", "-o", &archive.display().to_string(), "app:1"])?;
     let saved = fs::read(&archive)?;
     ensure!(
@@ -125,19 +129,19 @@ fn clients_build_without_any_setting() -> Result<()> {
         "the secret is in the image"
     );
 
-    // Nothing changed: no step is repeated, and the image is the same.
+    // An unchanged build is fully cached and yields the same image.
     let again = run(&[&build[..1], &["-q"], &build[1..]].concat())?;
     ensure!(
         String::from_utf8(again.stdout)?.trim() == image["Id"],
-        "another image"
+        "the image id changed"
     );
-    refused(&host, &directory)?;
-    composed_and_pruned(&host, &directory)?;
+    check_errors(&host, &directory)?;
+    check_compose_and_prune(&host, &directory)?;
     host.finish()
 }
 
-fn composed_and_pruned(host: &Host, directory: &str) -> Result<()> {
-    let run = |words: &[&str]| with_buildx(host, directory, words);
+fn check_compose_and_prune(host: &Host, directory: &str) -> Result<()> {
+    let run = |args: &[&str]| with_buildx(host, directory, args);
     fs::write(format!("{directory}/Dockerfile"), "FROM busybox:1\nCOPY a /a\n")?;
     let composed = run(&["compose", "build"])?;
     ensure!(
@@ -157,17 +161,17 @@ fn composed_and_pruned(host: &Host, directory: &str) -> Result<()> {
     );
     ensure!(
         docker(host, &["run", "--rm", "web:1", "cat", "/a"])? == "one",
-        "no image of compose"
+        "compose did not build the image"
     );
     Ok(())
 }
 
-fn refused(host: &Host, directory: &str) -> Result<()> {
+fn check_errors(host: &Host, directory: &str) -> Result<()> {
     fs::write(
         std::path::Path::new(directory).join("Broken"),
         "FROM busybox:1\nRUN exit 3\n",
     )?;
-    for (words, expect) in [
+    for (args, expect) in [
         (
             &["-f", "Broken"][..],
             "Broken:2: The command '/bin/sh -c exit 3' returned a non-zero code: 3",
@@ -179,11 +183,11 @@ fn refused(host: &Host, directory: &str) -> Result<()> {
         ),
         (&["-f", "Missing"], "Missing"),
     ] {
-        let output = with_buildx(host, directory, &[&["build"], words, &["."]].concat())?;
-        let said = String::from_utf8_lossy(&output.stderr).into_owned();
+        let output = with_buildx(host, directory, &[&["build"], args, &["."]].concat())?;
+        let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
         ensure!(
-            !output.status.success() && said.contains(expect),
-            "{words:?}: {said}"
+            !output.status.success() && stderr.contains(expect),
+            "{args:?}: {stderr}"
         );
     }
     Ok(())

@@ -1,4 +1,4 @@
-//! `docker build`, by the classic builder.
+//! `docker build` with the classic builder.
 
 use super::{docker, docker_fails, inspected, request};
 use anyhow::{Result, ensure};
@@ -16,12 +16,12 @@ const DOCKERFILE: &str = "FROM busybox:1\nARG V=1\nCOPY file /file\nRUN echo \"v
 #[test]
 fn a_directory_becomes_an_image() -> Result<()> {
     let host = Host::with_busybox("builds")?;
-    let folder = host.folder().join("context");
-    fs::create_dir(&folder)?;
-    fs::write(folder.join("Dockerfile"), DOCKERFILE)?;
-    fs::write(folder.join("file"), "hello\n")?;
-    let context = folder.display().to_string();
-    let said = docker(
+    let dir = host.dir().join("context");
+    fs::create_dir(&dir)?;
+    fs::write(dir.join("Dockerfile"), DOCKERFILE)?;
+    fs::write(dir.join("file"), "hello\n")?;
+    let context = dir.display().to_string();
+    let output = docker(
         &host,
         &[
             "build",
@@ -34,10 +34,10 @@ fn a_directory_becomes_an_image() -> Result<()> {
             &context,
         ],
     )?;
-    ensure!(said.contains("hello\nv=7\n"), "{said}");
+    ensure!(output.contains("hello\nv=7\n"), "{output}");
     ensure!(
-        said.contains("Successfully built ") && said.ends_with("Successfully tagged app:1\n"),
-        "{said}"
+        output.contains("Successfully built ") && output.ends_with("Successfully tagged app:1\n"),
+        "{output}"
     );
     let image = inspected(&host, "image", "app:1")?;
     ensure!(image["Config"]["Cmd"][0] == "cat", "{image:#}");
@@ -60,38 +60,38 @@ fn a_directory_becomes_an_image() -> Result<()> {
     )?;
     ensure!(
         quiet.trim() == image["Id"],
-        "the same files make another image: {quiet}"
+        "the same files yielded a different image: {quiet}"
     );
 
-    fs::write(folder.join("Broken"), "FROM busybox:1\nRUN exit 3\n")?;
-    let broken = folder.join("Broken").display().to_string();
+    fs::write(dir.join("Broken"), "FROM busybox:1\nRUN exit 3\n")?;
+    let broken = dir.join("Broken").display().to_string();
     docker_fails(
         &host,
         &["build", "-f", &broken, &context],
         "Broken:2: The command '/bin/sh -c exit 3' returned a non-zero code: 3",
     )?;
-    fs::write(folder.join("Broken"), "FRM busybox:1\n")?;
+    fs::write(dir.join("Broken"), "FRM busybox:1\n")?;
     docker_fails(&host, &["build", "-f", &broken, &context], "did you mean FROM?")?;
-    // Refused before the client has sent all of it.
-    fs::write(folder.join("large"), vec![b'x'; 8 << 20])?;
+    // The request is rejected before the client has sent all of it.
+    fs::write(dir.join("large"), vec![b'x'; 8 << 20])?;
     docker_fails(
         &host,
         &["build", "--cpu-shares", "7", &context],
         "\"cpushares\" of POST /build is not supported",
     )?;
     let pruned = docker(&host, &["builder", "prune", "-f"])?;
-    ensure!(pruned.contains("sha256:"), "the steps are kept: {pruned}");
+    ensure!(pruned.contains("sha256:"), "no cached step was pruned: {pruned}");
     host.finish()
 }
 
-/// Each is named, and what was begun is gone: the host is looked through at the end.
+/// Each error is reported. `finish` checks that the failed builds left nothing.
 #[test]
-fn what_is_wrong_with_a_build_is_named() -> Result<()> {
+fn build_errors_are_reported() -> Result<()> {
     let host = Host::with_busybox("wrong")?;
-    let folder = host.folder().join("context");
-    fs::create_dir(&folder)?;
-    symlink("/etc/hostname", folder.join("out"))?;
-    let context = folder.display().to_string();
+    let dir = host.dir().join("context");
+    fs::create_dir(&dir)?;
+    symlink("/etc/hostname", dir.join("out"))?;
+    let context = dir.display().to_string();
     for (dockerfile, expect) in [
         (
             "FROM busybox:1\nCOPY out /\n",
@@ -110,33 +110,33 @@ fn what_is_wrong_with_a_build_is_named() -> Result<()> {
             "Dockerfile:2: RUN --security is not supported",
         ),
     ] {
-        fs::write(folder.join("Dockerfile"), dockerfile)?;
+        fs::write(dir.join("Dockerfile"), dockerfile)?;
         docker_fails(&host, &["build", &context], expect)?;
     }
     // An archive that ends in the middle of a file.
-    let (whole, cut) = (host.folder().join("whole.tar"), host.folder().join("cut.tar"));
+    let (whole, cut) = (host.dir().join("whole.tar"), host.dir().join("cut.tar"));
     host.run("tar", &format!("-C {context} -cf {} Dockerfile", whole.display()))?;
     fs::write(&cut, &fs::read(&whole)?[..600])?;
     let body = format!("@{}", cut.display());
-    let said = request(
+    let output = request(
         &host,
         "400",
         &["-X", "POST", "--data-binary", &body, "http://docker/build"],
     )?;
-    ensure!(said.contains("the archive is cut off"), "{said}");
-    half_way(&host)?;
+    ensure!(output.contains("the archive is cut off"), "{output}");
+    check_push_failure(&host)?;
     host.finish()
 }
 
-/// A registry that takes the beginning of an image and refuses the rest.
-fn half_way(host: &Host) -> Result<()> {
+/// Pushes to a registry that accepts the start of an upload and rejects the rest.
+fn check_push_failure(host: &Host) -> Result<()> {
     host.net()?
-        .listen("127.0.0.1:5000", |stream| drop(refuse_uploads(&stream)))?;
+        .listen("127.0.0.1:5000", |stream| drop(reject_uploads(&stream)))?;
     let name = "127.0.0.1:5000/app:1";
     docker(host, &["tag", "busybox:1", name])?;
     docker_fails(host, &["push", name], "quota exceeded")?;
-    let said = host.shoal_fails(1, &["image", "push", name])?;
-    ensure!(said.contains("quota exceeded"), "{said}");
+    let output = host.shoal_fails(1, &["image", "push", name])?;
+    ensure!(output.contains("quota exceeded"), "{output}");
     ensure!(
         inspected(host, "image", name)?["RepoTags"].is_array(),
         "the image is gone"
@@ -144,7 +144,7 @@ fn half_way(host: &Host) -> Result<()> {
     Ok(())
 }
 
-fn refuse_uploads(mut stream: &TcpStream) -> std::io::Result<()> {
+fn reject_uploads(mut stream: &TcpStream) -> std::io::Result<()> {
     let mut lines = BufReader::new(stream).lines();
     let first = lines.next().transpose()?.unwrap_or_default();
     while lines.next().transpose()?.is_some_and(|line| !line.is_empty()) {}
@@ -163,6 +163,6 @@ fn refuse_uploads(mut stream: &TcpStream) -> std::io::Result<()> {
         "HTTP/1.1 {status}\r\nContent-Length: {length}\r\nConnection: close\r\n\r\n{body}"
     )?;
     stream.flush()?;
-    // What comes still is read, so that the answer is not lost.
+    // Drain the request, so that the client receives the response.
     std::io::copy(&mut stream, &mut std::io::sink()).map(drop)
 }

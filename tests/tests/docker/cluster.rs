@@ -1,13 +1,13 @@
-//! Docker's commands for a swarm, against a cluster: nodes, services, stacks, secrets and configs.
+//! Docker's swarm commands against a cluster: nodes, services, stacks, secrets and configs.
 
-use super::{docker, docker_fails, docker_with, inspected, output_of, request, rows};
+use super::{docker, docker_fails, docker_output, docker_with, inspected, request, rows};
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
-use shoal_tests::{Host, HostOptions, Lan, PATIENCE, SLEEP, text, until, wait_nodes};
+use shoal_tests::{Host, HostOptions, Lan, SLEEP, WAIT_TIMEOUT, text, until, wait_nodes};
 use std::{io::Read, process::Stdio};
 
 #[test]
-fn services_are_made_changed_and_rolled_back() -> Result<()> {
+fn service_create_update_and_rollback() -> Result<()> {
     let host = Host::with_busybox("swarm")?;
     let nodes = rows(&host, &["node", "ls"])?;
     ensure!(
@@ -52,7 +52,7 @@ fn services_are_made_changed_and_rolled_back() -> Result<()> {
     let logged = docker(&host, &["service", "logs", "--raw", "web"])?;
     ensure!(logged == "s3cret\nhello\n", "{logged}");
 
-    it_is_changed(&host)?;
+    check_updates(&host)?;
     docker(&host, &["service", "rm", "web"])?;
     docker(&host, &["secret", "rm", "key"])?;
     docker(&host, &["config", "rm", "page"])?;
@@ -60,11 +60,11 @@ fn services_are_made_changed_and_rolled_back() -> Result<()> {
     host.finish()
 }
 
-fn it_is_changed(host: &Host) -> Result<()> {
+fn check_updates(host: &Host) -> Result<()> {
     let first = host.running("web", 1)?;
     docker(host, &["service", "scale", "-d", "web=2"])?;
     let both = host.running("web", 2)?;
-    ensure!(both.contains(&first[0]), "a scale replaced a task");
+    ensure!(both.contains(&first[0]), "scaling replaced a task");
     docker(
         host,
         &[
@@ -92,25 +92,25 @@ fn it_is_changed(host: &Host) -> Result<()> {
     ensure!(tasks.len() == 5 || tasks.len() == 6, "{tasks:#?}");
     ensure!(
         !rows(host, &["node", "ps", "self"])?.is_empty(),
-        "the node has tasks"
+        "node ps lists no tasks"
     );
-    a_stale_update_is_refused(host, &shown)
+    check_stale_update_is_rejected(host, &shown)
 }
 
-fn a_stale_update_is_refused(host: &Host, shown: &Value) -> Result<()> {
+fn check_stale_update_is_rejected(host: &Host, shown: &Value) -> Result<()> {
     let path = format!(
         "http://docker/services/web/update?version={}",
         shown["Version"]["Index"].as_u64().unwrap_or(0) - 1
     );
     let body = shown["Spec"].to_string();
-    let said = request(host, "500", &["-X", "POST", "-d", &body, &path])?;
-    ensure!(said.contains("update out of sequence"), "{said}");
+    let output = request(host, "500", &["-X", "POST", "-d", &body, &path])?;
+    ensure!(output.contains("update out of sequence"), "{output}");
     Ok(())
 }
 
-/// An update by Docker's client must not lose what only Shoal has words for, nor replace tasks for nothing.
+/// An update through Docker's CLI must keep Shoal-only settings and must not replace tasks needlessly.
 #[test]
-fn what_docker_has_no_words_for_stays() -> Result<()> {
+fn docker_update_keeps_shoal_only_settings() -> Result<()> {
     let host = Host::with_busybox("words")?;
     host.create(
         "web",
@@ -127,7 +127,7 @@ fn what_docker_has_no_words_for_stays() -> Result<()> {
     host.finish()
 }
 
-/// Docker 20.10 reads no file without a version.
+/// Docker 20.10 requires a `version` key.
 const STACK: &str = "version: '3.8'\n\
     services:\n  web:\n    image: busybox:1\n    command: sh -c 'cat /page; exec sleep 1000'\n    \
     stop_signal: KILL\n    configs: [page]\nconfigs: {page: {file: ./page}}\n";
@@ -135,22 +135,22 @@ const STACK: &str = "version: '3.8'\n\
 #[test]
 fn both_clients_see_each_others_stacks() -> Result<()> {
     let host = Host::with_busybox("stacks")?;
-    std::fs::write(host.folder().join("page"), "hello\n")?;
-    let file = host.folder().join("stack.yaml").display().to_string();
+    std::fs::write(host.dir().join("page"), "hello\n")?;
+    let file = host.dir().join("stack.yaml").display().to_string();
     std::fs::write(&file, STACK)?;
     let names = |rows: Vec<Value>| rows.iter().map(|row| text(row, "Name")).collect::<Vec<_>>();
-    let shoals = |host: &Host| -> Result<_> {
+    let shoal_stacks = |host: &Host| -> Result<_> {
         shoal_tests::json_lines(&host.shoal(&["stack", "ls", "--format", "json"])?).map(names)
     };
 
     docker(&host, &["stack", "deploy", "-c", &file, "one"])?;
     host.running("one_web", 1)?;
-    ensure!(shoals(&host)? == ["one"], "Shoal does not see the stack");
+    ensure!(shoal_stacks(&host)? == ["one"], "Shoal does not see the stack");
     ensure!(
         host.shoal(&["stack", "services", "one"])?.contains("one_web"),
-        "nor its service"
+        "Shoal does not see the stack's service"
     );
-    // Again, by either client: nothing changes.
+    // Deploying again changes nothing.
     let task = host.running("one_web", 1)?;
     docker(&host, &["stack", "deploy", "-c", &file, "one"])?;
     ensure!(
@@ -168,17 +168,20 @@ fn both_clients_see_each_others_stacks() -> Result<()> {
         services.len() == 1 && services[0]["Replicas"] == "1/1",
         "{services:#?}"
     );
-    ensure!(rows(&host, &["stack", "ps", "two"])?.len() == 1, "nor its task");
+    ensure!(
+        rows(&host, &["stack", "ps", "two"])?.len() == 1,
+        "Docker does not see the stack's task"
+    );
     let task = host.running("two_web", 1)?;
     docker(&host, &["service", "scale", "-d", "two_web=2"])?;
     ensure!(
         host.running("two_web", 2)?.contains(&task[0]),
-        "a scale replaced a task"
+        "scaling replaced a task"
     );
 
     docker(&host, &["stack", "rm", "two"])?;
     host.shoal(&["stack", "rm", "one"])?;
-    ensure!(shoals(&host)?.is_empty(), "Shoal still has a stack");
+    ensure!(shoal_stacks(&host)?.is_empty(), "Shoal still has a stack");
     ensure!(
         rows(&host, &["stack", "ls"])?.is_empty(),
         "Docker still has a stack"
@@ -191,7 +194,7 @@ fn both_clients_see_each_others_stacks() -> Result<()> {
 }
 
 #[test]
-fn a_swarm_is_begun_and_left() -> Result<()> {
+fn swarm_init_and_leave() -> Result<()> {
     let options = HostOptions {
         dev: false,
         ..HostOptions::default()
@@ -199,10 +202,10 @@ fn a_swarm_is_begun_and_left() -> Result<()> {
     let mut host = Host::new("begun", options)?;
     host.start_daemon()?;
     let state = |host: &Host| docker(host, &["info", "--format", "{{.Swarm.LocalNodeState}}"]);
-    until("the socket to be served", PATIENCE, || state(&host).map(drop))?;
+    until("the socket to be served", WAIT_TIMEOUT, || state(&host).map(drop))?;
     ensure!(state(&host)?.trim() == "inactive", "it is in a cluster already");
     docker_fails(&host, &["service", "ls"], "no manager of a cluster")?;
-    let said = docker(
+    let output = docker(
         &host,
         &[
             "swarm",
@@ -213,7 +216,7 @@ fn a_swarm_is_begun_and_left() -> Result<()> {
             "127.0.0.1:2377",
         ],
     )?;
-    ensure!(said.contains("docker swarm join --token SHOAL-1-"), "{said}");
+    ensure!(output.contains("docker swarm join --token SHOAL-1-"), "{output}");
     ensure!(state(&host)?.trim() == "active", "it is in no cluster");
     let token = || docker(&host, &["swarm", "join-token", "-q", "worker"]);
     let before = token()?;
@@ -234,9 +237,11 @@ fn a_second_node_joins_runs_a_task_and_is_removed() -> Result<()> {
     let lan = Lan::new()?;
     let (one, two) = (lan.host("one")?, lan.host("two")?);
     one.load_busybox()?;
-    let said = docker(&one, &["swarm", "init"])?;
-    let join = said.lines().find_map(|line| line.trim().strip_prefix("docker "));
-    let join: Vec<&str> = join.with_context(|| said.clone())?.split(' ').collect();
+    let output = docker(&one, &["swarm", "init"])?;
+    let join = output
+        .lines()
+        .find_map(|line| line.trim().strip_prefix("docker "));
+    let join: Vec<&str> = join.with_context(|| output.clone())?.split(' ').collect();
     let joined = docker(&two, &join)?;
     ensure!(joined.contains("as a worker"), "{joined}");
     wait_nodes(&one, 2)?;
@@ -253,26 +258,26 @@ fn a_second_node_joins_runs_a_task_and_is_removed() -> Result<()> {
         rows(&one, &["ps"])?.is_empty(),
         "the manager lists another node's container"
     );
-    a_worker_serves_its_containers(&two)?;
-    until("the task's log on the manager", PATIENCE, || {
+    check_worker_serves_its_containers(&two)?;
+    until("the task's log on the manager", WAIT_TIMEOUT, || {
         let logged = docker(&one, &["service", "logs", "--raw", "web"])?;
         ensure!(logged == "started\n", "{logged}");
         Ok(())
     })?;
 
     docker(&one, &["node", "update", "--availability", "drain", "two"])?;
-    until("the drained node to be empty", PATIENCE, || {
+    until("the drained node to be empty", WAIT_TIMEOUT, || {
         ensure!(rows(&two, &["ps"])?.is_empty(), "a container runs");
         Ok(())
     })?;
     docker(&one, &["service", "rm", "web"])?;
-    for (verb, status) in [("promote", "Reachable"), ("demote", "")] {
-        docker(&one, &["node", verb, "two"])?;
-        until(&format!("the node to be {verb}d"), PATIENCE, || {
+    for (command, status) in [("promote", "Reachable"), ("demote", "")] {
+        docker(&one, &["node", command, "two"])?;
+        until(&format!("the node to be {command}d"), WAIT_TIMEOUT, || {
             let listed = rows(&one, &["node", "ls", "-f", "name=two"])?;
             ensure!(listed[0]["ManagerStatus"] == status, "{listed:#?}");
             let control = docker(&two, &["info", "--format", "{{.Swarm.ControlAvailable}}"])?;
-            ensure!(control.trim() == (verb == "promote").to_string(), "{control}");
+            ensure!(control.trim() == (command == "promote").to_string(), "{control}");
             Ok(())
         })?;
     }
@@ -286,7 +291,7 @@ fn a_second_node_joins_runs_a_task_and_is_removed() -> Result<()> {
     one.finish()
 }
 
-fn a_worker_serves_its_containers(worker: &Host) -> Result<()> {
+fn check_worker_serves_its_containers(worker: &Host) -> Result<()> {
     let listed = rows(worker, &["ps", "-f", "label=a=b"])?;
     ensure!(listed.len() == 1, "{listed:#?}");
     let (id, name) = (text(&listed[0], "ID"), text(&listed[0], "Names"));
@@ -299,7 +304,7 @@ fn a_worker_serves_its_containers(worker: &Host) -> Result<()> {
     }
     docker_fails(worker, &["logs", "nosuch"], "No such container: nosuch")?;
     docker_fails(worker, &["stop", &id], "is a task of a service")?;
-    let output = output_of(
+    let output = docker_output(
         worker,
         &["exec", "-i", &id, "sh", "-c", "cat; echo err >&2; exit 4"],
         b"abc",
@@ -312,11 +317,11 @@ fn a_worker_serves_its_containers(worker: &Host) -> Result<()> {
         worker,
         &["exec", "-d", &id, "sh", "-c", "touch /detached; exec sleep 999"],
     )?;
-    until("the log, and the detached command", PATIENCE, || {
-        ensure!(docker(worker, &["logs", &id])? == "started\n", "another log");
+    until("the log, and the detached command", WAIT_TIMEOUT, || {
+        ensure!(docker(worker, &["logs", &id])? == "started\n", "unexpected log");
         ensure!(
             docker(worker, &["top", &id])?.contains("sleep 999"),
-            "it does not run"
+            "the detached command is not running"
         );
         ensure!(docker(worker, &["diff", &id])?.contains("A /detached"), "no file");
         Ok(())

@@ -1,10 +1,10 @@
-//! docker compose, of any version that speaks the API by itself.
+//! Docker Compose, in any version that calls the API directly.
 //!
-//! It makes containers as `docker run` does, and knows its own by their labels.
+//! It creates containers as `docker run` does, and identifies them by label.
 
 use super::{api_command, compose_program, docker, rows};
 use anyhow::{Result, bail, ensure};
-use shoal_tests::{Host, PATIENCE, text, until};
+use shoal_tests::{Host, WAIT_TIMEOUT, text, until};
 use std::{fs, process::Output};
 
 const PROJECT: &str = r#"
@@ -25,25 +25,25 @@ services:
 volumes: {data: {}}
 "#;
 
-fn compose(host: &Host, words: &str) -> Result<String> {
+fn compose(host: &Host, args: &str) -> Result<String> {
     let mut command = api_command(host, compose_program());
     command
         .args(["--ansi", "never", "--project-directory"])
-        .arg(host.folder());
-    command.args(words.split_whitespace());
+        .arg(host.dir());
+    command.args(args.split_whitespace());
     let Output {
         status,
         stdout,
         stderr,
     } = command.output()?;
-    let said = String::from_utf8([stdout, stderr].concat())?;
+    let output = String::from_utf8([stdout, stderr].concat())?;
     if !status.success() {
-        bail!("docker-compose {words}: {status}\n{said}\n{}", host.daemon_log());
+        bail!("docker-compose {args}: {status}\n{output}\n{}", host.daemon_log());
     }
-    Ok(said)
+    Ok(output)
 }
 
-/// The ids of all containers, with their names.
+/// Returns the names and ids of all containers.
 fn containers(host: &Host) -> Result<Vec<(String, String)>> {
     let mut all: Vec<_> = rows(host, &["ps", "-a", "--no-trunc"])?
         .iter()
@@ -56,13 +56,14 @@ fn containers(host: &Host) -> Result<Vec<(String, String)>> {
 #[test]
 fn a_project_goes_up_changes_and_goes_down() -> Result<()> {
     let host = Host::with_busybox("compose")?;
-    fs::write(host.folder().join("compose.yaml"), PROJECT)?;
+    fs::write(host.dir().join("compose.yaml"), PROJECT)?;
     let up = "--project-name app up --detach";
-    let said = compose(&host, up)?;
+    let output = compose(&host, up)?;
     ensure!(
-        said.lines()
+        output
+            .lines()
             .any(|line| line.contains("app-db-1") && line.contains("Healthy")),
-        "it does not wait for the check: {said}"
+        "up did not wait for the health check: {output}"
     );
     let first = containers(&host)?;
     ensure!(
@@ -72,14 +73,17 @@ fn a_project_goes_up_changes_and_goes_down() -> Result<()> {
             .eq(["app-db-1", "app-web-1"]),
         "{first:?}"
     );
-    until("the published port", PATIENCE, || {
+    until("the published port", WAIT_TIMEOUT, || {
         let page = host.run("curl", "-s http://127.0.0.1:8080/")?;
         ensure!(page.trim() == "from compose", "{page}");
         Ok(())
     })?;
 
     compose(&host, up)?;
-    ensure!(containers(&host)? == first, "the same file changes something");
+    ensure!(
+        containers(&host)? == first,
+        "an unchanged file recreated a container"
+    );
     let listed = compose(&host, "-p app ps --format json")?;
     ensure!(
         listed.contains("\"Health\":\"healthy\"") && listed.contains("app-web-1"),
@@ -100,7 +104,7 @@ fn a_project_goes_up_changes_and_goes_down() -> Result<()> {
         "{scaled:?}"
     );
     fs::write(
-        host.folder().join("compose.yaml"),
+        host.dir().join("compose.yaml"),
         PROJECT.replace("NAME: compose", "NAME: change"),
     )?;
     compose(&host, up)?;
@@ -121,7 +125,7 @@ fn a_project_goes_up_changes_and_goes_down() -> Result<()> {
     host.finish()
 }
 
-/// As a database keeps its files whose image declares a volume.
+/// This is how a database whose image declares a volume keeps its data.
 #[test]
 fn a_recreated_container_inherits_its_anonymous_volume() -> Result<()> {
     let host = Host::with_busybox("inherits")?;
@@ -130,7 +134,7 @@ fn a_recreated_container_inherits_its_anonymous_volume() -> Result<()> {
         let project = format!(
             "services: {{db: {{image: 'busybox:1', volumes: [/data], command: sh -c 'echo {word} >> /data/log; cat /data/log'}}}}"
         );
-        fs::write(host.folder().join("compose.yaml"), project)?;
+        fs::write(host.dir().join("compose.yaml"), project)?;
         compose(&host, "-p app up --detach")?;
         docker(&host, &["wait", "app-db-1"])?;
         written.push_str(&format!("{word}\n"));
@@ -144,14 +148,14 @@ fn a_recreated_container_inherits_its_anonymous_volume() -> Result<()> {
 #[test]
 fn a_project_builds_its_images() -> Result<()> {
     let host = Host::with_busybox("composed")?;
-    let context = host.folder().join("job");
+    let context = host.dir().join("job");
     fs::create_dir(&context)?;
     fs::write(
         context.join("Dockerfile"),
         "FROM busybox:1\nARG WORD\nRUN echo $WORD > /word\n",
     )?;
     let project = "services: {job: {build: {context: job, args: {WORD: built}}}}";
-    fs::write(host.folder().join("compose.yaml"), project)?;
+    fs::write(host.dir().join("compose.yaml"), project)?;
     compose(&host, "-p app build")?;
     let word = docker(&host, &["run", "--pull=never", "--rm", "app-job", "cat", "/word"])?;
     ensure!(word == "built\n", "{word}");

@@ -1,13 +1,13 @@
-//! `docker run` and what follows it: containers of the node's own, and those of services where they are looked at.
+//! `docker run` and related commands, for standalone containers and for service tasks.
 
-use super::{call, docker, docker_command, docker_fails, docker_with, inspected, output_of, rows};
+use super::{call, docker, docker_command, docker_fails, docker_output, docker_with, inspected, rows};
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
-use shoal_tests::{Host, PATIENCE, SLEEP, text, until};
+use shoal_tests::{Host, SLEEP, WAIT_TIMEOUT, text, until};
 use std::process::Stdio;
 
-/// In the default network, whose containers do not meet otherwise.
-fn linked(host: &Host) -> Result<()> {
+/// Tests `--link` on the default network, where containers cannot otherwise reach each other.
+fn check_links(host: &Host) -> Result<()> {
     docker_fails(
         host,
         &["run", "--pull=never", "--link", "a", "busybox:1", "true"],
@@ -29,31 +29,31 @@ fn linked(host: &Host) -> Result<()> {
     ];
     ensure!(
         docker(host, &linked)?.ends_with("/b\n"),
-        "the other one is not known as b"
+        "the link alias b does not work"
     );
     docker(host, &["rm", "-f", "a"])?;
     Ok(())
 }
 
 #[test]
-fn a_run_ends_as_its_program_does_and_leaves_nothing() -> Result<()> {
+fn run_returns_exit_code_and_leaves_nothing() -> Result<()> {
     let host = Host::with_busybox("runs")?;
-    let said = docker_with(
+    let printed = docker_with(
         &host,
         &["run", "--pull=never", "--rm", "-i", "busybox:1", "cat"],
         b"abc\n",
     )?;
-    ensure!(said == "abc\n", "{said}");
+    ensure!(printed == "abc\n", "{printed}");
     let script = "echo out; echo err >&2; exit 3";
-    for (words, code, stdout, stderr) in [
+    for (args, code, stdout, stderr) in [
         (&["sh", "-c", script][..], 3, "out\n", "err\n"),
         (&["sh", "-c", "echo $#", "sh", "", "a"], 0, "2\n", ""),
         (&["nope"], 127, "", "executable file not found"),
         (&["/etc"], 126, "", "permission denied"),
     ] {
-        let output = output_of(
+        let output = docker_output(
             &host,
-            &[&["run", "--pull=never", "--rm", "busybox:1"], words].concat(),
+            &[&["run", "--pull=never", "--rm", "busybox:1"], args].concat(),
             b"",
         )?;
         let found = (
@@ -62,12 +62,12 @@ fn a_run_ends_as_its_program_does_and_leaves_nothing() -> Result<()> {
         );
         ensure!(
             output.status.code() == Some(code),
-            "{words:?}: {} {found:?}",
+            "{args:?}: {} {found:?}",
             output.status
         );
         ensure!(
             found.0 == stdout && found.1.contains(stderr),
-            "{words:?}: {found:?}"
+            "{args:?}: {found:?}"
         );
     }
     docker_fails(
@@ -75,8 +75,8 @@ fn a_run_ends_as_its_program_does_and_leaves_nothing() -> Result<()> {
         &["run", "--pull=never", "--network", "nosuch", "busybox:1", "true"],
         "there is no network \"nosuch\"",
     )?;
-    linked(&host)?;
-    // A policy that starts it again does not keep who waits.
+    check_links(&host)?;
+    // `wait` returns even if the restart policy restarts the container.
     let again = [
         "run",
         "--pull=never",
@@ -88,14 +88,17 @@ fn a_run_ends_as_its_program_does_and_leaves_nothing() -> Result<()> {
     ];
     let ends = ["busybox:1", "sh", "-c", "sleep 1; exit 4"];
     docker(&host, &[&again[..], &ends].concat())?;
-    ensure!(docker(&host, &["wait", "again"])? == "4\n", "another exit code");
+    ensure!(
+        docker(&host, &["wait", "again"])? == "4\n",
+        "unexpected exit code"
+    );
     docker(&host, &["rm", "-f", "again"])?;
     ensure!(docker(&host, &["ps", "-aq"])?.is_empty(), "a container is left");
     host.finish()
 }
 
 #[test]
-fn a_container_is_kept_with_what_it_wrote() -> Result<()> {
+fn container_keeps_its_writable_layer() -> Result<()> {
     let mut host = Host::with_busybox("kept")?;
     let program = ["busybox:1", "sh", "-c", "echo started; exec sleep 1000"];
     let run = [
@@ -131,7 +134,7 @@ fn a_container_is_kept_with_what_it_wrote() -> Result<()> {
     )?;
     let again = json!({"Image": "busybox:1", "Cmd": ["true"]});
     call(&host, "409", "POST /containers/create?name=web", &again)?;
-    it_is_looked_at(&host)?;
+    check_inspection(&host)?;
 
     host.kill_daemon()?;
     host.start_daemon()?;
@@ -149,13 +152,16 @@ fn a_container_is_kept_with_what_it_wrote() -> Result<()> {
     docker(&host, &["exec", "page", "ls", "/written"])?;
     docker(&host, &["update", "--restart", "no", "--cpus", "0.5", "page"])?;
     docker(&host, &["kill", "page"])?;
-    ensure!(docker(&host, &["wait", "page"])? == "137\n", "another exit code");
+    ensure!(
+        docker(&host, &["wait", "page"])? == "137\n",
+        "unexpected exit code"
+    );
     docker(&host, &["rm", "page"])?;
     ensure!(docker(&host, &["ps", "-aq"])?.is_empty(), "a container is left");
     host.finish()
 }
 
-fn it_is_looked_at(host: &Host) -> Result<()> {
+fn check_inspection(host: &Host) -> Result<()> {
     let found = inspected(host, "container", "web")?;
     ensure!(
         found["Path"] == "sh" && found["State"]["Running"] == true,
@@ -177,8 +183,8 @@ fn it_is_looked_at(host: &Host) -> Result<()> {
         sized["SizeRootFs"].as_u64() > sized["SizeRw"].as_u64(),
         "{sized:#}"
     );
-    ensure!(docker(host, &["logs", "web"])? == "started\n", "another log");
-    let output = output_of(host, &["exec", "-i", "web", "sh", "-c", "cat; exit 4"], b"abc")?;
+    ensure!(docker(host, &["logs", "web"])? == "started\n", "unexpected log");
+    let output = docker_output(host, &["exec", "-i", "web", "sh", "-c", "cat; exit 4"], b"abc")?;
     ensure!(
         output.status.code() == Some(4) && output.stdout == b"abc",
         "{output:?}"
@@ -198,7 +204,7 @@ fn it_is_looked_at(host: &Host) -> Result<()> {
 #[test]
 fn anonymous_volumes_are_removed_only_on_request() -> Result<()> {
     let host = Host::with_busybox("anonymous")?;
-    let run = |words: &str| docker(&host, &words.split(' ').collect::<Vec<_>>());
+    let run = |args: &str| docker(&host, &args.split(' ').collect::<Vec<_>>());
     let mut volumes = Vec::new();
     for name in ["removed", "pruned", "shared", "gone"] {
         run(&format!(
@@ -220,7 +226,7 @@ fn anonymous_volumes_are_removed_only_on_request() -> Result<()> {
     run("rm -v gone")?;
     run("container prune -f")?;
     let (gone, _) = volumes.pop().context("no volumes")?;
-    until("the node to have removed the containers", PATIENCE, || {
+    until("the node to have removed the containers", WAIT_TIMEOUT, || {
         let layers = format!("{}/runtime/containers -name upper", host.state_dir().display());
         ensure!(host.run("find", &layers)?.is_empty(), "files are left");
         ensure!(!run("volume ls -q")?.contains(&gone), "{gone} is left");
@@ -229,7 +235,7 @@ fn anonymous_volumes_are_removed_only_on_request() -> Result<()> {
     for (volume, file) in &volumes {
         run(&format!("run --rm -v {volume}:/data busybox:1 ls /data/{file}"))?;
     }
-    until("the volumes to be unused", PATIENCE, || {
+    until("the volumes to be unused", WAIT_TIMEOUT, || {
         run("volume prune -f")?;
         ensure!(run("volume ls -q")?.is_empty(), "a volume is left");
         Ok(())
@@ -238,7 +244,7 @@ fn anonymous_volumes_are_removed_only_on_request() -> Result<()> {
 }
 
 #[test]
-fn a_services_containers_are_seen_and_left_to_it() -> Result<()> {
+fn service_containers_are_visible_but_not_removable() -> Result<()> {
     let host = Host::with_busybox("tasks")?;
     host.create(
         "web",
@@ -248,10 +254,10 @@ fn a_services_containers_are_seen_and_left_to_it() -> Result<()> {
     let listed = rows(&host, &["ps"])?;
     let name = text(&listed[0], "Names");
     ensure!(name.starts_with("web.1."), "{listed:#?}");
-    ensure!(docker(&host, &["logs", &name])? == "started\n", "another log");
+    ensure!(docker(&host, &["logs", &name])? == "started\n", "unexpected log");
     ensure!(
         docker(&host, &["exec", "web.1", "echo", "hi"])? == "hi\n",
-        "another answer"
+        "unexpected output"
     );
     let found = inspected(&host, "container", &text(&listed[0], "ID"))?;
     ensure!(found["Config"]["Labels"]["a"] == "b", "{found:#}");
@@ -263,9 +269,9 @@ fn a_services_containers_are_seen_and_left_to_it() -> Result<()> {
     host.finish()
 }
 
-/// A client that is killed between attaching and starting must not keep anything waiting.
+/// A client that disconnects between attach and start must not block the start.
 #[test]
-fn an_attached_client_may_go_before_the_start() -> Result<()> {
+fn attached_client_may_disconnect_before_start() -> Result<()> {
     let host = Host::with_busybox("goes")?;
     docker(
         &host,
@@ -280,8 +286,8 @@ fn an_attached_client_may_go_before_the_start() -> Result<()> {
     let script = format!(
         "import socket; s = socket.socket(socket.AF_UNIX); s.connect('{socket}'); s.send(b'{request}'); print(s.recv(99)[:12].decode())"
     );
-    let said = host.command("python3").args(["-c", &script]).output()?;
-    ensure!(said.stdout == b"HTTP/1.1 101\n", "{said:?}");
+    let printed = host.command("python3").args(["-c", &script]).output()?;
+    ensure!(printed.stdout == b"HTTP/1.1 101\n", "{printed:?}");
     docker(&host, &["start", "web"])?;
     let mut attached = docker_command(&host, &["attach", "--no-stdin", "web"])
         .stdout(Stdio::piped())

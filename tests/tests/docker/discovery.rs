@@ -1,11 +1,12 @@
-//! Programs that find containers and services by asking Docker: Traefik with both of its providers, and Prometheus.
+//! Service discovery through Docker's API: Traefik with both of its providers, and Prometheus.
 //!
-//! Both programs ask the read-only socket. Traefik's calls are also replayed, since not every machine can get the program.
+//! Both use the read-only socket. Traefik's calls are also replayed, because Traefik is not available on
+//! every machine.
 
 use super::{client, docker, get_json, is_unavailable, request};
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
-use shoal_tests::{Host, HostOptions, PATIENCE, text, until};
+use shoal_tests::{Host, HostOptions, WAIT_TIMEOUT, text, until};
 use std::{
     fs,
     process::{Child, Stdio},
@@ -31,7 +32,7 @@ scrape_configs:
   dockerswarm_sd_configs: [{host: 'unix:///run/shoal/docker-read.sock', role: nodes, refresh_interval: 1s}]
 ";
 
-/// A program of the host that ends with this value.
+/// A process on the host, killed on drop.
 struct Program(Child);
 
 impl Drop for Program {
@@ -43,7 +44,7 @@ impl Drop for Program {
 
 fn start(host: &Host, program: &std::path::Path, arguments: &[String]) -> Result<Program> {
     let mut command = host.command(program);
-    let command = command.args(arguments).current_dir(host.folder());
+    let command = command.args(arguments).current_dir(host.dir());
     let child = command
         .stdin(Stdio::null())
         .stdout(Stdio::null())
@@ -70,7 +71,7 @@ fn get(host: &Host, name: &str, address: &str) -> Result<String> {
     Ok(String::from_utf8(output.stdout)?)
 }
 
-/// A page on port 80, for IPv4 alone, and the labels by which Traefik finds it.
+/// Returns the labels that make Traefik route to port 80.
 fn labels(name: &str) -> Vec<String> {
     [
         "traefik.enable=true".to_owned(),
@@ -83,7 +84,7 @@ fn labels(name: &str) -> Vec<String> {
 }
 
 #[test]
-fn proxies_and_monitors_find_what_runs() -> Result<()> {
+fn traefik_and_prometheus_discover_containers() -> Result<()> {
     let options = HostOptions {
         daemon_args: vec!["--docker-read-api".to_owned()],
         ..HostOptions::default()
@@ -117,25 +118,25 @@ fn proxies_and_monitors_find_what_runs() -> Result<()> {
     replay_docker_provider(&host)?;
     replay_swarm_provider(&host)?;
     if !is_unavailable("traefik") {
-        proxied(&host)?;
+        check_traefik(&host)?;
     }
-    monitored(&host)?;
+    check_prometheus(&host)?;
     docker(&host, &["rm", "-f", "web"])?;
     docker(&host, &["service", "rm", "api"])?;
     host.finish()
 }
 
-/// The address that a provider found must lead to this page.
+/// Checks that a discovered address serves this page.
 fn expect_page(host: &Host, address: &str, name: &str) -> Result<()> {
     let address: std::net::Ipv4Addr = address.parse()?;
-    until(&format!("the page of {name}"), PATIENCE, || {
+    until(&format!("the page of {name}"), WAIT_TIMEOUT, || {
         let page = get(host, name, &format!("http://{address}/"))?;
         ensure!(page.trim() == name, "{page}");
         Ok(())
     })
 }
 
-/// Traefik before 3.6 speaks version 1.24 of the API.
+/// Traefik before 3.6 uses API version 1.24.
 fn replay_docker_provider(host: &Host) -> Result<()> {
     let version = get_json(host, "/v1.24/version")?;
     ensure!(version["ApiVersion"] == "1.45", "{version:#}");
@@ -187,55 +188,57 @@ fn replay_swarm_provider(host: &Host) -> Result<()> {
     ensure!(task["Status"]["State"] == "running", "{task:#}");
     let node = get_json(host, &format!("/v1.24/nodes/{}", text(task, "NodeID")))?;
     ensure!(node["Status"]["Addr"].is_string(), "{node:#}");
-    let mut places = task["NetworksAttachments"].as_array().into_iter().flatten();
-    let place = places.find(|place| place["Network"]["ID"] == *back);
-    let address = place.and_then(|place| place["Addresses"][0].as_str()?.split_once('/'));
+    let mut attachments = task["NetworksAttachments"].as_array().into_iter().flatten();
+    let attachment = attachments.find(|attachment| attachment["Network"]["ID"] == *back);
+    let address = attachment.and_then(|attachment| attachment["Addresses"][0].as_str()?.split_once('/'));
     expect_page(host, address.with_context(|| format!("{task:#}"))?.0, "api")
 }
 
-fn proxied(host: &Host) -> Result<()> {
-    let settings = host.folder().join("traefik.yml");
+fn check_traefik(host: &Host) -> Result<()> {
+    let settings = host.dir().join("traefik.yml");
     fs::write(&settings, TRAEFIK)?;
     let program = client("traefik/conda/bin/traefik", "traefik");
     let _traefik = start(host, &program, &[format!("--configFile={}", settings.display())])?;
     let address = "http://127.0.0.1:8000/";
     for name in ["web", "api"] {
-        until(&format!("Traefik to find {name}"), PATIENCE, || {
+        until(&format!("Traefik to find {name}"), WAIT_TIMEOUT, || {
             let page = get(host, &format!("{name}.test"), address)?;
             ensure!(page == format!("{name}\n"), "{page}");
             Ok(())
         })?;
     }
     docker(host, &["stop", "-t", "1", "web"])?;
-    until("Traefik to forget a container", PATIENCE, || {
-        ensure!(get(host, "web.test", address).is_err(), "it is served still");
+    until("Traefik to drop the stopped container", WAIT_TIMEOUT, || {
+        ensure!(get(host, "web.test", address).is_err(), "it is still routed");
         Ok(())
     })?;
     docker(host, &["start", "web"]).map(drop)
 }
 
-fn monitored(host: &Host) -> Result<()> {
-    let settings = host.folder().join("prometheus.yml");
+fn check_prometheus(host: &Host) -> Result<()> {
+    let settings = host.dir().join("prometheus.yml");
     fs::write(&settings, PROMETHEUS)?;
-    let data = host.folder().join("prometheus");
+    let data = host.dir().join("prometheus");
     let arguments = [
         format!("--config.file={}", settings.display()),
         format!("--storage.tsdb.path={}", data.display()),
         "--web.listen-address=127.0.0.1:9090".to_owned(),
-        format!("--web.console.templates={}", host.folder().display()),
-        format!("--web.console.libraries={}", host.folder().display()),
+        format!("--web.console.templates={}", host.dir().display()),
+        format!("--web.console.libraries={}", host.dir().display()),
     ];
     let program = client("prometheus/usr/bin/prometheus", "prometheus");
     let _prometheus = start(host, &program, &arguments)?;
     let mut found = Vec::new();
-    until("Prometheus to find all that runs", PATIENCE, || {
-        let answer = get(
+    until("Prometheus to discover all targets", WAIT_TIMEOUT, || {
+        let response = get(
             host,
             "localhost",
             "http://127.0.0.1:9090/api/v1/targets?state=active",
         )?;
-        let answer: Value = serde_json::from_str(&answer)?;
-        let targets = answer["data"]["activeTargets"].as_array().context("no targets")?;
+        let response: Value = serde_json::from_str(&response)?;
+        let targets = response["data"]["activeTargets"]
+            .as_array()
+            .context("no targets")?;
         found = targets
             .iter()
             .map(|target| target["discoveredLabels"].clone())
@@ -245,11 +248,11 @@ fn monitored(host: &Host) -> Result<()> {
             pools
                 .iter()
                 .all(|pool| found.iter().any(|labels| labels["job"] == *pool)),
-            "{answer:#}"
+            "{response:#}"
         );
         Ok(())
     })?;
-    let of = |pool: &str, key: &str| -> Vec<String> {
+    let label_values = |pool: &str, key: &str| -> Vec<String> {
         let labels = found.iter().filter(|labels| labels["job"] == pool);
         let mut values: Vec<String> = labels
             .filter_map(|labels| labels[key].as_str().map(str::to_owned))
@@ -257,17 +260,23 @@ fn monitored(host: &Host) -> Result<()> {
         values.sort();
         values
     };
-    let containers = of("containers", "__meta_docker_container_name");
+    let containers = label_values("containers", "__meta_docker_container_name");
     ensure!(
         containers.len() == 2 && containers[0].starts_with("/api.1.") && containers[1] == "/web",
         "{containers:?}"
     );
     ensure!(
-        of("services", "__meta_dockerswarm_service_name") == ["api"],
+        label_values("services", "__meta_dockerswarm_service_name") == ["api"],
         "{found:#?}"
     );
-    // A container that a client made is no task, and only addresses that were asked for are shown.
-    ensure!(of("tasks", "__meta_dockerswarm_task_slot") == ["1"], "{found:#?}");
-    ensure!(of("nodes", "__address__") == ["127.0.0.1:80"], "{found:#?}");
+    // A standalone container is not a task, and IPv6 addresses are shown only on request.
+    ensure!(
+        label_values("tasks", "__meta_dockerswarm_task_slot") == ["1"],
+        "{found:#?}"
+    );
+    ensure!(
+        label_values("nodes", "__address__") == ["127.0.0.1:80"],
+        "{found:#?}"
+    );
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! What a node has: images, volumes, networks, their events and their size on disk.
+//! A node's images, volumes and networks, their events and their disk usage.
 
 use super::{docker, docker_command, docker_fails, docker_with, inspected, request, rows};
 use anyhow::{Context, Result, ensure};
@@ -9,7 +9,7 @@ use std::{
 };
 
 #[test]
-fn the_client_has_images_volumes_and_networks() -> Result<()> {
+fn images_volumes_and_networks() -> Result<()> {
     let host = Host::with_cluster("engine")?;
     let version = docker(
         &host,
@@ -61,21 +61,21 @@ fn images(host: &Host) -> Result<()> {
     );
     ensure!(
         rows(host, &["images", "team/*"])?.len() == 1,
-        "the pattern finds others"
+        "the pattern matches other images"
     );
     ensure!(
         rows(host, &["history", "busybox:1"])?.len() == 1,
-        "it has one step"
+        "expected one history entry"
     );
 
-    let archive = host.folder().join("saved.tar").display().to_string();
+    let archive = host.dir().join("saved.tar").display().to_string();
     docker(host, &["save", "-o", &archive, "team/app:2"])?;
     docker(host, &["rmi", "team/app:2", "busybox:1"])?;
     ensure!(docker(host, &["images", "-q"])?.is_empty(), "an image is left");
     docker_fails(host, &["rmi", "busybox:1"], "No such image: busybox:1")?;
     let loaded = docker(host, &["load", "-i", &archive])?;
     ensure!(loaded.ends_with("Loaded image: team/app:2\n"), "{loaded}");
-    let cut = host.folder().join("cut.tar");
+    let cut = host.dir().join("cut.tar");
     std::fs::write(&cut, &std::fs::read(&archive)?[..100_000])?;
     docker_fails(host, &["load", "-i", &cut.display().to_string()], "cut off")?;
     let pruned = docker(host, &["image", "prune", "-af"])?;
@@ -104,7 +104,7 @@ fn volumes(host: &Host) -> Result<()> {
     docker(host, &["volume", "prune", "-f"])?;
     ensure!(
         docker(host, &["volume", "ls", "-q"])? == "data\n",
-        "it has a name"
+        "prune must keep only the named volume"
     );
     docker(host, &["volume", "rm", "data"]).map(drop)
 }
@@ -135,7 +135,7 @@ fn networks(host: &Host) -> Result<()> {
 }
 
 #[test]
-fn a_login_is_for_pulls_and_pushes() -> Result<()> {
+fn login_enables_pull_and_push() -> Result<()> {
     let host = Host::with_cluster("pulls")?;
     let registry = Registry::start_private(&host)?;
     let (user, password) = Registry::LOGIN;
@@ -149,8 +149,8 @@ fn a_login_is_for_pulls_and_pushes() -> Result<()> {
             password.as_bytes(),
         )
     };
-    let refused = login("guessed").unwrap_err().to_string();
-    ensure!(refused.contains("does not accept"), "{refused}");
+    let error = login("guessed").unwrap_err().to_string();
+    ensure!(error.contains("does not accept"), "{error}");
     login(password)?;
     let pulled = docker(&host, &["pull", &image])?;
     ensure!(
@@ -171,10 +171,10 @@ fn a_login_is_for_pulls_and_pushes() -> Result<()> {
 }
 
 #[test]
-fn events_are_told_as_they_happen() -> Result<()> {
+fn events_are_streamed() -> Result<()> {
     let host = Host::with_busybox("told")?;
-    // From a time before, so that it does not matter when the client begins to listen.
-    let words = [
+    // Start in the past, so that it does not matter when the client connects.
+    let args = [
         "events",
         "--since",
         "1h",
@@ -185,7 +185,7 @@ fn events_are_told_as_they_happen() -> Result<()> {
         "-f",
         "type=service",
     ];
-    let mut follow = docker_command(&host, &words).stdout(Stdio::piped()).spawn()?;
+    let mut follow = docker_command(&host, &args).stdout(Stdio::piped()).spawn()?;
     let mut lines = BufReader::new(follow.stdout.take().context("no output")?).lines();
     host.create("web", &[], &shoal_tests::SLEEP)?;
     for expect in ["service create", "container create", "container start"] {
@@ -215,7 +215,7 @@ fn events_are_told_as_they_happen() -> Result<()> {
 }
 
 #[test]
-fn what_is_not_understood_is_refused_by_name() -> Result<()> {
+fn invalid_requests_are_rejected_by_name() -> Result<()> {
     let host = Host::with_cluster("refusals")?;
     let base = "http://docker";
     let get = |status: &str, path: &str| request(&host, status, &[&format!("{base}{path}")]);
@@ -244,10 +244,10 @@ fn what_is_not_understood_is_refused_by_name() -> Result<()> {
         ("404", "/plugins/team/sshfs/json", "not found"),
         ("501", "/plugins/privileges?remote=a", "there are no plugins"),
     ] {
-        let said = get(status, path)?;
+        let response = get(status, path)?;
         ensure!(
-            said.starts_with("{\"message\":") && said.contains(expect),
-            "{path}: {said}"
+            response.starts_with("{\"message\":") && response.contains(expect),
+            "{path}: {response}"
         );
     }
     let post = |status: &str, path: &str, body: &str| {
@@ -272,8 +272,8 @@ fn what_is_not_understood_is_refused_by_name() -> Result<()> {
             "TaskTemplate.LogDriver.Name",
         ),
     ] {
-        let said = post("400", path, body)?;
-        ensure!(said.contains(expect), "{path} {body}: {said}");
+        let response = post("400", path, body)?;
+        ensure!(response.contains(expect), "{path} {body}: {response}");
     }
     host.finish()
 }

@@ -1,14 +1,14 @@
-//! The files of containers, for `docker cp`, `diff`, `export` and `commit`.
+//! Container files: `docker cp`, `diff`, `export` and `commit`.
 //!
-//! The archives are the client's own; what Shoal writes must be what it reads.
+//! Docker's CLI packs and unpacks the archives, which checks that Shoal's format is compatible.
 
-use super::{docker, docker_fails, docker_with, inspected, output_of};
+use super::{docker, docker_fails, docker_output, docker_with, inspected};
 use anyhow::{Result, ensure};
 use shoal_tests::{Host, SLEEP};
 use std::fs;
 
 #[test]
-fn files_come_and_go_and_become_an_image() -> Result<()> {
+fn cp_diff_export_and_commit() -> Result<()> {
     let host = Host::with_busybox("files")?;
     let run = ["run", "--pull=never", "-d", "--name", "web", "busybox:1"];
     docker(&host, &[&run[..], &SLEEP].concat())?;
@@ -27,25 +27,25 @@ fn files_come_and_go_and_become_an_image() -> Result<()> {
         "-c",
         "echo $A; cat /etc/made",
     ];
-    let said = docker_with(&host, &run, b"")?;
-    ensure!(said == "b\nkept\n", "{said}");
+    let output = docker_with(&host, &run, b"")?;
+    ensure!(output == "b\nkept\n", "{output}");
 
-    let folder = host.folder().join("copied");
-    fs::create_dir(&folder)?;
-    let (file, place) = (folder.join("in"), folder.display().to_string());
+    let dir = host.dir().join("copied");
+    fs::create_dir(&dir)?;
+    let (file, destination) = (dir.join("in"), dir.display().to_string());
     fs::write(&file, "from outside")?;
 
     for state in ["running", "ended"] {
         let inside = format!("web:/tmp/{state}");
         docker(&host, &["cp", &file.display().to_string(), &inside])?;
-        docker(&host, &["cp", &inside, &place])?;
-        ensure!(fs::read(folder.join(state))? == b"from outside", "{state}");
-        docker_fails(&host, &["cp", "web:/nosuch", &place], "/nosuch")?;
+        docker(&host, &["cp", &inside, &destination])?;
+        ensure!(fs::read(dir.join(state))? == b"from outside", "{state}");
+        docker_fails(&host, &["cp", "web:/nosuch", &destination], "/nosuch")?;
         let changed = docker(&host, &["diff", "web"])?;
         for line in ["A /etc/made", "D /etc/passwd", "C /etc"] {
             ensure!(changed.lines().any(|found| found == line), "{line}: {changed}");
         }
-        let exported = output_of(&host, &["export", "web"], b"")?.stdout;
+        let exported = docker_output(&host, &["export", "web"], b"")?.stdout;
         let name = format!("tmp/{state}");
         ensure!(
             exported.windows(name.len()).any(|found| found == name.as_bytes()),

@@ -1,6 +1,6 @@
-//! Docker's own client against a Shoal host: what its users type, and what they see.
+//! Tests of Docker's CLI and other API clients against a Shoal host.
 //!
-//! The client speaks to the host's socket alone, and keeps its logins in the host's folder.
+//! Clients connect only to the test host's socket and store their credentials in the host's directory.
 
 mod alone;
 mod bad_clients;
@@ -28,32 +28,32 @@ use std::{
     process::{Command, Output, Stdio},
 };
 
-/// A program that speaks Docker's API, ready to run.
+/// Returns a command for a Docker API client, configured for this host.
 fn api_command(host: &Host, program: impl AsRef<OsStr>) -> Command {
     let mut command = host.command(program);
     let socket = host.run_dir().join("docker.sock");
-    // Debian's `docker` is there if the machine has none of its own.
+    // Fall back to Debian's `docker` if the machine has none.
     let mut path = std::env::var_os("PATH").unwrap_or_default();
     path.push(":");
     path.push(clients().join("docker/usr/bin"));
     command
         .env("PATH", path)
         .env("DOCKER_HOST", format!("unix://{}", socket.display()))
-        .env("DOCKER_CONFIG", host.folder().join("docker"))
-        // Whatever plugins the machine has: those are tried where they are meant.
+        .env("DOCKER_CONFIG", host.dir().join("docker"))
+        // Use the classic builder regardless of installed plugins. BuildKit has its own tests.
         .env("DOCKER_BUILDKIT", "0")
         .stdin(Stdio::null());
     command
 }
 
-/// `docker` with these words, ready to run.
-fn docker_command(host: &Host, words: &[&str]) -> Command {
+/// Returns a `docker` command with these arguments.
+fn docker_command(host: &Host, args: &[&str]) -> Command {
     let mut command = api_command(host, "docker");
-    command.args(words);
+    command.args(args);
     command
 }
 
-/// What `cargo xtask clients` has installed, else the machine's own program of this name.
+/// Returns the program installed by `cargo xtask clients`, or else the machine's own.
 fn client(path: &str, name: &str) -> PathBuf {
     let installed = clients().join(path);
     match installed.exists() {
@@ -66,7 +66,7 @@ fn clients() -> PathBuf {
     dist().join("../clients")
 }
 
-/// Whether `cargo xtask clients` has reported that no package brings this program to this machine.
+/// Returns whether `cargo xtask clients` found no package of this program for this machine.
 fn is_unavailable(name: &str) -> bool {
     clients().join(name).join("unavailable").exists()
 }
@@ -79,8 +79,8 @@ fn compose_program() -> PathBuf {
     }
 }
 
-fn output_of(host: &Host, words: &[&str], input: &[u8]) -> Result<Output> {
-    let mut command = docker_command(host, words);
+fn docker_output(host: &Host, args: &[&str], input: &[u8]) -> Result<Output> {
+    let mut command = docker_command(host, args);
     command
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
@@ -88,24 +88,24 @@ fn output_of(host: &Host, words: &[&str], input: &[u8]) -> Result<Output> {
     let mut child = command
         .spawn()
         .context("cannot run docker: `cargo xtask clients` installs it")?;
-    // A client that reads nothing closes its end.
+    // The write fails if the client does not read its stdin.
     drop(child.stdin.take().context("no input")?.write_all(input));
     Ok(child.wait_with_output()?)
 }
 
-/// Runs `docker`, which must succeed, and gives its standard output.
-fn docker(host: &Host, words: &[&str]) -> Result<String> {
-    docker_with(host, words, b"")
+/// Runs `docker`, which must succeed, and returns its stdout.
+fn docker(host: &Host, args: &[&str]) -> Result<String> {
+    docker_with(host, args, b"")
 }
 
-fn docker_with(host: &Host, words: &[&str], input: &[u8]) -> Result<String> {
-    let output = output_of(host, words, input)?;
+fn docker_with(host: &Host, args: &[&str], input: &[u8]) -> Result<String> {
+    let output = docker_output(host, args, input)?;
     if !output.status.success() {
-        let said = [output.stdout, output.stderr].concat();
-        let said = String::from_utf8_lossy(&said);
+        let printed = [output.stdout, output.stderr].concat();
+        let printed = String::from_utf8_lossy(&printed);
         bail!(
-            "docker {}: {}\n{said}\n{}",
-            words.join(" "),
+            "docker {}: {}\n{printed}\n{}",
+            args.join(" "),
             output.status,
             host.daemon_log()
         );
@@ -113,61 +113,62 @@ fn docker_with(host: &Host, words: &[&str], input: &[u8]) -> Result<String> {
     Ok(String::from_utf8(output.stdout)?)
 }
 
-/// Runs `docker`, which must fail and say this.
-fn docker_fails(host: &Host, words: &[&str], expect: &str) -> Result<()> {
-    let output = output_of(host, words, b"")?;
-    let said = String::from_utf8_lossy(&output.stderr);
+/// Runs `docker`, which must fail with `expect` in its stderr.
+fn docker_fails(host: &Host, args: &[&str], expect: &str) -> Result<()> {
+    let output = docker_output(host, args, b"")?;
+    let printed = String::from_utf8_lossy(&output.stderr);
     ensure!(
-        !output.status.success() && said.contains(expect),
-        "docker {}: {}, expected {expect:?}, found {said}",
-        words.join(" "),
+        !output.status.success() && printed.contains(expect),
+        "docker {}: {}, expected {expect:?}, found {printed}",
+        args.join(" "),
         output.status
     );
     Ok(())
 }
 
-/// The rows of a listing.
-fn rows(host: &Host, words: &[&str]) -> Result<Vec<Value>> {
-    json_lines(&docker(host, &[words, &["--format", "{{json .}}"]].concat())?)
+/// Returns the rows of a list command as JSON.
+fn rows(host: &Host, args: &[&str]) -> Result<Vec<Value>> {
+    json_lines(&docker(host, &[args, &["--format", "{{json .}}"]].concat())?)
 }
 
-/// What `inspect` says of one thing.
+/// Returns the output of `inspect` for one object.
 fn inspected(host: &Host, kind: &str, name: &str) -> Result<Value> {
     let all: Value = serde_json::from_str(&docker(host, &[kind, "inspect", name])?)?;
     all.get(0).cloned().with_context(|| format!("{all:#}"))
 }
 
-/// One request as a client makes it that is not Docker's, with the status that it must have; gives the body.
-fn request(host: &Host, status: &str, words: &[&str]) -> Result<String> {
+/// Sends a request with curl, asserts its status, and returns the body.
+fn request(host: &Host, status: &str, args: &[&str]) -> Result<String> {
     let socket = host.run_dir().join("docker.sock");
     let mut command = host.command("curl");
     command
         .args(["-s", "-w", "\n%{http_code}", "--unix-socket"])
         .arg(socket)
-        .args(words);
-    let said = String::from_utf8(command.output()?.stdout)?;
-    let (body, found) = said.rsplit_once('\n').context("no status")?;
+        .args(args);
+    let printed = String::from_utf8(command.output()?.stdout)?;
+    let (body, found) = printed.rsplit_once('\n').context("no status")?;
     ensure!(
         found == status,
-        "{words:?}: expected {status}, found {found}: {body}"
+        "{args:?}: expected {status}, found {found}: {body}"
     );
     Ok(body.trim_end().to_owned())
 }
 
-/// Sends `METHOD /path` with a JSON body unless that is null; gives the answer's JSON, or null if it is empty.
+/// Sends `METHOD /path`, with a JSON body unless it is null. Returns the response's JSON, or null if it is
+/// empty.
 fn call(host: &Host, status: &str, line: &str, body: &Value) -> Result<Value> {
     let (method, path) = line.split_once(' ').context("no method")?;
     let (address, text) = (
         format!("http://docker{}", path.replace('"', "%22")),
         body.to_string(),
     );
-    let mut words = vec!["--globoff", "--max-time", "30", "-X", method, &address];
+    let mut args = vec!["--globoff", "--max-time", "30", "-X", method, &address];
     if !body.is_null() {
-        words.extend(["-H", "Content-Type: application/json", "-d", &text]);
+        args.extend(["-H", "Content-Type: application/json", "-d", &text]);
     }
-    match request(host, status, &words)?.as_str() {
+    match request(host, status, &args)?.as_str() {
         "" => Ok(Value::Null),
-        answer => serde_json::from_str(answer).with_context(|| format!("{line}: {answer}")),
+        response => serde_json::from_str(response).with_context(|| format!("{line}: {response}")),
     }
 }
 

@@ -1,24 +1,24 @@
-//! The socket that Docker's clients use outlives the daemon, also where a container has it mounted.
+//! The Docker API socket survives daemon restarts, including in containers that mount it.
 
 use super::{docker, docker_fails};
 use anyhow::{Context, Result, ensure};
-use shoal_tests::{Host, PATIENCE, SLEEP, until};
+use shoal_tests::{Host, SLEEP, WAIT_TIMEOUT, until};
 use std::{fs, process::Stdio};
 
-/// Asks over the socket that a container has mounted, as its program would.
+/// Sends a request through the socket mounted in a container.
 fn from_container(host: &Host, pid: &str) -> Result<()> {
     let mut command = super::docker_command(host, &["images", "-q"]);
     command.env("DOCKER_HOST", format!("unix:///proc/{pid}/root/docker.sock"));
     let output = command.stdout(Stdio::piped()).stderr(Stdio::piped()).output()?;
-    let said = String::from_utf8_lossy(&output.stderr);
-    ensure!(output.status.success() && !output.stdout.is_empty(), "{said}");
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    ensure!(output.status.success() && !output.stdout.is_empty(), "{stderr}");
     Ok(())
 }
 
 #[test]
-fn a_container_keeps_the_socket_whatever_is_replaced() -> Result<()> {
+fn mounted_socket_survives_restarts_and_upgrades() -> Result<()> {
     let mut host = Host::with_busybox("keeps")?;
-    // As programs for Docker have it; there is none here.
+    // The path that Docker tools mount. It does not exist on this host.
     let mount = "type=bind,src=/var/run/docker.sock,dst=/docker.sock,ro";
     host.create("client", &["--mount", mount], &SLEEP)?;
     let task = host.running("client", 1)?;
@@ -31,31 +31,31 @@ fn a_container_keeps_the_socket_whatever_is_replaced() -> Result<()> {
     from_container(&host, &pid).context("after the daemon was killed")?;
     ensure!(
         host.only_process("shoal-docker")? == first,
-        "it was started again"
+        "shoal-docker was restarted"
     );
 
     host.signal("-KILL", &first.to_string())?;
-    // The daemon has the socket too, and whoever asks waits for the next process.
+    // The daemon holds the socket too, so clients wait for the next process.
     from_container(&host, &pid).context("after shoal-docker was killed")?;
 
-    let folder = host.install_anew()?;
+    let dir = host.reinstall()?;
     host.restart_daemon()?;
     from_container(&host, &pid).context("after an upgrade")?;
-    until("the new program to have taken over", PATIENCE, || {
+    until("the new program to have taken over", WAIT_TIMEOUT, || {
         let serving = host.only_process("shoal-docker")?;
         let program = fs::read_link(format!("/proc/{serving}/exe"))?;
-        ensure!(program.starts_with(&folder), "{}", program.display());
+        ensure!(program.starts_with(&dir), "{}", program.display());
         Ok(())
     })?;
-    from_container(&host, &pid).context("after the old one ended")?;
+    from_container(&host, &pid).context("after the old process exited")?;
     ensure!(host.running("client", 1)? == task, "the container was replaced");
     host.finish()
 }
 
 #[test]
-fn it_can_be_switched_off() -> Result<()> {
+fn docker_api_can_be_disabled() -> Result<()> {
     let mut host = Host::with_cluster("off")?;
-    until("the socket to be served", PATIENCE, || {
+    until("the socket to be served", WAIT_TIMEOUT, || {
         docker(&host, &["version"]).map(drop)
     })?;
     host.set_daemon_args(&["--docker-api=false"]);

@@ -1,12 +1,13 @@
-//! The calls of Portainer 2.23, which no package brings: its snapshot, its forms, its console and "Recreate".
+//! Replays the API calls of Portainer 2.23, which is not packaged: its snapshot, forms, console and
+//! "Recreate".
 //!
-//! Paths, order and bodies follow what its server and its pages send, empty fields included. They differ from those of
-//! Docker's own client mainly in that answers are sent back as requests.
+//! Paths, order and bodies follow what its server and UI send, including empty fields. Unlike Docker's CLI,
+//! it sends responses back as requests.
 
 use super::{call, docker, get_json, request};
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
-use shoal_tests::{Host, PATIENCE, text, until};
+use shoal_tests::{Host, WAIT_TIMEOUT, text, until};
 
 #[test]
 fn portainer_shows_and_manages_a_node() -> Result<()> {
@@ -34,7 +35,7 @@ fn portainer_shows_and_manages_a_node() -> Result<()> {
     host.finish()
 }
 
-/// Each answer with a value that Portainer reads from it.
+/// Checks a value that Portainer reads from each response.
 fn snapshot(host: &Host) -> Result<()> {
     for (path, pointer, expected) in [
         ("/info", "/Swarm/ControlAvailable", json!(true)),
@@ -61,10 +62,10 @@ fn snapshot(host: &Host) -> Result<()> {
         ("/secrets", "", json!([])),
         ("/configs", "", json!([])),
     ] {
-        let answer = get_json(host, path)?;
+        let response = get_json(host, path)?;
         ensure!(
-            answer.pointer(pointer) == Some(&expected),
-            "{path} {pointer}: {answer:#}"
+            response.pointer(pointer) == Some(&expected),
+            "{path} {pointer}: {response:#}"
         );
     }
     Ok(())
@@ -93,7 +94,7 @@ fn container_form(host: &Host, network: &str) -> Result<String> {
 }
 
 fn container_pages(host: &Host, id: &str) -> Result<()> {
-    until("the log", PATIENCE, || {
+    until("the log", WAIT_TIMEOUT, || {
         let log = request(
             host,
             "200",
@@ -127,7 +128,7 @@ fn container_pages(host: &Host, id: &str) -> Result<()> {
     Ok(())
 }
 
-/// Replaces a container by one that is made from its own `inspect`; gives the new id.
+/// Recreates a container from its own `inspect` output and returns the new id.
 fn recreate(host: &Host, id: &str) -> Result<String> {
     let old = get_json(host, &format!("/containers/{id}/json?size=1"))?;
     call(host, "204", &format!("POST /containers/{id}/stop"), &Value::Null)?;
@@ -138,8 +139,8 @@ fn recreate(host: &Host, id: &str) -> Result<String> {
         &Value::Null,
     )?;
     let networks = &old["NetworkSettings"]["Networks"];
-    for place in networks.as_object().context("no networks")?.values() {
-        let line = format!("POST /networks/{}/disconnect", text(place, "NetworkID"));
+    for endpoint in networks.as_object().context("no networks")?.values() {
+        let line = format!("POST /networks/{}/disconnect", text(endpoint, "NetworkID"));
         call(host, "200", &line, &json!({"Container": id, "Force": true}))?;
     }
     let mut body = old["Config"].clone();
@@ -167,7 +168,7 @@ fn recreate(host: &Host, id: &str) -> Result<String> {
     }
     ensure!(
         docker(host, &["exec", "web", "cat", "/data/file"])? == "b\n",
-        "the volume is another"
+        "the volume was not reused"
     );
     Ok(new)
 }

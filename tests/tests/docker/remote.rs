@@ -1,11 +1,11 @@
-//! The other ways in: from other machines with certificates, and a socket for those who only watch.
+//! The TLS listener for remote clients, and the read-only socket.
 //!
-//! The certificates are made as Docker's documentation says.
+//! Certificates are created as described in Docker's documentation.
 
 use super::{api_command, docker};
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
-use shoal_tests::{Host, HostOptions, PATIENCE, until};
+use shoal_tests::{Host, HostOptions, WAIT_TIMEOUT, until};
 use std::{
     fs,
     io::{BufRead, BufReader},
@@ -13,26 +13,26 @@ use std::{
     process::{Command, Output, Stdio},
 };
 
-const PLACE: &str = "127.0.0.1:2376";
+const ADDRESS: &str = "127.0.0.1:2376";
 
-/// `ca.pem`, and certificates for a server and a client in folders of these names, made as Docker's documentation says.
-fn certificates(host: &Host, folder: &Path) -> Result<()> {
-    let run = |words: &str| host.run("openssl", words);
-    let at = |name: &str| folder.join(name).display().to_string();
-    fs::create_dir_all(folder)?;
+/// Creates `ca.pem`, and certificates in the subdirectories `server` and `client`.
+fn certificates(host: &Host, dir: &Path) -> Result<()> {
+    let run = |args: &str| host.run("openssl", args);
+    let at = |name: &str| dir.join(name).display().to_string();
+    fs::create_dir_all(dir)?;
     let new = "-newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -noenc";
     run(&format!(
         "req -x509 {new} -days 2 -subj /CN=ca -keyout {} -out {}",
         at("ca-key.pem"),
         at("ca.pem")
     ))?;
-    for (name, use_of) in [("server", "serverAuth"), ("client", "clientAuth")] {
-        let (own, extensions) = (folder.join(name), at("extensions"));
+    for (name, usage) in [("server", "serverAuth"), ("client", "clientAuth")] {
+        let (own, extensions) = (dir.join(name), at("extensions"));
         fs::create_dir(&own)?;
-        fs::copy(folder.join("ca.pem"), own.join("ca.pem"))?;
+        fs::copy(dir.join("ca.pem"), own.join("ca.pem"))?;
         fs::write(
             &extensions,
-            format!("subjectAltName=IP:127.0.0.1\nextendedKeyUsage={use_of}\n"),
+            format!("subjectAltName=IP:127.0.0.1\nextendedKeyUsage={usage}\n"),
         )?;
         let own = |file: &str| own.join(file).display().to_string();
         run(&format!(
@@ -51,29 +51,29 @@ fn certificates(host: &Host, folder: &Path) -> Result<()> {
     Ok(())
 }
 
-fn remote(host: &Host, certificates: &Path, words: &[&str]) -> Result<Output> {
-    Ok(remote_command(host, certificates, words).output()?)
+fn remote(host: &Host, certificates: &Path, args: &[&str]) -> Result<Output> {
+    Ok(remote_command(host, certificates, args).output()?)
 }
 
-fn remote_command(host: &Host, certificates: &Path, words: &[&str]) -> Command {
+fn remote_command(host: &Host, certificates: &Path, args: &[&str]) -> Command {
     let mut command = api_command(host, "docker");
     command
-        .env("DOCKER_HOST", format!("tcp://{PLACE}"))
+        .env("DOCKER_HOST", format!("tcp://{ADDRESS}"))
         .env("DOCKER_TLS_VERIFY", "1")
         .env("DOCKER_CERT_PATH", certificates);
-    command.args(words);
+    command.args(args);
     command
 }
 
 #[test]
-fn other_machines_need_a_certificate_and_watchers_none() -> Result<()> {
+fn tls_requires_certificate_and_read_only_socket_redacts() -> Result<()> {
     let mut host = Host::new("remote", HostOptions::default())?;
-    let folder = host.folder().join("certificates");
-    certificates(&host, &folder)?;
-    let server = folder.join("server").display().to_string();
+    let dir = host.dir().join("certificates");
+    certificates(&host, &dir)?;
+    let server = dir.join("server").display().to_string();
     host.set_daemon_args(&[
         "--docker-listen",
-        PLACE,
+        ADDRESS,
         "--docker-certs-dir",
         &server,
         "--docker-read-api",
@@ -81,21 +81,24 @@ fn other_machines_need_a_certificate_and_watchers_none() -> Result<()> {
     host.start_daemon()?;
     host.import_busybox("busybox:1")?;
 
-    let client = folder.join("client");
+    let client = dir.join("client");
     let run = ["run", "--rm", "busybox:1", "echo", "from afar"];
-    until("the socket for other machines", PATIENCE, || {
+    until("the TLS listener", WAIT_TIMEOUT, || {
         let output = remote(&host, &client, &run)?;
         ensure!(output.stdout == b"from afar\n", "{output:?}");
         Ok(())
     })?;
-    // A certificate that the server's authority did not sign.
-    let stranger = host.folder().join("stranger");
-    certificates(&host, &stranger)?;
-    fs::copy(folder.join("ca.pem"), stranger.join("client/ca.pem"))?;
-    let refused = remote(&host, &stranger.join("client"), &["ps"])?;
-    ensure!(!refused.status.success(), "a stranger is let in");
-    let plain = host.run("curl", &format!("-s http://{PLACE}/info"));
-    ensure!(plain.is_err(), "there is an answer without TLS: {plain:?}");
+    // A certificate that the server's CA did not sign.
+    let untrusted = host.dir().join("stranger");
+    certificates(&host, &untrusted)?;
+    fs::copy(dir.join("ca.pem"), untrusted.join("client/ca.pem"))?;
+    let rejected = remote(&host, &untrusted.join("client"), &["ps"])?;
+    ensure!(
+        !rejected.status.success(),
+        "an untrusted certificate was accepted"
+    );
+    let plain = host.run("curl", &format!("-s http://{ADDRESS}/info"));
+    ensure!(plain.is_err(), "a plain HTTP request succeeded: {plain:?}");
 
     let secret = [
         "run",
@@ -111,29 +114,30 @@ fn other_machines_need_a_certificate_and_watchers_none() -> Result<()> {
     ];
     docker(&host, &secret)?;
     let socket = host.run_dir().join("docker-read.sock");
-    let ask = |words: &str| -> Result<Value> {
-        let said = host.run("curl", &format!("-s --unix-socket {} {words}", socket.display()))?;
-        serde_json::from_str(&said).with_context(|| said.clone())
+    let get = |args: &str| -> Result<Value> {
+        let body = host.run("curl", &format!("-s --unix-socket {} {args}", socket.display()))?;
+        serde_json::from_str(&body).with_context(|| body.clone())
     };
-    let web = ask("http://docker/containers/web/json")?;
+    let web = get("http://docker/containers/web/json")?;
     ensure!(
         web["State"]["Running"] == true && web["Config"]["Env"] == Value::Array(Vec::new()),
         "{web:#}"
     );
-    for refused in [
+    for rejected in [
         "-X POST http://docker/containers/web/stop",
         "http://docker/containers/web/logs?stdout=1",
         "http://docker/swarm",
     ] {
-        let said = ask(refused)?.to_string();
-        ensure!(said.contains("is for reading"), "{refused}: {said}");
+        let body = get(rejected)?.to_string();
+        ensure!(body.contains("is read-only"), "{rejected}: {body}");
     }
     docker(&host, &["rm", "-f", "web"])?;
     host.finish()
 }
 
-/// Writes the certificate and key of a new context as Docker's client reads them, and returns the cluster's root.
-fn cluster_certificate(host: &Host, folder: &Path) -> Result<String> {
+/// Writes a new context's certificate and key in the layout of Docker's CLI, and returns the cluster's root
+/// certificate.
+fn cluster_certificate(host: &Host, dir: &Path) -> Result<String> {
     let context = host.shoal(&[
         "cluster",
         "client-cert",
@@ -144,20 +148,20 @@ fn cluster_certificate(host: &Host, folder: &Path) -> Result<String> {
     ])?;
     let context: toml::Table = context.parse()?;
     let pem = |key: &str| context[key].as_str().context("no PEM in the context");
-    fs::write(folder.join("cert.pem"), pem("cert")?)?;
-    fs::write(folder.join("key.pem"), pem("key")?)?;
+    fs::write(dir.join("cert.pem"), pem("cert")?)?;
+    fs::write(dir.join("key.pem"), pem("key")?)?;
     Ok(pem("ca")?.to_owned())
 }
 
 #[test]
 fn a_revoked_client_certificate_loses_dockers_api() -> Result<()> {
     let mut host = Host::new("revoked", HostOptions::default())?;
-    let folder = host.folder().join("certificates");
-    certificates(&host, &folder)?;
-    let (server, client) = (folder.join("server"), folder.join("client"));
+    let dir = host.dir().join("certificates");
+    certificates(&host, &dir)?;
+    let (server, client) = (dir.join("server"), dir.join("client"));
     host.set_daemon_args(&[
         "--docker-listen",
-        PLACE,
+        ADDRESS,
         "--docker-certs-dir",
         &server.display().to_string(),
     ]);
@@ -165,7 +169,7 @@ fn a_revoked_client_certificate_loses_dockers_api() -> Result<()> {
     fs::write(server.join("ca.pem"), cluster_certificate(&host, &client)?)?;
     let users = host.shoal(&["user", "ls", "--format", "{{.Name}} {{.Role}} {{.Certificates}}"])?;
     ensure!(users.trim() == "ann admin 1", "{users}");
-    until("the certificate is accepted", PATIENCE, || {
+    until("the certificate to be accepted", WAIT_TIMEOUT, || {
         let output = remote(&host, &client, &["ps"])?;
         ensure!(output.status.success(), "{output:?}");
         Ok(())
@@ -179,13 +183,13 @@ fn a_revoked_client_certificate_loses_dockers_api() -> Result<()> {
     lines.next().context("no event arrived")??;
     let id = host.shoal(&["user", "certs", "--quiet", "ann"])?;
     host.shoal(&["user", "revoke", id.trim()])?;
-    let refused = remote(&host, &client, &["ps"])?;
+    let rejected = remote(&host, &client, &["ps"])?;
     ensure!(
-        String::from_utf8_lossy(&refused.stderr).contains("was revoked"),
-        "{refused:?}"
+        String::from_utf8_lossy(&rejected.stderr).contains("was revoked"),
+        "{rejected:?}"
     );
-    until("the open stream ends", PATIENCE, || {
-        events.try_wait()?.context("it is open")
+    until("the open stream to end", WAIT_TIMEOUT, || {
+        events.try_wait()?.context("still open")
     })?;
 
     let credentials = host.shoal(&["user", "inspect", "--format", "{{json .Credentials}}", "ann"])?;

@@ -1,8 +1,8 @@
-//! The answers have what Docker's have: the same keys, with values of the same types.
+//! Responses have the same keys and value types as Docker's.
 //!
-//! `shapes.json` says what Docker 26.1.5 answered to its own client, to docker compose, and to what the likes of Traefik,
-//! Portainer and Prometheus ask: each value by its type, `*` for any name. What Docker leaves out when it is empty, and what it
-//! left empty, is not demanded.
+//! `shapes.json` records Docker 26.1.5's responses to its CLI, to Compose, and to the calls of Traefik,
+//! Portainer and Prometheus. Each value is given by its type, and `*` matches any key. Values that Docker
+//! omitted or left empty are not required.
 
 use super::{docker, request};
 use anyhow::{Context, Result, ensure};
@@ -12,7 +12,7 @@ use shoal_tests::Host;
 const SHAPES: &str = include_str!("shapes.json");
 
 #[test]
-fn answers_have_the_shape_of_dockers() -> Result<()> {
+fn responses_match_docker_shapes() -> Result<()> {
     let host = Host::with_busybox("shapes")?;
     let exec = one_of_each(&host)?;
     let node = host.shoal(&["node", "ls", "--quiet"])?;
@@ -20,7 +20,7 @@ fn answers_have_the_shape_of_dockers() -> Result<()> {
     let mut missing = Vec::new();
     for (call, shape) in &shapes {
         let path = call.trim_start_matches("GET ");
-        let of = match path.split('/').nth(1).unwrap_or_default() {
+        let name = match path.split('/').nth(1).unwrap_or_default() {
             "containers" => "web",
             "exec" => &exec,
             "images" => "busybox:1",
@@ -30,22 +30,22 @@ fn answers_have_the_shape_of_dockers() -> Result<()> {
             "volumes" => "data",
             _ => "",
         };
-        let end = if path.ends_with("/stats") { "?stream=0" } else { "" };
-        let address = format!("http://docker/v1.45{}{end}", path.replace("{}", of));
+        let query = if path.ends_with("/stats") { "?stream=0" } else { "" };
+        let address = format!("http://docker/v1.45{}{query}", path.replace("{}", name));
         let found = request(&host, "200", &[&address])?;
         let found: Value = serde_json::from_str(&found).with_context(|| format!("{address}: {found}"))?;
         compare(path, shape, &found, &mut missing);
     }
     ensure!(
         missing.is_empty(),
-        "Docker's answers differ:\n{}",
+        "responses differ from Docker's:\n{}",
         missing.join("\n")
     );
     docker(&host, &["rm", "-f", "web"])?;
     host.finish()
 }
 
-/// Makes what is asked for; gives the id of an exec.
+/// Creates one object of each kind and returns the id of an exec.
 fn one_of_each(host: &Host) -> Result<String> {
     docker(host, &["network", "create", "--label", "a=b", "back"])?;
     docker(host, &["volume", "create", "--label", "a=b", "data"])?;
@@ -69,7 +69,7 @@ fn one_of_each(host: &Host) -> Result<String> {
     ];
     docker(host, &run)?;
     for kind in ["secret", "config"] {
-        let file = host.folder().join(kind);
+        let file = host.dir().join(kind);
         std::fs::write(&file, "x")?;
         docker(host, &[kind, "create", kind, &file.display().to_string()])?;
     }
@@ -104,40 +104,40 @@ fn one_of_each(host: &Host) -> Result<String> {
     Ok(exec.to_owned())
 }
 
-fn compare(place: &str, shape: &Value, found: &Value, missing: &mut Vec<String>) {
-    let mut differs = |what: &str| missing.push(format!("{place}: expected {what}, found {found}"));
+fn compare(path: &str, shape: &Value, found: &Value, missing: &mut Vec<String>) {
+    let mut differs = |expected: &str| missing.push(format!("{path}: expected {expected}, found {found}"));
     match (shape, found) {
-        // Go leaves out what is empty, in one place or the other.
+        // Go may omit an empty value on either side.
         (Value::Null, _) | (_, Value::Null) => {}
         (Value::String(kind), found) => {
-            let is_it = match kind.as_str() {
+            let matches = match kind.as_str() {
                 "bool" => found.is_boolean(),
                 "number" => found.is_number(),
                 _ => found.is_string(),
             };
-            if !is_it {
+            if !matches {
                 differs(kind);
             }
         }
         (Value::Array(shapes), Value::Array(items)) => {
             if let Some(shape) = shapes.first() {
                 for item in items {
-                    compare(&format!("{place}[]"), shape, item, missing);
+                    compare(&format!("{path}[]"), shape, item, missing);
                 }
             }
         }
         (Value::Object(shapes), Value::Object(fields)) => {
             if let Some(shape) = shapes.get("*") {
                 for (name, field) in fields {
-                    compare(&format!("{place}.{name}"), shape, field, missing);
+                    compare(&format!("{path}.{name}"), shape, field, missing);
                 }
                 return;
             }
             for (name, shape) in shapes {
                 match fields.get(name) {
-                    Some(field) => compare(&format!("{place}.{name}"), shape, field, missing),
+                    Some(field) => compare(&format!("{path}.{name}"), shape, field, missing),
                     None if shape.is_null() => {}
-                    None => missing.push(format!("{place}.{name}: is missing")),
+                    None => missing.push(format!("{path}.{name}: is missing")),
                 }
             }
         }

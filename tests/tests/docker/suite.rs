@@ -1,7 +1,7 @@
-//! docker-py's own integration tests, as its makers wrote them.
+//! Runs docker-py's own integration tests, unmodified.
 //!
-//! `suite.txt` lists those that pass. The list only grows: what is on it and fails is broken, and `docs/docker.md` says what
-//! of Docker's is refused.
+//! `suite.txt` lists those that pass. The list only grows: a failure of a listed test is a regression.
+//! `docs/docker.md` lists the unsupported features.
 
 use super::{api_command, client, docker, docker_with};
 use anyhow::{Result, bail, ensure};
@@ -10,26 +10,26 @@ use std::{fs, thread};
 
 const PASSING: &str = include_str!("suite.txt");
 
-/// Hosts that work side by side: most of the time is spent waiting for containers.
+/// Number of hosts that run in parallel. Most of the time is spent waiting for containers.
 const HOSTS: usize = 3;
 
-/// These make clusters of their own, on a host that has none.
-const OF_SWARMS: [&str; 3] = ["api_config_test", "api_service_test", "api_swarm_test"];
+/// Test files that create their own swarm, and so need a host without a cluster.
+const SWARM_TESTS: [&str; 3] = ["api_config_test", "api_service_test", "api_swarm_test"];
 
 #[test]
 fn the_tests_of_docker_py_pass() -> Result<()> {
     let tests: Vec<&str> = PASSING.lines().collect();
     ensure!(tests.is_sorted(), "suite.txt is not sorted");
-    let is_of_swarms = |test: &&str| OF_SWARMS.iter().any(|file| test.contains(file));
-    let (of_swarms, tests): (Vec<&str>, Vec<&str>) = tests.into_iter().partition(is_of_swarms);
-    // Those of one class share what they set up.
+    let is_swarm_test = |test: &&str| SWARM_TESTS.iter().any(|file| test.contains(file));
+    let (swarm_tests, tests): (Vec<&str>, Vec<&str>) = tests.into_iter().partition(is_swarm_test);
+    // Tests of one class share their setup, so keep them together.
     let mut parts = vec![Vec::new(); HOSTS];
     for class in tests.chunk_by(|one, other| class(one) == class(other)) {
         if let Some(least) = parts.iter_mut().min_by_key(|part| part.len()) {
             least.extend(class);
         }
     }
-    parts.push(of_swarms);
+    parts.push(swarm_tests);
     thread::scope(|scope| {
         let runs: Vec<_> = parts
             .iter()
@@ -68,14 +68,14 @@ fn run(name: &str, dev: bool, tests: &[&str]) -> Result<()> {
     for other in ["alpine:3.10", "alpine:latest"] {
         docker(&host, &["tag", "busybox:latest", other])?;
     }
-    // Contexts are kept beside it, or else where the tests are.
-    let settings = host.folder().join("docker");
+    // docker-py stores contexts next to this file, or else in the working directory.
+    let settings = host.dir().join("docker");
     fs::create_dir_all(&settings)?;
     fs::write(settings.join("config.json"), "{}")?;
-    let folder = client("docker-py", "docker-py").canonicalize()?;
+    let dir = client("docker-py", "docker-py").canonicalize()?;
     let output = api_command(&host, "env")
         .arg("--chdir")
-        .arg(&folder)
+        .arg(&dir)
         .arg("python3")
         .args([
             "-m",
@@ -87,10 +87,10 @@ fn run(name: &str, dev: bool, tests: &[&str]) -> Result<()> {
             "--timeout=60",
         ])
         .args(tests)
-        .env("PYTHONPATH", folder.join("packages"))
+        .env("PYTHONPATH", dir.join("packages"))
         .env("PYTHONDONTWRITEBYTECODE", "1")
         .env("DOCKER_TEST_API_VERSION", "1.45")
-        .env("HOME", host.folder())
+        .env("HOME", host.dir())
         .output()?;
     if !output.status.success() {
         bail!(

@@ -1,34 +1,34 @@
-//! Bad input: subnets that cannot be, names that are none, networks that are full, and floods.
+//! Invalid subnets and names, exhausted networks, and connection floods.
 
-use crate::{addresses, client, flooding, v4, with_blue};
+use crate::{addresses, client, lock_flood, v4, with_blue};
 use anyhow::{Result, ensure};
-use shoal_tests::{HOST_V4, Hammer, Host, Outside, PATIENCE, SLEEP, is_running, until};
+use shoal_tests::{HOST_V4, Hammer, Host, Outside, SLEEP, WAIT_TIMEOUT, is_running, until};
 use std::{
     fs,
     net::{IpAddr, SocketAddr, UdpSocket},
     time::Duration,
 };
 
-/// An address rests for ten seconds before somebody else gets it.
-const RESTED: Duration = Duration::from_secs(15);
+/// Longer than the ten-second quarantine of a released address.
+const QUARANTINE_TIMEOUT: Duration = Duration::from_secs(15);
 
 #[test]
-fn subnets_that_cannot_be_are_refused_with_the_reason() -> Result<()> {
+fn invalid_subnets_are_rejected() -> Result<()> {
     let host = Host::with_busybox("subnets")?;
     let _outside = Outside::new(&host)?;
     host.shoal(&["network", "create", "--subnet", "10.50.0.0/24", "a"])?;
-    // The node tells the managers its routes; then one of them is refused by name.
-    until("the host's own route to be known", PATIENCE, || {
-        let said = host.shoal_fails(1, &["network", "create", "--subnet", "192.0.2.0/25", "x"]);
-        if said.is_err() {
-            // It came before the node's word.
+    // Once the node has reported its routes, an overlapping subnet is rejected.
+    until("the host's own route to be known", WAIT_TIMEOUT, || {
+        let message = host.shoal_fails(1, &["network", "create", "--subnet", "192.0.2.0/25", "x"]);
+        if message.is_err() {
+            // The request came before the node's report.
             host.shoal(&["network", "rm", "x"])?;
         }
-        let said = said?;
-        ensure!(said.contains("192.0.2.0/24"), "{said}");
+        let message = message?;
+        ensure!(message.contains("192.0.2.0/24"), "{message}");
         Ok(())
     })?;
-    for (subnet, word) in [
+    for (subnet, expected) in [
         ("10.50.0.128/25", "a"),
         ("10.0.0.0/8", "a"),
         ("10.60.0.0/32", "/29"),
@@ -39,12 +39,15 @@ fn subnets_that_cannot_be_are_refused_with_the_reason() -> Result<()> {
         ("fe80::/64", "link-local"),
         ("10.60.0.1/24", "10.60.0.0/24"),
     ] {
-        let said = host.shoal_fails(1, &["network", "create", "--subnet", subnet, "bad"])?;
-        ensure!(said.contains(word) && said.contains(subnet), "{subnet}: {said}");
+        let message = host.shoal_fails(1, &["network", "create", "--subnet", subnet, "bad"])?;
+        ensure!(
+            message.contains(expected) && message.contains(subnet),
+            "{subnet}: {message}"
+        );
     }
     ensure!(
         !host.shoal(&["network", "ls"])?.contains("bad"),
-        "a refused network is listed"
+        "a rejected network is listed"
     );
     host.shoal_fails(2, &["network", "create", "--subnet", "10.60.0.0/33", "bad"])?;
     for name in ["host", "none", "", "a b", "a"] {
@@ -53,89 +56,92 @@ fn subnets_that_cannot_be_are_refused_with_the_reason() -> Result<()> {
     host.finish()
 }
 
-/// A /29 has six, and one of them is the service's own.
+/// A /29 has six addresses, one of which is the service's VIP.
 const ADDRESSES: usize = 5;
 
-/// How many tasks of `a` run.
+/// Returns the number of running tasks of `a`.
 fn running(host: &Host) -> Result<usize> {
     Ok(host.tasks("a")?.iter().filter(|task| is_running(task)).count())
 }
 
-/// So many run, and nothing waits.
-fn content(host: &Host, count: usize, patience: Duration) -> Result<()> {
-    until(&format!("{count} to run and none to wait"), patience, || {
-        let (there, why) = (running(host)?, host.shoal(&["service", "why", "a"])?);
+/// Waits until `count` tasks run and none waits for an address.
+fn wait_converged(host: &Host, count: usize, timeout: Duration) -> Result<()> {
+    until(&format!("{count} to run and none to wait"), timeout, || {
+        let (running_count, why) = (running(host)?, host.shoal(&["service", "why", "a"])?);
         ensure!(
-            there == count && !why.contains("no-address"),
-            "{there} run: {why}"
+            running_count == count && !why.contains("no-address"),
+            "{running_count} run: {why}"
         );
         Ok(())
     })
 }
 
 #[test]
-fn a_full_network_says_so_and_takes_more_when_there_is_room() -> Result<()> {
+fn exhausted_network_reports_and_recovers() -> Result<()> {
     let host = Host::with_busybox("exhausted")?;
     host.shoal(&["network", "create", "--subnet", "10.50.0.0/29", "tiny"])?;
     host.create("a", &["-d", "--network", "tiny", "--replicas", "8"], &SLEEP)?;
-    until("the reason", PATIENCE, || {
+    until("the reason", WAIT_TIMEOUT, || {
         let why = host.shoal(&["service", "why", "a"])?;
         ensure!(why.contains("no-address") && why.contains("tiny"), "{why}");
         Ok(())
     })?;
-    let refused = host.shoal_fails(1, &["network", "rm", "tiny"])?;
-    ensure!(refused.contains("used by service \"a\""), "{refused}");
+    let error = host.shoal_fails(1, &["network", "rm", "tiny"])?;
+    ensure!(error.contains("used by service \"a\""), "{error}");
 
-    // Room is made: as many as have an address, but one, are content.
+    // Scale down to one task fewer than there are addresses.
     let all = ADDRESSES;
-    until("those that have an address to run", PATIENCE, || {
+    until("the tasks with an address to run", WAIT_TIMEOUT, || {
         ensure!(running(&host)? == all);
         Ok(())
     })?;
     host.shoal(&["service", "scale", "-d", &format!("a={}", all - 1)])?;
-    content(&host, all - 1, PATIENCE)?;
-    // Another one waits for the address that was given back to have rested, says so, and has it then.
+    wait_converged(&host, all - 1, WAIT_TIMEOUT)?;
+    // A new task reports that the released address is quarantined, and gets it afterwards.
     host.shoal(&["service", "scale", "-d", &format!("a={all}")])?;
-    until("the rest to be named", RESTED, || {
+    until("the quarantine to be reported", QUARANTINE_TIMEOUT, || {
         let why = host.shoal(&["service", "why", "a"])?;
         ensure!(why.contains("is free again in"), "{why}");
         Ok(())
     })?;
-    content(&host, all, RESTED)?;
+    wait_converged(&host, all, QUARANTINE_TIMEOUT)?;
     host.shoal(&["service", "rm", "a"])?;
     host.finish()
 }
 
 #[test]
-fn names_that_are_none_are_refused() -> Result<()> {
+fn invalid_names_are_rejected() -> Result<()> {
     let host = with_blue("labels")?;
     for alias in ["-x", "a..b", "a b", &"x".repeat(64)] {
         let network = format!("name=blue,alias={alias}");
         let output = host.try_create("web", &["-d", "--network", &network], &SLEEP)?;
-        let said = String::from_utf8(output.stderr)?;
+        let message = String::from_utf8(output.stderr)?;
         ensure!(
-            !output.status.success() && said.contains(alias),
-            "{alias:?}: {said}"
+            !output.status.success() && message.contains(alias),
+            "{alias:?}: {message}"
         );
     }
     let output = host.try_create("web", &["-d", "--network", "nosuch"], &SLEEP)?;
-    let said = String::from_utf8(output.stderr)?;
-    ensure!(!output.status.success() && said.contains("nosuch"), "{said}");
+    let message = String::from_utf8(output.stderr)?;
+    ensure!(
+        !output.status.success() && message.contains("nosuch"),
+        "{message}"
+    );
     host.finish()
 }
 
-/// Ports that a flood asks from one of its own.
+/// Destination ports per source port in a flood.
 const PORTS: u16 = 4_000;
 
-/// Datagrams to ever another port, each a connection of its own: half as many again as the kernel keeps.
+/// Sends datagrams on 1.5 times as many flows as conntrack can hold.
 fn flood(target: IpAddr) -> Result<()> {
-    let most: usize = fs::read_to_string("/proc/sys/net/netfilter/nf_conntrack_max")?
+    let conntrack_max: usize = fs::read_to_string("/proc/sys/net/netfilter/nf_conntrack_max")?
         .trim()
         .parse()?;
-    for _ in 0..(most * 3 / 2).div_ceil(PORTS.into()) {
+    for _ in 0..(conntrack_max * 3 / 2).div_ceil(PORTS.into()) {
         let socket = UdpSocket::bind("0.0.0.0:0")?;
         for port in 1..=PORTS {
-            // What has no place is refused by the kernel on the way out.
+            // Sends fail once conntrack has no room.
             drop(socket.send_to(b"flood", (target, port)));
         }
     }
@@ -143,22 +149,22 @@ fn flood(target: IpAddr) -> Result<()> {
 }
 
 #[test]
-fn a_flood_of_connections_is_the_floods_own_affair() -> Result<()> {
+fn conntrack_flood_does_not_affect_other_containers() -> Result<()> {
     let host = with_blue("connections")?;
     let outside = Outside::new(&host)?;
     host.create_web("web", &["--network", "blue", "--replicas", "2", "-p", "8080:80"])?;
-    let (flooder, asker) = (
+    let (flooder, client_net) = (
         client(&host, "flooder", &["blue"])?,
         client(&host, "asker", &["blue"])?,
     );
-    let vip = v4(&addresses(&asker, "web", 2)?, 80)?;
-    addresses(&asker, "tasks.web", 4)?;
+    let vip = v4(&addresses(&client_net, "web", 2)?, 80)?;
+    addresses(&client_net, "tasks.web", 4)?;
     let hammers = [
-        Hammer::start(&asker, &vip)?,
+        Hammer::start(&client_net, &vip)?,
         Hammer::start(&outside.net, &format!("{HOST_V4}:8080"))?,
     ];
     let target: SocketAddr = vip.parse()?;
-    let _alone = flooding();
+    let _guard = lock_flood();
     flooder.inside(|| flood(target.ip()))??;
     for hammer in hammers {
         hammer.finish()?;

@@ -1,24 +1,25 @@
-//! Other firewalls of the host: those that are known are opened, another one is named with the command that helps.
+//! Other firewalls on the host: known ones are opened automatically, and an unknown one is reported with a
+//! command that fixes it.
 
 use crate::with_blue;
 use anyhow::{Context, Result, ensure};
-use shoal_tests::{HOST_V4, HOST_V6, Host, OUTSIDE_V4, Outside, PATIENCE, until};
+use shoal_tests::{HOST_V4, HOST_V6, Host, OUTSIDE_V4, Outside, WAIT_TIMEOUT, until};
 use std::{io::Write, process::Stdio, time::Duration};
 
-/// After a change of rules.
-const SOON: Duration = Duration::from_secs(5);
+/// Deadline for reacting to a rule change.
+const REPAIR_TIMEOUT: Duration = Duration::from_secs(5);
 
-fn world(name: &str) -> Result<(Host, Outside)> {
+fn setup(name: &str) -> Result<(Host, Outside)> {
     let host = with_blue(name)?;
     let outside = Outside::new(&host)?;
     outside.serve(8000)?;
     Ok((host, outside))
 }
 
-/// In by the published port, and out.
-fn passes(host: &Host, outside: &Outside) -> Result<()> {
-    for place in [format!("{HOST_V4}:8080"), format!("[{HOST_V6}]:8080")] {
-        outside.net.get(&place).context("in")?;
+/// Checks ingress through the published port, and egress.
+fn check_traffic(host: &Host, outside: &Outside) -> Result<()> {
+    for address in [format!("{HOST_V4}:8080"), format!("[{HOST_V6}]:8080")] {
+        outside.net.get(&address).context("in")?;
     }
     let task = host.task_net(&host.running("web", 1)?[0])?;
     task.get(&format!("{OUTSIDE_V4}:8000")).context("out")?;
@@ -26,71 +27,84 @@ fn passes(host: &Host, outside: &Outside) -> Result<()> {
 }
 
 #[test]
-fn a_forward_policy_of_drop_is_opened_whenever_it_comes() -> Result<()> {
-    let (host, outside) = world("iptables")?;
-    // Docker's way, before there is anything of ours.
+fn forward_drop_policy_is_opened() -> Result<()> {
+    let (host, outside) = setup("iptables")?;
+    // Docker's setup, in place before Shoal adds any rule.
     for tool in ["iptables-nft", "ip6tables-nft"] {
         host.run(tool, "-P FORWARD DROP")?;
     }
     host.create_web("web", &["--network", "blue", "-p", "8080:80"])?;
-    until("the way in and out", PATIENCE, || passes(&host, &outside))?;
-    // Whoever reloads his rules throws ours away.
+    until("ingress and egress to work", WAIT_TIMEOUT, || {
+        check_traffic(&host, &outside)
+    })?;
+    // Reloading a firewall removes Shoal's rules.
     for tool in ["iptables-nft", "ip6tables-nft"] {
         host.run(tool, "-F FORWARD")?;
     }
-    until("the way in and out again", SOON, || passes(&host, &outside))?;
-    // As Docker has it: a chain of the user's own is where others' rules belong.
+    until("ingress and egress to work again", REPAIR_TIMEOUT, || {
+        check_traffic(&host, &outside)
+    })?;
+    // Docker's layout, in which third-party rules belong in `DOCKER-USER`.
     for tool in ["iptables-nft", "ip6tables-nft"] {
         host.run(tool, "-F FORWARD")?;
         host.run(tool, "-N DOCKER-USER")?;
         host.run(tool, "-A FORWARD -j DOCKER-USER")?;
         host.run(tool, "-A FORWARD -j DROP")?;
     }
-    until("the way through Docker's rules", SOON, || passes(&host, &outside))?;
+    until("traffic to pass Docker's rules", REPAIR_TIMEOUT, || {
+        check_traffic(&host, &outside)
+    })?;
     host.finish()
 }
 
 #[test]
-fn a_firewall_of_an_unknown_tool_is_named_with_what_helps() -> Result<()> {
-    let (host, outside) = world("unknown")?;
+fn unknown_firewall_is_reported_with_fix() -> Result<()> {
+    let (host, outside) = setup("unknown")?;
     host.create_web("web", &["--network", "blue", "-p", "8080:80"])?;
-    until("the way in and out", PATIENCE, || passes(&host, &outside))?;
+    until("ingress and egress to work", WAIT_TIMEOUT, || {
+        check_traffic(&host, &outside)
+    })?;
     host.run("nft", "add table inet wall")?;
     host.run(
         "nft",
         "add chain inet wall gate { type filter hook forward priority 0 ; policy drop ; }",
     )?;
     let node = host.shoal(&["node", "ls", "-q"])?;
-    let help = until("the node to say so", SOON, || {
-        let said = host.shoal(&["node", "inspect", node.trim()])?;
-        ensure!(said.contains("wall") && said.contains("gate"), "{said}");
-        ensure!(outside.net.get(&format!("{HOST_V4}:8080")).is_err(), "it passes");
-        remedies(&said)
+    let help = until("the node to report the firewall", REPAIR_TIMEOUT, || {
+        let output = host.shoal(&["node", "inspect", node.trim()])?;
+        ensure!(output.contains("wall") && output.contains("gate"), "{output}");
+        ensure!(
+            outside.net.get(&format!("{HOST_V4}:8080")).is_err(),
+            "traffic still passes"
+        );
+        remedies(&output)
     })?;
     for command in help {
         let status = host.command("sh").args(["-c", &command]).output()?;
         ensure!(status.status.success(), "{command}: {status:?}");
     }
-    until("what was said to help", SOON, || passes(&host, &outside))?;
-    until("the node to be content", SOON, || {
-        let said = host.shoal(&["node", "inspect", node.trim()])?;
-        ensure!(!said.contains("gate"), "{said}");
+    until("the suggested commands to take effect", REPAIR_TIMEOUT, || {
+        check_traffic(&host, &outside)
+    })?;
+    until("the node's problem to clear", REPAIR_TIMEOUT, || {
+        let output = host.shoal(&["node", "inspect", node.trim()])?;
+        ensure!(!output.contains("gate"), "{output}");
         Ok(())
     })?;
-    // What the user typed stays until the user takes it away.
+    // Rules that the user added remain until the user removes them.
     host.run("nft", "delete table inet wall")?;
     host.finish()
 }
 
 #[test]
-fn a_table_that_firewalld_has_locked_is_named_with_its_own_command() -> Result<()> {
-    let (host, outside) = world("locked")?;
+fn locked_firewalld_table_is_reported_with_fix() -> Result<()> {
+    let (host, outside) = setup("locked")?;
     host.create_web("web", &["--network", "blue", "-p", "8080:80"])?;
-    // Stands in for firewalld 2.2, and owns the table for as long as it runs.
+    // Stands in for firewalld 2.2, and owns the table while it runs.
     let mut owner = host
         .command("nft")
         .arg("-i")
-        .env("HOME", host.folder())
+        .env("HOME", host.dir())
         .stdin(Stdio::piped())
         .stdout(Stdio::null())
         .spawn()?;
@@ -106,11 +120,11 @@ fn a_table_that_firewalld_has_locked_is_named_with_its_own_command() -> Result<(
         .into_iter()
         .find(|link| link.starts_with("shoal"))
         .context("no link")?;
-    until("the node to name the command", PATIENCE, || {
-        let said = host.shoal(&["node", "inspect", "self"])?;
+    until("the node to name the command", WAIT_TIMEOUT, || {
+        let output = host.shoal(&["node", "inspect", "self"])?;
         ensure!(
-            said.contains(&format!("--zone=trusted --add-interface={link}")),
-            "{said}"
+            output.contains(&format!("--zone=trusted --add-interface={link}")),
+            "{output}"
         );
         Ok(())
     })?;
@@ -118,8 +132,10 @@ fn a_table_that_firewalld_has_locked_is_named_with_its_own_command() -> Result<(
         rules,
         "add rule inet firewalld filter_FORWARD_POLICIES iifname {link} accept"
     )?;
-    until("the way in and out", PATIENCE, || passes(&host, &outside))?;
-    until("the node to be content", PATIENCE, || {
+    until("ingress and egress to work", WAIT_TIMEOUT, || {
+        check_traffic(&host, &outside)
+    })?;
+    until("network verify to pass", WAIT_TIMEOUT, || {
         host.shoal(&["network", "verify"])
     })?;
     drop(rules);
@@ -127,15 +143,15 @@ fn a_table_that_firewalld_has_locked_is_named_with_its_own_command() -> Result<(
     host.finish()
 }
 
-/// The commands that a node's problems name.
+/// Returns the `nft` commands suggested in a node's problems.
 fn remedies(inspected: &str) -> Result<Vec<String>> {
     let value: serde_json::Value = serde_json::from_str(inspected)?;
     let mut found = Vec::new();
-    let mut open = vec![&value];
-    while let Some(value) = open.pop() {
+    let mut pending = vec![&value];
+    while let Some(value) = pending.pop() {
         match value {
-            serde_json::Value::Object(fields) => open.extend(fields.values()),
-            serde_json::Value::Array(values) => open.extend(values),
+            serde_json::Value::Object(fields) => pending.extend(fields.values()),
+            serde_json::Value::Array(values) => pending.extend(values),
             serde_json::Value::String(text) if text.starts_with("nft ") => found.push(text.clone()),
             _ => {}
         }

@@ -1,99 +1,113 @@
-//! What someone deletes of a node's network is back within five seconds, and connections live on.
+//! Deleted parts of a node's network are repaired within five seconds, and open connections survive.
 
-use crate::{addresses, at, client, v4, with_blue};
+use crate::{addresses, client, socket_addr, v4, with_blue};
 use anyhow::{Context, Result, ensure};
 use shoal_tests::{
-    ECHO, HOST_V4, Host, Netns, OUTSIDE_V4, OUTSIDE_V6, Outside, PATIENCE, as_soon_as, echo_over, until,
+    ECHO, HOST_V4, Host, Netns, OUTSIDE_V4, OUTSIDE_V6, Outside, WAIT_TIMEOUT, echo_over, until,
+    until_precise,
 };
 use std::{
     net::TcpStream,
     time::{Duration, Instant},
 };
 
-const SOON: Duration = Duration::from_secs(5);
+const REPAIR_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A service that is used in every way, by connections that live on.
-struct Used {
+/// A service with open connections from a container and from outside.
+struct Fixture {
     host: Host,
     outside: Outside,
-    asker: Netns,
+    client_net: Netns,
     vip: Vec<String>,
     live: Vec<(&'static str, TcpStream)>,
 }
 
-impl Used {
+impl Fixture {
     fn new(name: &str) -> Result<Self> {
         let host = with_blue(name)?;
         let outside = Outside::new(&host)?;
         outside.serve(8000)?;
         host.create("echo", &["--network", "blue", "-p", "7007:7"], &ECHO)?;
-        let asker = client(&host, "asker", &["blue"])?;
-        let found = addresses(&asker, "echo", 2)?;
-        addresses(&asker, "tasks.echo", 2)?;
-        let vip: Vec<_> = found.into_iter().map(|address| at(address, 7)).collect();
-        let mut used = Self {
+        let client_net = client(&host, "asker", &["blue"])?;
+        let found = addresses(&client_net, "echo", 2)?;
+        addresses(&client_net, "tasks.echo", 2)?;
+        let vip: Vec<_> = found.into_iter().map(|address| socket_addr(address, 7)).collect();
+        let mut fixture = Self {
             host,
             outside,
-            asker,
+            client_net,
             vip,
             live: Vec::new(),
         };
-        until("everything to work", PATIENCE, || used.works())?;
-        used.live.push(("a container", used.asker.connect(&used.vip[0])?));
-        used.live
-            .push(("a container, IPv6", used.asker.connect(&used.vip[1])?));
-        let port = used.outside.net.connect(&format!("{HOST_V4}:7007"))?;
-        used.live.push(("outside", port));
-        used.live_on()?;
-        Ok(used)
+        until("everything to work", WAIT_TIMEOUT, || {
+            fixture.check_new_connections()
+        })?;
+        fixture
+            .live
+            .push(("a container", fixture.client_net.connect(&fixture.vip[0])?));
+        fixture
+            .live
+            .push(("a container, IPv6", fixture.client_net.connect(&fixture.vip[1])?));
+        let port = fixture.outside.net.connect(&format!("{HOST_V4}:7007"))?;
+        fixture.live.push(("outside", port));
+        fixture.check_open_connections()?;
+        Ok(fixture)
     }
 
-    fn works(&self) -> Result<()> {
+    fn check_new_connections(&self) -> Result<()> {
         for vip in &self.vip {
-            echo_over(&mut self.asker.connect(vip)?, "VIP").with_context(|| vip.clone())?;
+            echo_over(&mut self.client_net.connect(vip)?, "VIP").with_context(|| vip.clone())?;
         }
         let ports = [
             (&self.outside.net, format!("{HOST_V4}:7007")),
             (&self.host.net()?, "127.0.0.1:7007".to_owned()),
             (&self.host.net()?, format!("{HOST_V4}:7007")),
         ];
-        for (net, place) in ports {
-            echo_over(&mut net.connect(&place)?, "port").with_context(|| place.clone())?;
+        for (net, address) in ports {
+            echo_over(&mut net.connect(&address)?, "port").with_context(|| address.clone())?;
         }
-        ensure!(self.asker.lookup("echo")?.len() == 2, "its name");
-        for place in [format!("{OUTSIDE_V4}:8000"), format!("[{OUTSIDE_V6}]:8000")] {
-            self.asker.get(&place).context("the way out")?;
-        }
-        Ok(())
-    }
-
-    fn live_on(&mut self) -> Result<()> {
-        for (who, stream) in &mut self.live {
-            stream.set_read_timeout(Some(SOON))?;
-            echo_over(stream, "still here?").with_context(|| format!("the connection of {who}"))?;
+        ensure!(
+            self.client_net.lookup("echo")?.len() == 2,
+            "the service name does not resolve"
+        );
+        for address in [format!("{OUTSIDE_V4}:8000"), format!("[{OUTSIDE_V6}]:8000")] {
+            self.client_net.get(&address).context("egress")?;
         }
         Ok(())
     }
 
-    /// Does harm, and sees everything work again soon.
-    fn survives(&mut self, net: &Netns, harm: &str) -> Result<()> {
-        let (program, words) = harm.split_once(' ').context("a program and its words")?;
+    fn check_open_connections(&mut self) -> Result<()> {
+        for (source, stream) in &mut self.live {
+            stream.set_read_timeout(Some(REPAIR_TIMEOUT))?;
+            echo_over(stream, "still here?").with_context(|| format!("the connection of {source}"))?;
+        }
+        Ok(())
+    }
+
+    /// Runs a destructive command and checks that everything works again in time.
+    fn survives(&mut self, net: &Netns, command: &str) -> Result<()> {
+        let (program, words) = command
+            .split_once(' ')
+            .context("expected a program and arguments")?;
         match net.run(program, words) {
-            // What an earlier harm took may have come back under another name.
+            // An object removed by an earlier command may have been recreated under another name.
             Err(error) if error.to_string().contains("No such file or directory") => return Ok(()),
             done => done.map(drop)?,
         }
-        let harmed = Instant::now();
-        as_soon_as(&format!("all to work after `{harm}`"), SOON, || self.works())
-            .with_context(|| self.host.daemon_log())?;
-        // An attempt that begins just in time may end too late.
-        let took = harmed.elapsed();
-        ensure!(took < SOON, "all works {took:?} after `{harm}`");
-        self.live_on().with_context(|| format!("after `{harm}`"))
+        let broken_at = Instant::now();
+        until_precise(&format!("recovery after `{command}`"), REPAIR_TIMEOUT, || {
+            self.check_new_connections()
+        })
+        .with_context(|| self.host.daemon_log())?;
+        // An attempt that starts just before the deadline may finish after it.
+        let took = broken_at.elapsed();
+        ensure!(took < REPAIR_TIMEOUT, "recovery took {took:?} after `{command}`");
+        self.check_open_connections()
+            .with_context(|| format!("after `{command}`"))
     }
 }
 
-/// The names of a namespace's links that are of a type.
+/// Returns the names of a namespace's interfaces of one type.
 fn links(net: &Netns, kind: &str) -> Result<Vec<String>> {
     let listed = net.run("ip", &format!("-o link show type {kind}"))?;
     let names = listed.lines().filter_map(|line| line.split(": ").nth(1));
@@ -103,14 +117,14 @@ fn links(net: &Netns, kind: &str) -> Result<Vec<String>> {
 }
 
 #[test]
-fn what_is_deleted_on_the_host_comes_back() -> Result<()> {
-    let mut used = Used::new("heal-host")?;
-    let net = used.host.net()?;
+fn host_network_is_repaired() -> Result<()> {
+    let mut fixture = Fixture::new("heal-host")?;
+    let net = fixture.host.net()?;
     let link = links(&net, "veth")?
         .into_iter()
         .find(|name| name.starts_with("shoal"));
     let link = link.context("no link of ours")?;
-    for harm in [
+    for command in [
         "nft flush ruleset".to_owned(),
         format!("ip addr flush dev {link}"),
         format!("ip -4 route flush dev {link}"),
@@ -118,99 +132,103 @@ fn what_is_deleted_on_the_host_comes_back() -> Result<()> {
         format!("ip link set {link} down"),
         format!("ip link del {link}"),
     ] {
-        used.survives(&net, &harm)?;
+        fixture.survives(&net, &command)?;
     }
-    used.live.clear();
-    used.host.finish()
+    fixture.live.clear();
+    fixture.host.finish()
 }
 
 #[test]
-fn what_is_deleted_in_the_router_comes_back() -> Result<()> {
-    let mut used = Used::new("heal-router")?;
-    let net = used.host.router()?;
+fn router_network_is_repaired() -> Result<()> {
+    let mut fixture = Fixture::new("heal-router")?;
+    let net = fixture.host.router()?;
     let tables = net.run("nft", "list tables")?;
-    let mut harms = vec!["nft flush ruleset".to_owned()];
-    // One that belongs to a living socket is nobody else's to delete.
+    let mut commands = vec!["nft flush ruleset".to_owned()];
+    // A table owned by an open socket cannot be deleted by others.
     for table in tables.lines().filter(|table| !table.ends_with("-guard")) {
-        harms.push(format!("nft delete {table}"));
+        commands.push(format!("nft delete {table}"));
     }
-    // Every map and every chain of every table loses what it has.
+    // Flush every map, set and chain of every table.
     for table in tables.lines().filter(|table| !table.ends_with("-guard")) {
         let listed = net.run("nft", &format!("list {table}"))?;
         let name = table.trim_start_matches("table ");
         for line in listed.lines() {
             let words: Vec<_> = line.split_whitespace().collect();
-            if let [kind @ ("map" | "set" | "chain"), thing, "{"] = words.as_slice() {
-                harms.push(format!("nft flush {kind} {name} {thing}"));
+            if let [kind @ ("map" | "set" | "chain"), object, "{"] = words.as_slice() {
+                commands.push(format!("nft flush {kind} {name} {object}"));
             }
         }
     }
     for link in links(&net, "veth")? {
-        harms.push(format!("ip link set {link} down"));
-        harms.push(format!("ip addr flush dev {link}"));
-        harms.push(format!("ip link del {link}"));
+        commands.push(format!("ip link set {link} down"));
+        commands.push(format!("ip addr flush dev {link}"));
+        commands.push(format!("ip link del {link}"));
     }
-    harms.push("ip -4 route flush table main".to_owned());
-    harms.push("ip -6 route flush table main".to_owned());
-    ensure!(harms.len() > 12, "{harms:?}");
-    for harm in harms {
-        used.survives(&net, &harm)?;
+    commands.push("ip -4 route flush table main".to_owned());
+    commands.push("ip -6 route flush table main".to_owned());
+    ensure!(commands.len() > 12, "{commands:?}");
+    for command in commands {
+        fixture.survives(&net, &command)?;
     }
-    used.live.clear();
-    used.host.finish()
+    fixture.live.clear();
+    fixture.host.finish()
 }
 
 #[test]
-fn what_is_deleted_in_a_container_comes_back() -> Result<()> {
-    let mut used = Used::new("heal-container")?;
-    let net = used.asker.again()?;
-    for harm in [
+fn container_network_is_repaired() -> Result<()> {
+    let mut fixture = Fixture::new("heal-container")?;
+    let net = fixture.client_net.try_clone()?;
+    for command in [
         "nft flush ruleset",
         "ip -4 route flush dev eth0",
         "ip addr flush dev eth0",
         "ip link del eth0",
     ] {
-        used.survives(&net, harm)?;
+        fixture.survives(&net, command)?;
     }
-    used.live.clear();
-    used.host.finish()
+    fixture.live.clear();
+    fixture.host.finish()
 }
 
 #[test]
-fn links_that_come_and_go_and_another_way_out_disturb_nothing() -> Result<()> {
-    let mut used = Used::new("roaming")?;
-    let (host, outside) = (used.host.net()?, used.outside.net.again()?);
-    // As a VPN does: a link of its own, the default route over it, and all of it gone again.
+fn vpn_and_gateway_changes_do_not_disrupt() -> Result<()> {
+    let mut fixture = Fixture::new("roaming")?;
+    let (host, outside) = (fixture.host.net()?, fixture.outside.net.try_clone()?);
+    // Simulate a VPN: add an interface, route everything through it, then remove it.
     host.run("ip", "link add vpn0 type veth peer name vpn1")?;
     host.run("ip", "link set vpn1 up")?;
     host.run("ip", "addr add 10.77.0.2/24 dev vpn0")?;
     host.run("ip", "link set vpn0 up")?;
     host.run("ip", "route add 0.0.0.0/1 dev vpn0")?;
     host.run("ip", "route add 128.0.0.0/1 dev vpn0")?;
-    used.works().context("while it is there")?;
-    used.live_on().context("while it is there")?;
-    // One that takes a network's own addresses for its own: either it is in nobody's way, or it is named.
-    let subnet = used.host.inspect("network", "blue")?["IPAM"]["Config"][0]["Subnet"].clone();
+    fixture.check_new_connections().context("while the VPN is up")?;
+    fixture.check_open_connections().context("while the VPN is up")?;
+    // A VPN route that covers a network's subnet must either do no harm or be reported.
+    let subnet = fixture.host.inspect("network", "blue")?["IPAM"]["Config"][0]["Subnet"].clone();
     let subnet = subnet.as_str().context("no subnet")?.to_owned();
     host.run("ip", &format!("route add {subnet} dev vpn0"))?;
-    let node = used.host.shoal(&["node", "ls", "-q"])?;
-    until("a way around it, or a word on it", SOON, || {
-        let said = used.host.shoal(&["node", "inspect", node.trim()])?;
-        if !(said.contains(&subnet) && said.contains("vpn0")) {
-            used.works()
-                .with_context(|| format!("{subnet} by vpn0 is not in {said}"))?;
+    let node = fixture.host.shoal(&["node", "ls", "-q"])?;
+    until("the conflict to be harmless or reported", REPAIR_TIMEOUT, || {
+        let output = fixture.host.shoal(&["node", "inspect", node.trim()])?;
+        if !(output.contains(&subnet) && output.contains("vpn0")) {
+            fixture
+                .check_new_connections()
+                .with_context(|| format!("{subnet} by vpn0 is not in {output}"))?;
         }
         Ok(())
     })?;
-    used.survives(&host, "ip link del vpn0")?;
-    // Another gateway at another address.
+    fixture.survives(&host, "ip link del vpn0")?;
+    // Switch to a gateway in another subnet.
     outside.run("ip", "addr add 198.51.100.9/24 dev uplink")?;
     host.run("ip", "addr add 198.51.100.2/24 dev uplink")?;
-    used.survives(&host, "ip route replace default via 198.51.100.9")?;
-    used.survives(&host, "ip link set uplink mtu 1400")?;
-    ensure!(used.asker.lookup("echo")?.len() == 2, "its name");
-    let v4 = v4(&used.asker.lookup("tasks.echo")?, 7)?;
-    echo_over(&mut used.asker.connect(&v4)?, "directly")?;
-    used.live.clear();
-    used.host.finish()
+    fixture.survives(&host, "ip route replace default via 198.51.100.9")?;
+    fixture.survives(&host, "ip link set uplink mtu 1400")?;
+    ensure!(
+        fixture.client_net.lookup("echo")?.len() == 2,
+        "the service name does not resolve"
+    );
+    let v4 = v4(&fixture.client_net.lookup("tasks.echo")?, 7)?;
+    echo_over(&mut fixture.client_net.connect(&v4)?, "directly")?;
+    fixture.live.clear();
+    fixture.host.finish()
 }

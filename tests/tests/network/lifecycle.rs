@@ -1,9 +1,9 @@
-//! When a task is in the tables and when it is not, and what clients notice of updates, scaling and killed daemons.
+//! When a task is in the network tables, and how updates, scaling and killed daemons affect clients.
 
-use crate::{addresses, at, client, load_hello, v4, with_blue};
+use crate::{addresses, client, load_hello, socket_addr, v4, with_blue};
 use anyhow::{Context, Result, ensure};
 use shoal_tests::{
-    ECHO, HOST_V4, Hammer, Host, Netns, Outside, PATIENCE, SLEEP, as_soon_as, echo_over, text, until,
+    ECHO, HOST_V4, Hammer, Host, Netns, Outside, SLEEP, WAIT_TIMEOUT, echo_over, text, until, until_precise,
 };
 use std::{
     fs,
@@ -14,7 +14,7 @@ use std::{
 #[test]
 fn a_task_is_found_once_it_is_healthy() -> Result<()> {
     let host = with_blue("healthy")?;
-    let asker = client(&host, "asker", &["blue"])?;
+    let client_net = client(&host, "asker", &["blue"])?;
     host.create(
         "h",
         &[
@@ -36,29 +36,36 @@ fn a_task_is_found_once_it_is_healthy() -> Result<()> {
         ],
         &SLEEP,
     )?;
-    let task = until("the container to be there", PATIENCE, || {
+    let task = until("the container to be there", WAIT_TIMEOUT, || {
         let rows = host.containers()?;
         let row = rows.iter().find(|row| text(row, "Service") == "h");
         let task = text(row.context("not yet")?, "Task");
         host.shoal(&["exec", &task, "true"])?;
         Ok(task)
     })?;
-    ensure!(asker.lookup("tasks.h")?.is_empty(), "found before it is healthy");
-    // The service's own name is there, and leads nowhere yet.
-    ensure!(asker.lookup("h")?.len() == 2, "{:?}", asker.lookup("h")?);
+    ensure!(
+        client_net.lookup("tasks.h")?.is_empty(),
+        "the task resolves before it is healthy"
+    );
+    // The service name resolves, although the VIP has no backend yet.
+    ensure!(
+        client_net.lookup("h")?.len() == 2,
+        "{:?}",
+        client_net.lookup("h")?
+    );
     host.shoal(&["exec", &task, "touch", "/tmp/well"])?;
-    addresses(&asker, "tasks.h", 2)?;
+    addresses(&client_net, "tasks.h", 2)?;
     host.shoal(&["exec", &task, "rm", "/tmp/well"])?;
-    addresses(&asker, "tasks.h", 0)?;
+    addresses(&client_net, "tasks.h", 0)?;
     host.finish()
 }
 
 #[test]
-fn a_task_has_left_the_tables_when_it_is_asked_to_stop() -> Result<()> {
+fn task_leaves_tables_before_stop_signal() -> Result<()> {
     let host = with_blue("leave")?;
-    let last_words =
+    let on_sigterm =
         "nslookup tasks.leaver > /kept/$(hostname) 2>&1; ip -o addr >> /kept/$(hostname); exit 0";
-    let program = format!("trap '{last_words}' TERM; while true; do sleep 0.05; done");
+    let program = format!("trap '{on_sigterm}' TERM; while true; do sleep 0.05; done");
     let flags = [
         "--network",
         "blue",
@@ -70,8 +77,8 @@ fn a_task_has_left_the_tables_when_it_is_asked_to_stop() -> Result<()> {
         "type=volume,source=kept,target=/kept",
     ];
     host.create("leaver", &flags, &["sh", "-c", &program])?;
-    let asker = client(&host, "asker", &["blue"])?;
-    addresses(&asker, "tasks.leaver", 4)?;
+    let client_net = client(&host, "asker", &["blue"])?;
+    addresses(&client_net, "tasks.leaver", 4)?;
     let tasks = host.running("leaver", 2)?;
     let (stays, leaves) = (
         host.task_net(&tasks[0])?.addresses()?,
@@ -80,29 +87,31 @@ fn a_task_has_left_the_tables_when_it_is_asked_to_stop() -> Result<()> {
     let page = host.page_of(&tasks[1])?;
     host.shoal(&["service", "scale", "leaver=1"])?;
     host.wait_running("leaver", 1)?;
-    let said = until("its last words", PATIENCE, || {
+    let output = until("the output of its SIGTERM handler", WAIT_TIMEOUT, || {
         host.shoal(&["exec", &tasks[0], "cat", &format!("/kept/{page}")])
     })?;
-    let (answer, own) = said.split_once("inet").context("it has no address")?;
+    let (resolved, interfaces) = output.split_once("inet").context("it has no address")?;
     ensure!(
-        stays.iter().any(|address| answer.contains(&address.to_string())),
-        "{said}"
+        stays
+            .iter()
+            .any(|address| resolved.contains(&address.to_string())),
+        "{output}"
     );
     for address in leaves {
         ensure!(
-            own.contains(&address.to_string()),
-            "{address} is not its own: {said}"
+            interfaces.contains(&address.to_string()),
+            "the task no longer had {address}: {output}"
         );
         ensure!(
-            !answer.contains(&address.to_string()),
-            "{address} was still given out: {said}"
+            !resolved.contains(&address.to_string()),
+            "{address} still resolved: {output}"
         );
     }
     host.finish()
 }
 
 #[test]
-fn scaling_and_updates_cost_no_request() -> Result<()> {
+fn scaling_and_updates_drop_no_request() -> Result<()> {
     let host = with_blue("smooth")?;
     let outside = Outside::new(&host)?;
     host.create_web(
@@ -126,10 +135,10 @@ fn scaling_and_updates_cost_no_request() -> Result<()> {
             "30s",
         ],
     )?;
-    let asker = client(&host, "asker", &["blue"])?;
-    let vip = v4(&addresses(&asker, "web", 2)?, 80)?;
+    let client_net = client(&host, "asker", &["blue"])?;
+    let vip = v4(&addresses(&client_net, "web", 2)?, 80)?;
     let hammers = [
-        Hammer::start(&asker, &vip)?,
+        Hammer::start(&client_net, &vip)?,
         Hammer::start(&outside.net, &format!("{HOST_V4}:8080"))?,
         Hammer::start(&host.net()?, "127.0.0.1:8080")?,
     ];
@@ -146,7 +155,7 @@ fn scaling_and_updates_cost_no_request() -> Result<()> {
     host.finish()
 }
 
-/// A web server on a port, whose page tells which port that is.
+/// Returns a script that serves its port number on that port.
 fn web_on(port: u16) -> String {
     format!(
         "mkdir -p /www && echo {port} > /www/index.html && httpd -f -p {port} -h /www & \
@@ -155,7 +164,7 @@ fn web_on(port: u16) -> String {
 }
 
 #[test]
-fn a_published_port_leads_to_old_and_new_targets_while_they_change() -> Result<()> {
+fn published_port_reaches_old_and_new_target_during_update() -> Result<()> {
     let host = with_blue("target")?;
     let outside = Outside::new(&host)?;
     let healthy = "wget -q -O /dev/null http://127.0.0.1:80/ || wget -q -O /dev/null http://127.0.0.1:81/";
@@ -216,123 +225,131 @@ fn a_published_port_leads_to_old_and_new_targets_while_they_change() -> Result<(
     host.finish()
 }
 
-/// Connections that are to live on, and where new ones go.
-struct Conversations {
+/// Open connections that must survive, and the targets for new ones.
+struct Connections {
     live: Vec<(String, TcpStream)>,
-    places: Vec<(String, Netns, String)>,
-    asker: Netns,
+    targets: Vec<(String, Netns, String)>,
+    client_net: Netns,
 }
 
-impl Conversations {
-    /// With a service `echo` that is in `blue` and has port 7007.
+impl Connections {
+    /// Creates the service `echo` on `blue` with port 7007, and connects to it.
     fn new(host: &Host, outside: &Outside) -> Result<Self> {
         host.create(
             "echo",
             &["--network", "blue", "--replicas", "2", "-p", "7007:7"],
             &ECHO,
         )?;
-        let asker = client(host, "asker", &["blue"])?;
-        let vip = addresses(&asker, "echo", 2)?;
-        addresses(&asker, "tasks.echo", 4)?;
-        let mut places = vec![
+        let client_net = client(host, "asker", &["blue"])?;
+        let vip = addresses(&client_net, "echo", 2)?;
+        addresses(&client_net, "tasks.echo", 4)?;
+        let mut targets = vec![
             (
                 "outside".to_owned(),
-                outside.net.again()?,
+                outside.net.try_clone()?,
                 format!("{HOST_V4}:7007"),
             ),
             ("the host".to_owned(), host.net()?, "127.0.0.1:7007".to_owned()),
             ("the host, IPv6".to_owned(), host.net()?, "[::1]:7007".to_owned()),
         ];
         for address in vip {
-            places.push((format!("VIP {address}"), asker.again()?, at(address, 7)));
+            targets.push((
+                format!("VIP {address}"),
+                client_net.try_clone()?,
+                socket_addr(address, 7),
+            ));
         }
         let mut live = Vec::new();
-        for (who, net, place) in &places {
-            let mut stream = until(who, PATIENCE, || net.connect(place))?;
-            echo_over(&mut stream, "first").with_context(|| who.clone())?;
-            live.push((who.clone(), stream));
+        for (source, net, target) in &targets {
+            let mut stream = until(source, WAIT_TIMEOUT, || net.connect(target))?;
+            echo_over(&mut stream, "first").with_context(|| source.clone())?;
+            live.push((source.clone(), stream));
         }
-        Ok(Self { live, places, asker })
+        Ok(Self {
+            live,
+            targets,
+            client_net,
+        })
     }
 
-    fn live_on(&mut self, but: &str) -> Result<()> {
+    fn check_open(&mut self, except: &str) -> Result<()> {
         let live = self
             .live
             .iter_mut()
-            .filter(|(who, _)| but.is_empty() || !who.starts_with(but));
-        for (who, stream) in live {
-            echo_over(stream, "still here?").with_context(|| format!("the connection of {who}"))?;
+            .filter(|(source, _)| except.is_empty() || !source.starts_with(except));
+        for (source, stream) in live {
+            echo_over(stream, "still here?").with_context(|| format!("the connection of {source}"))?;
         }
         Ok(())
     }
 
-    /// New ones come about as well, and names are answered.
-    fn come_about(&self) -> Result<()> {
-        for (who, net, place) in &self.places {
-            echo_over(&mut net.connect(place)?, "new")
-                .with_context(|| format!("a new connection of {who}"))?;
+    /// Checks that new connections and DNS work.
+    fn check_new(&self) -> Result<()> {
+        for (source, net, target) in &self.targets {
+            echo_over(&mut net.connect(target)?, "new")
+                .with_context(|| format!("a new connection of {source}"))?;
         }
         ensure!(
-            self.asker.lookup("tasks.echo")?.len() == 4,
+            self.client_net.lookup("tasks.echo")?.len() == 4,
             "{:?}",
-            self.asker.lookup("tasks.echo")?
+            self.client_net.lookup("tasks.echo")?
         );
         Ok(())
     }
 }
 
 #[test]
-fn a_killed_daemon_is_missed_by_nobody() -> Result<()> {
+fn killed_daemon_does_not_disrupt_traffic() -> Result<()> {
     let mut host = with_blue("absent")?;
     let outside = Outside::new(&host)?;
-    let mut all = Conversations::new(&host, &outside)?;
+    let mut all = Connections::new(&host, &outside)?;
     let before = host.running("echo", 2)?;
     host.kill_daemon()?;
-    all.live_on("")?;
-    all.come_about()?;
+    all.check_open("")?;
+    all.check_new()?;
     host.start_daemon()?;
     ensure!(host.running("echo", 2)? == before, "tasks were replaced");
-    all.live_on("")?;
-    all.come_about()?;
-    // It is in command again.
+    all.check_open("")?;
+    all.check_new()?;
+    // The new daemon can change the network again.
     host.shoal(&["service", "scale", "echo=3"])?;
-    addresses(&all.asker, "tasks.echo", 6)?;
+    addresses(&all.client_net, "tasks.echo", 6)?;
     host.shoal(&["service", "scale", "echo=2"])?;
-    addresses(&all.asker, "tasks.echo", 4)?;
-    all.come_about()?;
+    addresses(&all.client_net, "tasks.echo", 4)?;
+    all.check_new()?;
     drop(all);
     host.finish()
 }
 
 #[test]
-fn an_upgrade_is_missed_by_nobody() -> Result<()> {
+fn upgrade_does_not_disrupt_traffic() -> Result<()> {
     let mut host = with_blue("upgrade")?;
     let outside = Outside::new(&host)?;
-    let mut all = Conversations::new(&host, &outside)?;
+    let mut all = Connections::new(&host, &outside)?;
     let before = host.running("echo", 2)?;
-    let folder = host.install_anew()?;
+    let dir = host.reinstall()?;
     host.kill_daemon()?;
-    all.come_about()?;
+    all.check_new()?;
     host.start_daemon()?;
-    all.come_about()?;
-    until("the new shoal-net to have taken over", PATIENCE, || {
-        all.come_about()?;
+    all.check_new()?;
+    until("the new shoal-net to have taken over", WAIT_TIMEOUT, || {
+        all.check_new()?;
         for pid in host.processes("shoal-net")? {
             let program = fs::read_link(format!("/proc/{pid}/exe"))?;
-            ensure!(program.starts_with(&folder), "{}", program.display());
+            ensure!(program.starts_with(&dir), "{}", program.display());
         }
         Ok(())
     })?;
     ensure!(host.running("echo", 2)? == before, "tasks were replaced");
-    all.live_on("")?;
-    all.come_about()?;
-    // What comes now comes from the new programs, beside what there was.
+    all.check_open("")?;
+    all.check_new()?;
+    // New tasks come from the new binaries and run next to the old ones.
     host.shoal(&["service", "scale", "echo=3"])?;
-    addresses(&all.asker, "tasks.echo", 6)?;
+    addresses(&all.client_net, "tasks.echo", 6)?;
     host.shoal(&["service", "scale", "echo=2"])?;
-    addresses(&all.asker, "tasks.echo", 4)?;
-    all.live_on("")?;
-    all.come_about()?;
+    addresses(&all.client_net, "tasks.echo", 4)?;
+    all.check_open("")?;
+    all.check_new()?;
     drop(all);
     host.finish()
 }
@@ -341,27 +358,27 @@ fn an_upgrade_is_missed_by_nobody() -> Result<()> {
 fn a_killed_shoal_net_is_back_within_a_second() -> Result<()> {
     let host = with_blue("helper")?;
     let outside = Outside::new(&host)?;
-    let mut all = Conversations::new(&host, &outside)?;
+    let mut all = Connections::new(&host, &outside)?;
     host.create_web("web", &["--network", "blue", "--replicas", "2", "-p", "8080:80"])?;
-    addresses(&all.asker, "tasks.web", 4)?;
-    let vip = v4(&addresses(&all.asker, "web", 2)?, 80)?;
+    addresses(&all.client_net, "tasks.web", 4)?;
+    let vip = v4(&addresses(&all.client_net, "web", 2)?, 80)?;
     let port = format!("{HOST_V4}:8080");
-    until("both to answer", PATIENCE, || {
+    until("both tasks to respond", WAIT_TIMEOUT, || {
         ensure!(Host::pages(&outside.net, &port, 20)?.len() == 2);
         Ok(())
     })?;
-    // What the kernel does is never gone: over all three deaths not a single connection fails.
+    // Forwarding in the kernel is unaffected: no connection fails during the three kills.
     let hammers = [
         Hammer::start(&outside.net, &port)?,
-        Hammer::start(&all.asker, &vip)?,
+        Hammer::start(&all.client_net, &vip)?,
     ];
     for _ in 0..3 {
         let helper = host.only_process("shoal-net")?;
         host.signal("-KILL", &helper.to_string())?;
         let killed = Instant::now();
-        // Only what it passes on itself ends with it.
-        all.live_on("the host")?;
-        as_soon_as("names and ports again", PATIENCE, || all.come_about())?;
+        // Only connections that shoal-net proxies itself are lost.
+        all.check_open("the host")?;
+        until_precise("names and ports again", WAIT_TIMEOUT, || all.check_new())?;
         let took = killed.elapsed();
         ensure!(took < Duration::from_secs(1), "back after {took:?}");
     }
@@ -373,29 +390,29 @@ fn a_killed_shoal_net_is_back_within_a_second() -> Result<()> {
 }
 
 #[test]
-fn backends_that_go_let_their_clients_know() -> Result<()> {
+fn connection_to_dead_backend_fails_promptly() -> Result<()> {
     let host = with_blue("gone")?;
     load_hello(&host)?;
     host.create("echo", &["--network", "blue", "--restart-delay", "0s"], &ECHO)?;
-    let asker = client(&host, "asker", &["blue"])?;
-    let vip = v4(&addresses(&asker, "echo", 2)?, 7)?;
-    addresses(&asker, "tasks.echo", 2)?;
-    let mut stream = asker.connect(&vip)?;
+    let client_net = client(&host, "asker", &["blue"])?;
+    let vip = v4(&addresses(&client_net, "echo", 2)?, 7)?;
+    addresses(&client_net, "tasks.echo", 2)?;
+    let mut stream = client_net.connect(&vip)?;
     echo_over(&mut stream, "here")?;
     let task = host.running("echo", 1)?.remove(0);
     host.signal("-KILL", &host.task_pid(&task)?)?;
     host.wait_replaced("echo", &task)?;
-    // The old connection ends; it does not hang.
-    let ended = until("the old connection to end", PATIENCE, || {
-        let error = echo_over(&mut stream, "here").err().context("it is answered")?;
+    // The old connection must fail rather than hang.
+    let ended = until("the old connection to end", WAIT_TIMEOUT, || {
+        let error = echo_over(&mut stream, "here").err().context("it still works")?;
         Ok(format!("{error:#}"))
     })?;
     ensure!(
         !ended.contains("timed out") && !ended.contains("os error 11"),
         "{ended}"
     );
-    until("a new one", PATIENCE, || {
-        echo_over(&mut asker.connect(&vip)?, "new")
+    until("a new connection", WAIT_TIMEOUT, || {
+        echo_over(&mut client_net.connect(&vip)?, "new")
     })?;
     host.finish()
 }

@@ -1,22 +1,22 @@
-//! Names: of services, tasks, slots and aliases; those of others through the host's resolvers.
+//! DNS: names of services, tasks, slots and aliases, and forwarding of other names to the host's resolvers.
 
-use crate::{addresses, at, client, flooding, v4, with_blue};
+use crate::{addresses, client, lock_flood, socket_addr, v4, with_blue};
 use anyhow::{Context, Result, ensure};
-use shoal_tests::{Host, HostOptions, OUTSIDE_V4, Outside, PATIENCE, SLEEP, until};
+use shoal_tests::{Host, HostOptions, OUTSIDE_V4, Outside, SLEEP, WAIT_TIMEOUT, until};
 use std::{
     collections::BTreeSet,
     net::IpAddr,
     time::{Duration, Instant},
 };
 
-/// What a resolver says that could not find out (RFC 1035, section 4.1.1).
+/// The SERVFAIL response code (RFC 1035, section 4.1.1).
 const SERVER_FAILURE: u8 = 2;
 
-/// How long questions are asked in a flood.
+/// Duration of the query flood.
 const FLOOD_TIME: Duration = Duration::from_secs(3);
 
-/// So many questions of one for each of another's are a flood, however fast the machine is.
-const FLOOD: u32 = 10;
+/// Minimum ratio of flood queries to normal ones, independent of machine speed.
+const MIN_FLOOD_RATIO: u32 = 10;
 
 #[test]
 fn services_are_found_by_every_form_of_their_names() -> Result<()> {
@@ -25,12 +25,16 @@ fn services_are_found_by_every_form_of_their_names() -> Result<()> {
         "web",
         &["--network", "name=blue,alias=site,alias=www", "--replicas", "3"],
     )?;
-    let asker = client(&host, "asker", &["blue"])?;
-    let vip = addresses(&asker, "web", 2)?;
+    let client_net = client(&host, "asker", &["blue"])?;
+    let vip = addresses(&client_net, "web", 2)?;
     for name in ["site", "www", "WEB"] {
-        ensure!(asker.lookup(name)? == vip, "{name}: {:?}", asker.lookup(name)?);
+        ensure!(
+            client_net.lookup(name)? == vip,
+            "{name}: {:?}",
+            client_net.lookup(name)?
+        );
     }
-    let tasks: BTreeSet<IpAddr> = addresses(&asker, "tasks.web", 6)?.into_iter().collect();
+    let tasks: BTreeSet<IpAddr> = addresses(&client_net, "tasks.web", 6)?.into_iter().collect();
     ensure!(
         vip.iter().all(|address| !tasks.contains(address)),
         "{vip:?} {tasks:?}"
@@ -39,26 +43,26 @@ fn services_are_found_by_every_form_of_their_names() -> Result<()> {
     for (slot, task) in (1..).zip(host.running("web", 3)?) {
         let page = host.page_of(&task)?;
         for name in [format!("{slot}.web"), format!("web-{slot}.web")] {
-            let found = asker.lookup(&name)?;
+            let found = client_net.lookup(&name)?;
             ensure!(found.len() == 2, "{name}: {found:?}");
             for address in found {
-                ensure!(tasks.contains(&address), "{name}: {address} is no task's");
-                let answer = asker.get(&at(address, 80))?;
-                ensure!(answer == page, "{name}: {answer}, expected {page}");
+                ensure!(
+                    tasks.contains(&address),
+                    "{name}: {address} is not a task's address"
+                );
+                let response = client_net.get(&socket_addr(address, 80))?;
+                ensure!(response == page, "{name}: {response}, expected {page}");
             }
         }
         pages.insert(page);
     }
     for address in &vip {
-        let answers = Host::pages(&asker, &at(*address, 80), 60)?;
-        ensure!(answers == pages, "{address}: {answers:?}, expected {pages:?}");
+        let responses = Host::pages(&client_net, &socket_addr(*address, 80), 60)?;
+        ensure!(responses == pages, "{address}: {responses:?}, expected {pages:?}");
     }
-    ensure!(
-        asker.lookup_code("4.web")? != 0,
-        "a slot that is not there has a name"
-    );
+    ensure!(client_net.lookup_code("4.web")? != 0, "a missing slot resolves");
 
-    // As a program in the container does it.
+    // Resolve from inside the container too.
     let task = host.running("asker", 1)?.remove(0);
     let page = host.shoal(&["exec", &task, "wget", "-q", "-O-", "http://www/"])?;
     ensure!(pages.contains(page.trim_end()), "{page}");
@@ -73,15 +77,15 @@ fn a_service_joins_256_networks_and_no_more() -> Result<()> {
         let all = format!("{}{extra}", names.join(", "));
         let web = "image: 'busybox:1', stop_signal: SIGKILL, command: [httpd, -f, -h, /etc]";
         let services = format!("proxy: {{{web}, networks: [{all}]}}, app: {{{web}, networks: [n99]}}");
-        let file = host.folder().join("compose.yaml");
+        let file = host.dir().join("compose.yaml");
         std::fs::write(&file, format!("services: {{{services}}}\nnetworks: {{{all}}}\n"))?;
         host.shoal(&["stack", "deploy", "-q", "-c", &file.display().to_string(), "s"])
     };
-    let refusal = format!(
+    let error = format!(
         "{:#}",
         deploy(", n256").err().context("257 networks were accepted")?
     );
-    ensure!(refusal.contains("at most 256"), "{refusal}");
+    ensure!(error.contains("at most 256"), "{error}");
     deploy("")?;
     let links = host.shoal(&["exec", "s_proxy.1", "ls", "/sys/class/net"])?;
     ensure!(
@@ -90,7 +94,7 @@ fn a_service_joins_256_networks_and_no_more() -> Result<()> {
     );
     for (from, to) in [("s_proxy.1", "app"), ("s_app.1", "proxy")] {
         let url = format!("http://{to}/hostname");
-        until(&url, PATIENCE, || {
+        until(&url, WAIT_TIMEOUT, || {
             host.shoal(&["exec", from, "wget", "-qO-", &url])
         })?;
     }
@@ -98,19 +102,19 @@ fn a_service_joins_256_networks_and_no_more() -> Result<()> {
 }
 
 #[test]
-fn round_robin_answers_with_the_tasks() -> Result<()> {
+fn dnsrr_resolves_to_task_addresses() -> Result<()> {
     let host = with_blue("dnsrr")?;
     host.create_web(
         "web",
         &["--network", "blue", "--endpoint-mode", "dnsrr", "--replicas", "2"],
     )?;
-    let asker = client(&host, "asker", &["blue"])?;
-    let found = addresses(&asker, "web", 4)?;
-    ensure!(found == asker.lookup("tasks.web")?, "{found:?}");
+    let client_net = client(&host, "asker", &["blue"])?;
+    let found = addresses(&client_net, "web", 4)?;
+    ensure!(found == client_net.lookup("tasks.web")?, "{found:?}");
     for address in found {
-        asker.get(&at(address, 80))?;
+        client_net.get(&socket_addr(address, 80))?;
     }
-    // A node's own port needs no virtual address.
+    // A host-mode port needs no VIP.
     let flags = [
         "--network",
         "blue",
@@ -121,74 +125,74 @@ fn round_robin_answers_with_the_tasks() -> Result<()> {
     ];
     host.create_web("own", &flags)?;
     let here = host.net()?;
-    until("the node's own port", PATIENCE, || here.get("127.0.0.1:8080"))?;
+    until("the host-mode port", WAIT_TIMEOUT, || here.get("127.0.0.1:8080"))?;
     host.finish()
 }
 
 #[test]
-fn other_names_are_asked_of_the_hosts_resolvers_whatever_they_become() -> Result<()> {
+fn external_names_follow_host_resolver_changes() -> Result<()> {
     let mut host = Host::new("forward", HostOptions::default())?;
     let outside = Outside::new(&host)?;
-    host.own_etc()?;
+    host.use_private_etc()?;
     host.set_resolvers(&format!("nameserver {OUTSIDE_V4}\n"))?;
     outside
         .net
-        .serve_names(&format!("{OUTSIDE_V4}:53"), &[("shop.example", "203.0.113.1")])?;
+        .serve_dns(&format!("{OUTSIDE_V4}:53"), &[("shop.example", "203.0.113.1")])?;
     outside.run("ip", "addr add 192.0.2.10/24 dev uplink")?;
     outside
         .net
-        .serve_names("192.0.2.10:53", &[("shop.example", "203.0.113.2")])?;
+        .serve_dns("192.0.2.10:53", &[("shop.example", "203.0.113.2")])?;
     host.net()?
-        .serve_names("127.0.0.53:53", &[("shop.example", "203.0.113.3")])?;
+        .serve_dns("127.0.0.53:53", &[("shop.example", "203.0.113.3")])?;
     host.start_daemon()?;
     host.import_busybox("busybox:1")?;
     host.shoal(&["network", "create", "--ipv6", "blue"])?;
-    let asker = client(&host, "asker", &["blue"])?;
-    let told = |address: &str| -> Result<()> {
+    let client_net = client(&host, "asker", &["blue"])?;
+    let wait_resolves_to = |address: &str| -> Result<()> {
         let expected: IpAddr = address.parse()?;
-        until(&format!("the answer {address}"), PATIENCE, || {
-            let found = asker.lookup("shop.example")?;
+        until(&format!("the name to resolve to {address}"), WAIT_TIMEOUT, || {
+            let found = client_net.lookup("shop.example")?;
             ensure!(found == [expected], "{found:?}");
             Ok(())
         })
     };
-    told("203.0.113.1")?;
+    wait_resolves_to("203.0.113.1")?;
     ensure!(
-        asker.lookup_code("nothing.example")? == 3,
-        "not said to be missing"
+        client_net.lookup_code("nothing.example")? == 3,
+        "expected NXDOMAIN"
     );
     host.set_resolvers("nameserver 192.0.2.10\n")?;
-    told("203.0.113.2")?;
-    // A resolver of the host's own, which no container could reach.
+    wait_resolves_to("203.0.113.2")?;
+    // A resolver on the host's loopback, which containers cannot reach directly.
     host.set_resolvers("nameserver 127.0.0.53\noptions edns0 trust-ad\n")?;
-    told("203.0.113.3")?;
-    // One that is asked for one service alone.
+    wait_resolves_to("203.0.113.3")?;
+    // A resolver for one service only.
     host.create("own", &["--network", "blue", "--dns", OUTSIDE_V4], &SLEEP)?;
     let own = host.task_net(&host.running("own", 1)?[0])?;
     let found = own.lookup("shop.example")?;
     ensure!(found == ["203.0.113.1".parse::<IpAddr>()?], "{found:?}");
 
-    // One that never answers is said to, and delays nobody else.
+    // An unresponsive resolver yields SERVFAIL and does not delay other queries.
     host.set_resolvers("nameserver 192.0.2.77\n")?;
-    until("a failure", PATIENCE, || {
-        let code = asker.lookup_code("shop.example")?;
+    until("a failure", WAIT_TIMEOUT, || {
+        let code = client_net.lookup_code("shop.example")?;
         ensure!(code == SERVER_FAILURE, "{code}");
         Ok(())
     })?;
-    let slow = asker.again()?;
+    let slow = client_net.try_clone()?;
     let waiting = std::thread::spawn(move || {
         for _ in 0..20 {
             drop(slow.lookup_code("other.example"));
         }
     });
     for _ in 0..50 {
-        let begun = Instant::now();
-        let found = asker.lookup("own")?;
+        let started = Instant::now();
+        let found = client_net.lookup("own")?;
         ensure!(found.len() == 2, "{found:?}");
         ensure!(
-            begun.elapsed() < Duration::from_millis(500),
+            started.elapsed() < Duration::from_millis(500),
             "{:?}",
-            begun.elapsed()
+            started.elapsed()
         );
     }
     drop(waiting);
@@ -196,7 +200,7 @@ fn other_names_are_asked_of_the_hosts_resolvers_whatever_they_become() -> Result
 }
 
 #[test]
-fn a_service_has_further_hosts_and_search_domains() -> Result<()> {
+fn extra_hosts_and_search_domains_apply() -> Result<()> {
     let host = with_blue("hosts")?;
     host.create(
         "a",
@@ -222,11 +226,11 @@ fn a_service_has_further_hosts_and_search_domains() -> Result<()> {
     let conf = host.shoal(&["exec", &task, "cat", "/etc/resolv.conf"])?;
     for line in ["nameserver 127.0.0.11", "search corp.example", "options ndots:2"] {
         ensure!(
-            conf.lines().any(|there| there == line),
+            conf.lines().any(|entry| entry == line),
             "{line:?} is not in {conf}"
         );
     }
-    // Its own name is its own address.
+    // The container's hostname maps to its own address.
     let own = host.page_of(&task)?;
     let line = hosts
         .lines()
@@ -250,40 +254,43 @@ fn a_container_that_listens_on_port_53_still_finds_names() -> Result<()> {
         &["nc", "-ll", "-p", "53", "-e", "cat"],
     )?;
     let net = host.task_net(&host.running("dns", 1)?[0])?;
-    net.serve_names("0.0.0.0:53", &[("own.example", "203.0.113.7")])?;
+    net.serve_dns("0.0.0.0:53", &[("own.example", "203.0.113.7")])?;
     addresses(&net, "web", 2)?;
-    // And it is heard on that port itself.
-    let asker = client(&host, "asker", &["blue"])?;
-    let place = v4(&addresses(&asker, "tasks.dns", 2)?, 53)?;
-    shoal_tests::echo_over(&mut asker.connect(&place)?, "its own")?;
+    // The container's own port 53 is reachable too.
+    let client_net = client(&host, "asker", &["blue"])?;
+    let target = v4(&addresses(&client_net, "tasks.dns", 2)?, 53)?;
+    shoal_tests::echo_over(&mut client_net.connect(&target)?, "its own")?;
     host.finish()
 }
 
 #[test]
-fn questions_in_a_flood_do_not_keep_others_from_theirs() -> Result<()> {
+fn dns_flood_does_not_starve_other_containers() -> Result<()> {
     let host = with_blue("flood")?;
     host.create_web("web", &["--network", "blue"])?;
-    let (flooder, asker) = (
+    let (flooder, client_net) = (
         client(&host, "flooder", &["blue"])?,
         client(&host, "asker", &["blue"])?,
     );
-    addresses(&asker, "web", 2)?;
-    let _alone = flooding();
-    let flood = std::thread::spawn(move || flooder.flood_names("web", FLOOD_TIME));
+    addresses(&client_net, "web", 2)?;
+    let _guard = lock_flood();
+    let flood = std::thread::spawn(move || flooder.flood_dns("web", FLOOD_TIME));
     let mut slowest = Duration::ZERO;
-    let mut asked = 0;
+    let mut queries = 0;
     while !flood.is_finished() {
-        let begun = Instant::now();
-        let found = asker.lookup("web")?;
-        slowest = slowest.max(begun.elapsed());
-        // One for each family.
-        asked += 2;
+        let started = Instant::now();
+        let found = client_net.lookup("web")?;
+        slowest = slowest.max(started.elapsed());
+        // One query per address family.
+        queries += 2;
         ensure!(found.len() == 2, "{found:?}");
     }
     let flooded = flood
         .join()
         .map_err(|_panic| anyhow::anyhow!("the flood panicked"))??;
-    ensure!(flooded > FLOOD * asked, "{flooded} beside {asked} are no flood");
+    ensure!(
+        flooded > MIN_FLOOD_RATIO * queries,
+        "{flooded} queries against {queries} are not a flood"
+    );
     ensure!(slowest < Duration::from_secs(1), "{slowest:?}");
     host.finish()
 }

@@ -1,21 +1,21 @@
-//! Published ports: both modes and protocols, ranges, on every address of the host or on one, taken and given back.
+//! Published ports: both modes and protocols, ranges, specific host addresses, and conflicts.
 
 use crate::{client, create_hello, load_hello, with_blue};
 use anyhow::{Context, Result, ensure};
 use shoal_tests::{
-    HOST_V4, HOST_V6, Host, Netns, OUTSIDE_V4, OUTSIDE_V6, Outside, PATIENCE, SLEEP, text, until,
+    HOST_V4, HOST_V6, Host, Netns, OUTSIDE_V4, OUTSIDE_V6, Outside, SLEEP, WAIT_TIMEOUT, text, until,
 };
 use std::{collections::BTreeSet, process::Stdio};
 
-/// A host with the network `blue`, a machine outside and the image that answers datagrams.
-fn world(name: &str) -> Result<(Host, Outside)> {
+/// Creates a host with the network `blue` and the hello image, and an external machine.
+fn setup(name: &str) -> Result<(Host, Outside)> {
     let host = with_blue(name)?;
     let outside = Outside::new(&host)?;
     load_hello(&host)?;
     Ok((host, outside))
 }
 
-fn places(port: u16) -> [String; 4] {
+fn host_addresses(port: u16) -> [String; 4] {
     [
         format!("127.0.0.1:{port}"),
         format!("[::1]:{port}"),
@@ -24,19 +24,21 @@ fn places(port: u16) -> [String; 4] {
     ]
 }
 
-fn soon(from: &Netns, place: &str) -> Result<String> {
-    until(&format!("an answer at {place}"), PATIENCE, || from.get(place))
+fn wait_get(from: &Netns, address: &str) -> Result<String> {
+    until(&format!("a response at {address}"), WAIT_TIMEOUT, || {
+        from.get(address)
+    })
 }
 
-fn soon_udp(from: &Netns, place: &str) -> Result<String> {
-    until(&format!("a datagram from {place}"), PATIENCE, || {
-        from.ask_udp(place)
+fn wait_udp(from: &Netns, address: &str) -> Result<String> {
+    until(&format!("a datagram from {address}"), WAIT_TIMEOUT, || {
+        from.request_udp(address)
     })
 }
 
 #[test]
-fn a_published_port_answers_everywhere_and_spreads_over_replicas() -> Result<()> {
-    let (host, outside) = world("published")?;
+fn published_port_works_on_all_addresses_and_balances() -> Result<()> {
+    let (host, outside) = setup("published")?;
     create_hello(
         &host,
         "web",
@@ -52,40 +54,43 @@ fn a_published_port_answers_everywhere_and_spreads_over_replicas() -> Result<()>
         ],
     )?;
     let here = host.net()?;
-    for place in places(8080) {
-        soon(&here, &place).context("the host itself")?;
-        soon_udp(&here, &place).context("the host itself")?;
+    for address in host_addresses(8080) {
+        wait_get(&here, &address).context("the host itself")?;
+        wait_udp(&here, &address).context("the host itself")?;
     }
-    // The server is told who asks, and it is the client itself.
-    for (place, client) in [
+    // The server sees the client's own address.
+    for (address, client) in [
         (format!("{HOST_V4}:8080"), OUTSIDE_V4),
         (format!("[{HOST_V6}]:8080"), OUTSIDE_V6),
     ] {
         let mut servers = BTreeSet::new();
         for _ in 0..40 {
-            for answer in [soon(&outside.net, &place)?, soon_udp(&outside.net, &place)?] {
-                let (server, seen) = answer.trim_end().split_once(" to ").context("no greeting")?;
-                ensure!(seen == client, "{place}: {answer}");
+            for response in [
+                wait_get(&outside.net, &address)?,
+                wait_udp(&outside.net, &address)?,
+            ] {
+                let (server, seen) = response.trim_end().split_once(" to ").context("no greeting")?;
+                ensure!(seen == client, "{address}: {response}");
                 servers.insert(server.to_owned());
             }
         }
         ensure!(servers.len() == 2, "{servers:?}");
     }
-    // A container that asks for the host's port is served as well.
-    let asker = client(&host, "asker", &["blue"])?;
-    for place in &places(8080)[2..] {
-        soon(&asker, place).context("a container")?;
+    // A container can connect to the host's published port too.
+    let client_net = client(&host, "asker", &["blue"])?;
+    for address in &host_addresses(8080)[2..] {
+        wait_get(&client_net, address).context("a container")?;
     }
     ensure!(
         outside.net.get(&format!("{HOST_V4}:8081")).is_err(),
-        "a port that nobody published"
+        "an unpublished port responded"
     );
     host.finish()
 }
 
 #[test]
 fn mode_host_ranges_and_named_addresses() -> Result<()> {
-    let (host, outside) = world("modes-of-ports")?;
+    let (host, outside) = setup("modes-of-ports")?;
     let here = host.net()?;
     create_hello(&host, "one", &["-p", "published=8081,target=80,mode=host"])?;
     create_hello(
@@ -100,79 +105,82 @@ fn mode_host_ranges_and_named_addresses() -> Result<()> {
         &["-p", "127.0.0.1:8083:80", "-p", "[::1]:8083:80"],
     )?;
     for port in [8081, 8100] {
-        for place in places(port) {
-            soon(&here, &place)?;
+        for address in host_addresses(port) {
+            wait_get(&here, &address)?;
         }
-        soon(&outside.net, &format!("{HOST_V4}:{port}"))?;
-        soon(&outside.net, &format!("[{HOST_V6}]:{port}"))?;
+        wait_get(&outside.net, &format!("{HOST_V4}:{port}"))?;
+        wait_get(&outside.net, &format!("[{HOST_V6}]:{port}"))?;
     }
-    soon_udp(&outside.net, &format!("{HOST_V4}:8100"))?;
-    // Of the range, only the first has a server behind it.
+    wait_udp(&outside.net, &format!("{HOST_V4}:8100"))?;
+    // Only the first port of the range has a server behind it.
     ensure!(
         outside.net.get(&format!("{HOST_V4}:8101")).is_err(),
         "8101 answers"
     );
-    // Each port of a range leads to the one at its place, and to no other.
+    // Each port of a range maps to the target port at the same offset.
     let pages = "for port in 80 81; do mkdir -p /www$port && echo $port > /www$port/index.html && \
                  httpd -p $port -h /www$port; done; exec sleep 100000";
     let flags = ["--network", "blue", "-p", "8110-8111:80-81"];
     host.create("pages", &flags, &["sh", "-c", pages])?;
     for (published, target) in [(8110, "80"), (8111, "81")] {
-        for (net, place) in [
+        for (net, address) in [
             (&outside.net, format!("{HOST_V4}:{published}")),
             (&outside.net, format!("[{HOST_V6}]:{published}")),
             (&here, format!("127.0.0.1:{published}")),
         ] {
-            let page = soon(net, &place)?;
-            ensure!(page == target, "{place} leads to {page}");
+            let page = wait_get(net, &address)?;
+            ensure!(page == target, "{address} leads to {page}");
         }
     }
-    soon(&outside.net, &format!("{HOST_V4}:8082"))?;
+    wait_get(&outside.net, &format!("{HOST_V4}:8082"))?;
     ensure!(
         here.get("127.0.0.1:8082").is_err(),
-        "8082 is on another address too"
+        "8082 is reachable on another address"
     );
     ensure!(
         outside.net.get(&format!("[{HOST_V6}]:8082")).is_err(),
-        "8082 is on another address too"
+        "8082 is reachable on another address"
     );
-    for place in &places(8083)[..2] {
-        soon(&here, place)?;
+    for address in &host_addresses(8083)[..2] {
+        wait_get(&here, address)?;
     }
-    for place in &places(8083)[2..] {
-        ensure!(outside.net.get(place).is_err(), "a local port answers at {place}");
+    for address in &host_addresses(8083)[2..] {
+        ensure!(
+            outside.net.get(address).is_err(),
+            "a loopback port is reachable at {address}"
+        );
     }
     host.finish()
 }
 
 #[test]
-fn a_port_that_was_not_named_is_chosen_and_shown() -> Result<()> {
-    let (host, outside) = world("chosen")?;
+fn unspecified_port_is_allocated_and_shown() -> Result<()> {
+    let (host, outside) = setup("chosen")?;
     create_hello(&host, "web", &["-p", "80"])?;
     let shown = host.inspect("service", "web")?;
     let port = shown["Endpoint"]["Ports"][0]["PublishedPort"].as_u64();
     let port = port.with_context(|| format!("{shown:#}"))?;
     ensure!((30000..=32767).contains(&port), "{port}");
-    soon(&outside.net, &format!("{HOST_V4}:{port}"))?;
+    wait_get(&outside.net, &format!("{HOST_V4}:{port}"))?;
     let listed = host.shoal(&["service", "ls"])?;
     ensure!(listed.contains(&format!("{port}->80/tcp")), "{listed}");
     host.finish()
 }
 
 #[test]
-fn a_port_that_others_hold_is_said_and_had_when_it_is_free() -> Result<()> {
-    let (host, outside) = world("taken")?;
+fn port_in_use_is_reported_and_bound_once_free() -> Result<()> {
+    let (host, outside) = setup("taken")?;
     let mut other = host.command("busybox");
     other
         .args(["nc", "-ll", "-p", "8090", "-e", "cat"])
         .stdin(Stdio::null());
     let mut other = other.spawn()?;
     let taken = (|| -> Result<()> {
-        until("the other program to listen", PATIENCE, || {
+        until("the other program to listen", WAIT_TIMEOUT, || {
             host.net()?.connect("127.0.0.1:8090").map(drop)
         })?;
         create_hello(&host, "web", &["-d", "-p", "8090:80"])?;
-        until("the reason", PATIENCE, || {
+        until("the reason", WAIT_TIMEOUT, || {
             let why = host.shoal(&["service", "why", "web"])?;
             let tasks = host.tasks("web")?;
             ensure!(
@@ -185,26 +193,26 @@ fn a_port_that_others_hold_is_said_and_had_when_it_is_free() -> Result<()> {
     other.kill()?;
     other.wait()?;
     taken?;
-    let answer = soon(&outside.net, &format!("{HOST_V4}:8090"))?;
-    ensure!(answer.starts_with("hello"), "{answer}");
-    soon(&host.net()?, "127.0.0.1:8090")?;
-    // While it is published nobody else can take it by mistake.
+    let response = wait_get(&outside.net, &format!("{HOST_V4}:8090"))?;
+    ensure!(response.starts_with("hello"), "{response}");
+    wait_get(&host.net()?, "127.0.0.1:8090")?;
+    // While the port is published, other programs cannot bind it.
     let stolen = host
         .net()?
         .inside(|| std::net::TcpListener::bind("0.0.0.0:8090"))?;
-    ensure!(stolen.is_err(), "another program was given the port");
+    ensure!(stolen.is_err(), "another program could bind the port");
     host.finish()
 }
 
 #[test]
-fn a_port_of_another_service_is_refused_by_name() -> Result<()> {
+fn port_of_another_service_is_rejected() -> Result<()> {
     let host = with_blue("twice")?;
     host.create("first", &["--network", "blue", "-p", "8080:80"], &SLEEP)?;
     let output = host.try_create("second", &["--network", "blue", "-p", "8080:81"], &SLEEP)?;
-    let said = String::from_utf8(output.stderr)?;
+    let stderr = String::from_utf8(output.stderr)?;
     ensure!(!output.status.success(), "it was accepted");
-    ensure!(said.contains("8080") && said.contains("first"), "{said}");
-    // Another protocol is another port.
+    ensure!(stderr.contains("8080") && stderr.contains("first"), "{stderr}");
+    // The same number with another protocol does not conflict.
     host.create("third", &["--network", "blue", "-p", "8080:80/udp"], &SLEEP)?;
     host.shoal(&["service", "rm", "first"])?;
     host.create("second", &["--network", "blue", "-p", "8080:81"], &SLEEP)?;

@@ -1,15 +1,15 @@
-//! Who reaches whom: VIPs from everywhere, several networks, isolation, the way out, `host` and `none`.
+//! Reachability: VIPs, multiple networks, isolation, egress, and the `host` and `none` modes.
 
-use crate::{addresses, at, client, v4, with_blue};
+use crate::{addresses, client, socket_addr, v4, with_blue};
 use anyhow::{Context, Result, ensure};
 use shoal_tests::{
-    HOST_V4, HOST_V6, Host, Netns, OUTSIDE_V4, OUTSIDE_V6, Outside, PATIENCE, SLEEP, WEB, until,
+    HOST_V4, HOST_V6, Host, Netns, OUTSIDE_V4, OUTSIDE_V6, Outside, SLEEP, WAIT_TIMEOUT, WEB, until,
 };
 use std::net::IpAddr;
 
-/// The namespace of a service that names no network.
-fn plain(host: &Host, name: &str, command: &[&str]) -> Result<Netns> {
-    let mut words = vec![
+/// Creates a service without a network option and returns its namespace.
+fn create_on_default_network(host: &Host, name: &str, command: &[&str]) -> Result<Netns> {
+    let mut args = vec![
         "service",
         "create",
         "-q",
@@ -20,31 +20,31 @@ fn plain(host: &Host, name: &str, command: &[&str]) -> Result<Netns> {
         "KILL",
         "busybox:1",
     ];
-    words.extend(command);
-    host.shoal(&words)?;
+    args.extend(command);
+    host.shoal(&args)?;
     host.task_net(&host.running(name, 1)?[0])
 }
 
 #[test]
-fn a_vip_answers_containers_its_own_service_and_the_host() -> Result<()> {
+fn vip_is_reachable_from_containers_own_tasks_and_host() -> Result<()> {
     let host = with_blue("vip")?;
     host.create_web("web", &["--network", "blue", "--replicas", "2"])?;
-    let asker = client(&host, "asker", &["blue"])?;
-    let vip = addresses(&asker, "web", 2)?;
-    addresses(&asker, "tasks.web", 4)?;
+    let client_net = client(&host, "asker", &["blue"])?;
+    let vip = addresses(&client_net, "web", 2)?;
+    addresses(&client_net, "tasks.web", 4)?;
     let own = host.task_net(&host.running("web", 2)?[0])?;
     for address in vip {
-        for (who, net) in [
-            ("a container", &asker),
+        for (source, net) in [
+            ("a container", &client_net),
             ("its own service", &own),
             ("the host", &host.net()?),
         ] {
-            let pages = Host::pages(net, &at(address, 80), 40)?;
-            ensure!(pages.len() == 2, "{who} at {address}: {pages:?}");
+            let pages = Host::pages(net, &socket_addr(address, 80), 40)?;
+            ensure!(pages.len() == 2, "{source} at {address}: {pages:?}");
         }
-        // Nobody listens on another port.
+        // Other ports are closed.
         ensure!(
-            asker.get(&at(address, 81)).is_err(),
+            client_net.get(&socket_addr(address, 81)).is_err(),
             "{address} answers on port 81"
         );
     }
@@ -52,7 +52,7 @@ fn a_vip_answers_containers_its_own_service_and_the_host() -> Result<()> {
 }
 
 #[test]
-fn networks_are_apart_and_a_service_may_be_in_several() -> Result<()> {
+fn networks_are_isolated_and_service_can_join_several() -> Result<()> {
     let host = with_blue("apart")?;
     host.shoal(&["network", "create", "--ipv6", "red"])?;
     host.create_web("web", &["--network", "blue"])?;
@@ -60,49 +60,57 @@ fn networks_are_apart_and_a_service_may_be_in_several() -> Result<()> {
     let (blue, red) = (client(&host, "b", &["blue"])?, client(&host, "r", &["red"])?);
     let web: Vec<IpAddr> = [addresses(&blue, "web", 2)?, addresses(&blue, "tasks.web", 2)?].concat();
     for address in &web {
-        blue.get(&at(*address, 80))?;
+        blue.get(&socket_addr(*address, 80))?;
         ensure!(
-            red.get(&at(*address, 80)).is_err(),
-            "{address} answers in another network"
+            red.get(&socket_addr(*address, 80)).is_err(),
+            "{address} is reachable from another network"
         );
     }
-    ensure!(red.lookup_code("web")? != 0, "a name is known in another network");
+    ensure!(
+        red.lookup_code("web")? != 0,
+        "the name resolves in another network"
+    );
     let (in_blue, in_red) = (addresses(&blue, "both", 2)?, addresses(&red, "both", 2)?);
-    for (net, there, elsewhere) in [(&blue, &in_blue, &in_red), (&red, &in_red, &in_blue)] {
-        for address in there {
-            net.get(&at(*address, 80))?;
+    for (net, reachable, elsewhere) in [(&blue, &in_blue, &in_red), (&red, &in_red, &in_blue)] {
+        for address in reachable {
+            net.get(&socket_addr(*address, 80))?;
         }
         for address in elsewhere {
             ensure!(
-                net.get(&at(*address, 80)).is_err(),
-                "{address} answers in another network"
+                net.get(&socket_addr(*address, 80)).is_err(),
+                "{address} is reachable from another network"
             );
         }
     }
-    // It finds what is in either.
+    // A task on both networks resolves names in either.
     let both = host.task_net(&host.running("both", 1)?[0])?;
     both.get(&v4(&addresses(&both, "web", 2)?, 80)?)?;
     host.finish()
 }
 
 #[test]
-fn the_way_out_is_the_hosts_and_internal_networks_have_none() -> Result<()> {
+fn egress_uses_host_address_except_on_internal_networks() -> Result<()> {
     let host = with_blue("out")?;
     let outside = Outside::new(&host)?;
     outside.serve(8000)?;
     host.shoal(&["network", "create", "--ipv6", "--internal", "vault"])?;
     let open = client(&host, "open", &["blue"])?;
     let vault = client(&host, "vault", &["vault"])?;
-    let no_network = plain(&host, "plain", &SLEEP)?;
-    for (there, address) in [
+    let no_network = create_on_default_network(&host, "plain", &SLEEP)?;
+    for (target, address) in [
         (format!("{OUTSIDE_V4}:8000"), HOST_V4),
         (format!("[{OUTSIDE_V6}]:8000"), HOST_V6),
     ] {
-        for (who, net) in [("blue", &open), ("ingress", &no_network)] {
-            let seen = until(&format!("{who} to reach {there}"), PATIENCE, || net.get(&there))?;
-            ensure!(seen == address, "{who} was seen as {seen}");
+        for (source, net) in [("blue", &open), ("ingress", &no_network)] {
+            let seen = until(&format!("{source} to reach {target}"), WAIT_TIMEOUT, || {
+                net.get(&target)
+            })?;
+            ensure!(seen == address, "{source} was seen as {seen}");
         }
-        ensure!(vault.get(&there).is_err(), "an internal network reaches {there}");
+        ensure!(
+            vault.get(&target).is_err(),
+            "an internal network reaches {target}"
+        );
     }
     // Members of an internal network reach each other.
     host.create_web("web", &["--network", "vault"])?;
@@ -111,7 +119,7 @@ fn the_way_out_is_the_hosts_and_internal_networks_have_none() -> Result<()> {
 }
 
 #[test]
-fn a_subnet_outside_the_pools_has_the_same_ways_in_and_out() -> Result<()> {
+fn custom_subnet_has_ingress_and_egress() -> Result<()> {
     let host = with_blue("far")?;
     let outside = Outside::new(&host)?;
     outside.serve(8000)?;
@@ -124,39 +132,39 @@ fn a_subnet_outside_the_pools_has_the_same_ways_in_and_out() -> Result<()> {
         let inside = own.iter().any(|address| address.to_string().starts_with(range));
         ensure!(inside, "nothing of {range} in {own:?}");
     }
-    for (there, address) in [
+    for (target, address) in [
         (format!("{OUTSIDE_V4}:8000"), HOST_V4),
         (format!("[{OUTSIDE_V6}]:8000"), HOST_V6),
     ] {
-        let seen = until(&format!("a member to reach {there}"), PATIENCE, || {
-            member.get(&there)
+        let seen = until(&format!("a member to reach {target}"), WAIT_TIMEOUT, || {
+            member.get(&target)
         })?;
         ensure!(seen == address, "it was seen as {seen}");
     }
     for address in [addresses(&member, "web", 2)?, addresses(&member, "tasks.web", 2)?].concat() {
-        for (who, net) in [("a member", &member), ("the host", &host.net()?)] {
-            net.get(&at(address, 80))
-                .with_context(|| format!("{who} at {address}"))?;
+        for (source, net) in [("a member", &member), ("the host", &host.net()?)] {
+            net.get(&socket_addr(address, 80))
+                .with_context(|| format!("{source} at {address}"))?;
         }
     }
-    for place in [format!("{HOST_V4}:8080"), format!("[{HOST_V6}]:8080")] {
-        until(&format!("an answer at {place}"), PATIENCE, || {
-            outside.net.get(&place)
+    for published in [format!("{HOST_V4}:8080"), format!("[{HOST_V6}]:8080")] {
+        until(&format!("a response at {published}"), WAIT_TIMEOUT, || {
+            outside.net.get(&published)
         })?;
     }
-    // It stays apart from the others.
+    // It is isolated from other networks.
     let blue = client(&host, "blue", &["blue"])?;
     for address in addresses(&member, "web", 2)? {
         ensure!(
-            blue.get(&at(address, 80)).is_err(),
-            "{address} answers in another network"
+            blue.get(&socket_addr(address, 80)).is_err(),
+            "{address} is reachable from another network"
         );
     }
     host.finish()
 }
 
 #[test]
-fn a_service_goes_out_by_the_network_that_has_a_way_and_is_itself_in_each() -> Result<()> {
+fn egress_and_source_address_with_several_networks() -> Result<()> {
     let host = with_blue("mixed")?;
     let outside = Outside::new(&host)?;
     outside.serve(8000)?;
@@ -164,28 +172,32 @@ fn a_service_goes_out_by_the_network_that_has_a_way_and_is_itself_in_each() -> R
     let flags = ["--network", "vault", "--network", "blue", "-p", "8080:80"];
     host.create_web("web", &flags)?;
     let web = host.task_net(&host.running("web", 1)?[0])?;
-    for (there, address) in [
+    for (target, address) in [
         (format!("{OUTSIDE_V4}:8000"), HOST_V4),
         (format!("[{OUTSIDE_V6}]:8000"), HOST_V6),
     ] {
-        let seen = until(&format!("web to reach {there}"), PATIENCE, || web.get(&there))?;
+        let seen = until(&format!("web to reach {target}"), WAIT_TIMEOUT, || {
+            web.get(&target)
+        })?;
         ensure!(seen == address, "it was seen as {seen}");
     }
-    for place in [format!("{HOST_V4}:8080"), format!("[{HOST_V6}]:8080")] {
-        until(&format!("an answer at {place}"), PATIENCE, || {
-            outside.net.get(&place)
+    for published in [format!("{HOST_V4}:8080"), format!("[{HOST_V6}]:8080")] {
+        until(&format!("a response at {published}"), WAIT_TIMEOUT, || {
+            outside.net.get(&published)
         })?;
     }
     for network in ["vault", "blue"] {
         let member = client(&host, network, &[network])?;
         for address in [addresses(&member, "web", 2)?, addresses(&member, "tasks.web", 2)?].concat() {
-            member.get(&at(address, 80)).with_context(|| network.to_owned())?;
+            member
+                .get(&socket_addr(address, 80))
+                .with_context(|| network.to_owned())?;
         }
-        // What it asks there it asks with its address there.
-        member.tell_who_asks(8001)?;
+        // On each network, the task uses its address in that network as the source.
+        member.serve_client_address(8001)?;
         let own = addresses(&member, "tasks.web", 2)?;
         for address in addresses(&web, &format!("tasks.{network}"), 2)? {
-            let seen: IpAddr = web.get(&at(address, 8001))?.parse()?;
+            let seen: IpAddr = web.get(&socket_addr(address, 8001))?.parse()?;
             ensure!(own.contains(&seen), "in {network} it was seen as {seen}");
         }
     }
@@ -193,7 +205,7 @@ fn a_service_goes_out_by_the_network_that_has_a_way_and_is_itself_in_each() -> R
 }
 
 #[test]
-fn what_listens_on_the_host_alone_is_not_for_containers() -> Result<()> {
+fn containers_cannot_reach_host_listeners() -> Result<()> {
     let host = with_blue("closed")?;
     let outside = Outside::new(&host)?;
     host.net()?.listen("[::]:9999", drop)?;
@@ -206,21 +218,24 @@ fn what_listens_on_the_host_alone_is_not_for_containers() -> Result<()> {
 }
 
 #[test]
-fn members_of_ingress_do_not_meet() -> Result<()> {
+fn ingress_members_are_isolated() -> Result<()> {
     let host = Host::with_busybox("ingress")?;
-    let own = plain(&host, "web", &WEB)?;
-    let asker = plain(&host, "asker", &SLEEP)?;
-    ensure!(asker.lookup_code("web")? != 0, "found by name");
+    let own = create_on_default_network(&host, "web", &WEB)?;
+    let client_net = create_on_default_network(&host, "asker", &SLEEP)?;
+    ensure!(client_net.lookup_code("web")? != 0, "the name resolves");
     let mine = own.addresses()?;
     ensure!(!mine.is_empty(), "it has no address");
     for address in mine {
-        ensure!(asker.get(&at(address, 80)).is_err(), "{address} is reached");
+        ensure!(
+            client_net.get(&socket_addr(address, 80)).is_err(),
+            "{address} is reachable"
+        );
     }
     host.finish()
 }
 
 #[test]
-fn host_and_none_are_what_they_say() -> Result<()> {
+fn host_and_none_network_modes() -> Result<()> {
     let host = Host::with_busybox("modes")?;
     let shared = client(&host, "shared", &["host"])?;
     host.net()?.listen("127.0.0.1:9999", drop)?;

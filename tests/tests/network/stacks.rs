@@ -1,11 +1,11 @@
-//! Stacks on networks: each has names of its own, and a second deploy changes what changed.
+//! Stack networking: each stack has its own DNS names, and a redeploy replaces only what changed.
 
 use crate::client;
 use anyhow::{Context, Result, ensure};
-use shoal_tests::{Host, Netns, PATIENCE, dist, until};
+use shoal_tests::{Host, Netns, WAIT_TIMEOUT, dist, until};
 use std::{collections::BTreeSet, fs};
 
-/// Two services of which the second finds the first by the name that the file gives it.
+/// Two services. The second reaches the first by its name in the file.
 const STACK: &str = "
 services:
   web:
@@ -23,7 +23,7 @@ services:
 ";
 
 fn deploy(host: &Host, stack: &str, color: &str) -> Result<String> {
-    let file = host.folder().join("stack.yaml");
+    let file = host.dir().join("stack.yaml");
     fs::write(&file, STACK.replace("${COLOR}", color))?;
     host.shoal(&[
         "stack",
@@ -35,23 +35,23 @@ fn deploy(host: &Host, stack: &str, color: &str) -> Result<String> {
     ])
 }
 
-fn reads(host: &Host, stack: &str, url: &str, expected: &str) -> Result<()> {
+fn wait_page(host: &Host, stack: &str, url: &str, expected: &str) -> Result<()> {
     let task = host.running(&format!("{stack}_reader"), 1)?.remove(0);
-    until(&format!("{url} to say {expected}"), PATIENCE, || {
-        let said = host.shoal(&["exec", &task, "wget", "-q", "-O-", url])?;
-        ensure!(said.trim() == expected, "{said}");
+    until(&format!("{url} to return {expected}"), WAIT_TIMEOUT, || {
+        let body = host.shoal(&["exec", &task, "wget", "-q", "-O-", url])?;
+        ensure!(body.trim() == expected, "{body}");
         Ok(())
     })
 }
 
 #[test]
-fn stacks_have_names_of_their_own_and_change_what_changed() -> Result<()> {
+fn stacks_have_separate_names_and_redeploy_only_changes() -> Result<()> {
     let host = Host::with_busybox("stacks")?;
     deploy(&host, "one", "red")?;
     deploy(&host, "two", "green")?;
     for (stack, color) in [("one", "red"), ("two", "green")] {
         for name in ["web".to_owned(), "site".to_owned(), format!("{stack}_web")] {
-            reads(&host, stack, &format!("http://{name}/"), color)?;
+            wait_page(&host, stack, &format!("http://{name}/"), color)?;
         }
     }
     let networks = host.shoal(&["network", "ls"])?;
@@ -62,18 +62,18 @@ fn stacks_have_names_of_their_own_and_change_what_changed() -> Result<()> {
 
     let before = tasks(&host)?;
     deploy(&host, "one", "red")?;
-    ensure!(tasks(&host)? == before, "a deploy of the same replaced a task");
+    ensure!(tasks(&host)? == before, "an unchanged deploy replaced a task");
     deploy(&host, "one", "blue")?;
-    reads(&host, "one", "http://web/", "blue")?;
+    wait_page(&host, "one", "http://web/", "blue")?;
     let after = tasks(&host)?;
     ensure!(
         before.difference(&after).count() == 1,
         "{before:?} became {after:?}"
     );
-    reads(&host, "two", "http://web/", "green")?;
+    wait_page(&host, "two", "http://web/", "green")?;
 
     host.shoal(&["stack", "rm", "--detach=false", "one"])?;
-    until("its network to go", PATIENCE, || {
+    until("its network to go", WAIT_TIMEOUT, || {
         let networks = host.shoal(&["network", "ls"])?;
         ensure!(
             !networks.contains("one_default") && networks.contains("two_default"),
@@ -81,7 +81,7 @@ fn stacks_have_names_of_their_own_and_change_what_changed() -> Result<()> {
         );
         Ok(())
     })?;
-    reads(&host, "two", "http://web/", "green")?;
+    wait_page(&host, "two", "http://web/", "green")?;
     host.finish()
 }
 
@@ -93,32 +93,32 @@ fn tasks(host: &Host) -> Result<BTreeSet<String>> {
     Ok(found)
 }
 
-/// The service `side` has the network of the task of `web`: its loopback device, its names, and its name for others.
-fn shares_its_network(host: &Host, asker: &Netns, web: &str) -> Result<()> {
+/// Checks that `side` shares the network namespace of `web`'s task: loopback, hostname, DNS and VIP.
+fn check_shared_namespace(host: &Host, client_net: &Netns, web: &str) -> Result<()> {
     let page = host.page_of(web)?;
-    until("the side service to have web's network", PATIENCE, || {
+    until("the side service to have web's network", WAIT_TIMEOUT, || {
         let side = host.running("app_side", 1)?.remove(0);
-        let said = host.shoal(&["exec", &side, "wget", "-q", "-O-", "http://127.0.0.1/"])?;
-        ensure!(said.trim() == page.trim(), "{said}");
+        let body = host.shoal(&["exec", &side, "wget", "-q", "-O-", "http://127.0.0.1/"])?;
+        ensure!(body.trim() == page.trim(), "{body}");
         let name = host.shoal(&["exec", &side, "hostname"])?;
         ensure!(name.trim() == page.trim(), "{name}");
         host.shoal(&["exec", &side, "nslookup", "web"])?;
-        let vip = asker.lookup("web")?;
+        let vip = client_net.lookup("web")?;
         let address = vip
             .iter()
             .find(|address| address.is_ipv4())
             .context("no IPv4 address")?;
-        let said = asker.get(&format!("{address}:81"))?;
-        ensure!(said.trim() == "side", "{said}");
+        let body = client_net.get(&format!("{address}:81"))?;
+        ensure!(body.trim() == "side", "{body}");
         Ok(())
     })
 }
 
 #[test]
-fn a_stack_joins_a_network_that_is_there_and_publishes_ports() -> Result<()> {
+fn stack_joins_external_network_and_publishes_ports() -> Result<()> {
     let host = Host::with_busybox("external")?;
     host.shoal(&["network", "create", "--ipv6", "shared"])?;
-    let file = host.folder().join("stack.yaml");
+    let file = host.dir().join("stack.yaml");
     fs::write(
         &file,
         "
@@ -143,8 +143,8 @@ networks:
     )?;
     let file = file.display().to_string();
     host.shoal(&["stack", "deploy", "--detach=false", "-c", &file, "app"])?;
-    let asker = client(&host, "asker", &["shared"])?;
-    crate::addresses(&asker, "web", 2)?;
+    let client_net = client(&host, "asker", &["shared"])?;
+    crate::addresses(&client_net, "web", 2)?;
     let task = host.running("app_web", 1)?.remove(0);
     let own = host.task_net(&task)?.addresses()?;
     ensure!(
@@ -152,22 +152,22 @@ networks:
             .any(|address| address.to_string().starts_with("10.55.0.")),
         "{own:?}"
     );
-    let page = until("its port", PATIENCE, || host.net()?.get("127.0.0.1:8080"))?;
+    let page = until("its port", WAIT_TIMEOUT, || host.net()?.get("127.0.0.1:8080"))?;
     ensure!(page == host.page_of(&task)?, "{page}");
-    shares_its_network(&host, &asker, &task)?;
+    check_shared_namespace(&host, &client_net, &task)?;
     host.shoal(&["service", "update", "--force", "--detach=false", "app_web"])?;
     let next = host.running("app_web", 1)?.remove(0);
     ensure!(next != task, "{next} is the old task");
-    shares_its_network(&host, &asker, &next)?;
+    check_shared_namespace(&host, &client_net, &next)?;
     host.shoal(&["stack", "rm", "--detach=false", "app"])?;
     ensure!(
         host.shoal(&["network", "ls"])?.contains("shared"),
-        "another's network is gone"
+        "the external network was removed"
     );
     host.finish()
 }
 
-/// A service that both stacks have, on a network that both are in. Its server listens on IPv4 only.
+/// A service that both stacks define on a shared network. Its server listens on IPv4 only.
 const SHARING_STACK: &str = "
 services:
   web:
@@ -180,11 +180,11 @@ networks:
 ";
 
 #[test]
-fn a_name_means_the_service_of_the_own_stack() -> Result<()> {
+fn short_name_resolves_within_own_stack() -> Result<()> {
     let host = Host::with_busybox("own-stack")?;
     host.shoal(&["network", "create", "shared"])?;
     for stack in ["one", "two"] {
-        let file = host.folder().join("sharing.yaml");
+        let file = host.dir().join("sharing.yaml");
         fs::write(&file, SHARING_STACK.replace("STACK", stack))?;
         let file = file.display().to_string();
         host.shoal(&["stack", "deploy", "--detach=false", "-c", &file, stack])?;
@@ -192,15 +192,16 @@ fn a_name_means_the_service_of_the_own_stack() -> Result<()> {
     for stack in ["one", "two"] {
         let task = host.running(&format!("{stack}_web"), 1)?.remove(0);
         let own = host.task_net(&task)?;
-        // IPv4 alone, since nobody asked for IPv6: `wget` tries the first address and no other.
+        // Only IPv4 resolves, since IPv6 was not requested. This matters because `wget` tries only the first
+        // address.
         let vip = crate::addresses(&own, "web", 1)?;
         ensure!(vip == own.lookup(&format!("{stack}_web"))?, "{vip:?}");
-        let said = host.shoal(&["exec", &task, "wget", "-q", "-O-", "http://web/"])?;
-        ensure!(said.trim() == stack, "{stack} reaches {said}");
+        let body = host.shoal(&["exec", &task, "wget", "-q", "-O-", "http://web/"])?;
+        ensure!(body.trim() == stack, "{stack} reaches {body}");
     }
-    // Whoever is in neither stack finds both.
-    let asker = client(&host, "asker", &["shared"])?;
-    crate::addresses(&asker, "web", 2)?;
+    // A client in neither stack resolves both.
+    let client_net = client(&host, "asker", &["shared"])?;
+    crate::addresses(&client_net, "web", 2)?;
     host.finish()
 }
 
@@ -218,7 +219,7 @@ fn the_example_counts_its_visits() -> Result<()> {
     );
     host.shoal(&["stack", "deploy", "--detach=false", "-c", file, "visits"])?;
     let here = host.net()?;
-    until("the first visit", PATIENCE, || {
+    until("the first visit", WAIT_TIMEOUT, || {
         let page = here.get("127.0.0.1:8080")?;
         ensure!(page.starts_with("Visit 1,"), "{page}");
         Ok(())

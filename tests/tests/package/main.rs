@@ -1,6 +1,7 @@
-//! The packages that `make package` writes, made of the tests' programs: what is in them, and what dpkg does with them.
+//! The packages from `make package`, built from the test binaries: their contents and their behaviour under
+//! dpkg.
 //!
-//! dpkg installs into a folder of its own, without entering it, so the machine's packages and services stay as they are.
+//! dpkg installs into a separate root without chroot, so the machine's packages and services are untouched.
 //! `service.rs` tests the installed service under systemd.
 
 mod service;
@@ -28,15 +29,15 @@ const FILES: [&str; 10] = [
     "usr/share/fish/vendor_completions.d/shoal.fish",
 ];
 
-/// The service is started at boot because of it.
+/// The symlink that enables the service at boot.
 const ENABLED: &str = "etc/systemd/system/multi-user.target.wants/shoald.service";
 
 #[test]
-fn programs_that_need_more_than_an_old_glibc_are_refused() -> Result<()> {
-    let folder = tempfile::tempdir()?;
+fn binaries_needing_newer_glibc_are_rejected() -> Result<()> {
+    let dir = tempfile::tempdir()?;
     let output = Command::new(SCRIPT)
         .arg(dist().join("dev"))
-        .arg(folder.path())
+        .arg(dir.path())
         .output()?;
     let error = String::from_utf8_lossy(&output.stderr);
     ensure!(
@@ -48,8 +49,8 @@ fn programs_that_need_more_than_an_old_glibc_are_refused() -> Result<()> {
 
 #[test]
 fn a_package_is_installed_upgraded_removed_and_purged() -> Result<()> {
-    let folder = tempfile::tempdir()?;
-    let packages = folder.path().join("packages");
+    let dir = tempfile::tempdir()?;
+    let packages = dir.path().join("packages");
     run(Command::new(SCRIPT)
         .arg("--trial")
         .arg(dist().join("dev"))
@@ -58,7 +59,7 @@ fn a_package_is_installed_upgraded_removed_and_purged() -> Result<()> {
     let deb = packages.join(format!("shoal_{version}_amd64.deb"));
     check_tarball(&packages, version)?;
 
-    let root = Root::new(folder.path().join("root"))?;
+    let root = Root::new(dir.path().join("root"))?;
     root.dpkg("--install", &deb)?;
     for file in FILES {
         ensure!(root.has(file), "{file} is missing");
@@ -71,7 +72,7 @@ fn a_package_is_installed_upgraded_removed_and_purged() -> Result<()> {
     }
 
     for (state, text) in [("var/lib/shoal/state", "state"), ("etc/shoal/shoald.toml", "")] {
-        fs::create_dir_all(root.path(state).parent().context("a folder")?)?;
+        fs::create_dir_all(root.path(state).parent().context("the path has no parent")?)?;
         fs::write(root.path(state), text)?;
     }
     root.dpkg("--install", &deb)?;
@@ -106,16 +107,17 @@ fn check_tarball(packages: &Path, version: &str) -> Result<()> {
 }
 
 fn check_programs(root: &Root, version: &str) -> Result<()> {
-    let said = run(Command::new(root.path("usr/bin/shoal")).arg("--version"))?;
-    ensure!(said.trim() == format!("shoal {version}"), "{said}");
-    // It looks for its helpers first; with neither folder there, nothing else is left to do.
+    let output = run(Command::new(root.path("usr/bin/shoal")).arg("--version"))?;
+    ensure!(output.trim() == format!("shoal {version}"), "{output}");
+    // `shoald down` locates its helpers first. With neither directory present, it does nothing else.
     let mut down = Command::new(root.path("usr/bin/shoald"));
     down.arg("down").arg("--state-dir").arg(root.path("none"));
     run(down.arg("--run-dir").arg(root.path("none")))?;
     Ok(())
 }
 
-/// systemd looks for the programs that a unit names on this machine.
+/// Verifies the unit with its path rewritten, because systemd checks that the executable exists on this
+/// machine.
 fn check_unit(root: &Root) -> Result<()> {
     let unit = fs::read_to_string(root.path("usr/lib/systemd/system/shoald.service"))?;
     let here = root.path("shoald.service");
@@ -129,13 +131,13 @@ fn check_unit(root: &Root) -> Result<()> {
     Ok(())
 }
 
-/// A root folder that dpkg installs into.
+/// A root directory that dpkg installs into.
 struct Root(PathBuf);
 
 impl Root {
     fn new(path: PathBuf) -> Result<Self> {
-        for folder in ["etc", "var/lib/dpkg/info", "var/lib/dpkg/updates"] {
-            fs::create_dir_all(path.join(folder))?;
+        for dir in ["etc", "var/lib/dpkg/info", "var/lib/dpkg/updates"] {
+            fs::create_dir_all(path.join(dir))?;
         }
         fs::write(path.join("var/lib/dpkg/status"), "")?;
         Ok(Self(path))
@@ -145,7 +147,7 @@ impl Root {
         self.0.join(name)
     }
 
-    /// A link counts as it is, wherever it leads.
+    /// Returns whether the path exists, without following symlinks.
     fn has(&self, name: &str) -> bool {
         self.path(name).symlink_metadata().is_ok()
     }
@@ -154,14 +156,14 @@ impl Root {
         let mut dpkg = Command::new("dpkg");
         dpkg.arg(format!("--root={}", self.0.display()));
         dpkg.arg(format!("--log={}", self.path("dpkg.log").display()));
-        // glibc is not among its packages, and it has no shell for the package's scripts.
+        // This root has no glibc package, and no shell for the maintainer scripts.
         dpkg.args(["--force-depends", "--force-script-chrootless", action]);
         run(dpkg.arg(package))?;
         Ok(())
     }
 }
 
-/// The standard output of a command that must succeed.
+/// Runs a command that must succeed and returns its stdout.
 fn run(command: &mut Command) -> Result<String> {
     let Output {
         status,

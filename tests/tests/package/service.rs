@@ -1,11 +1,10 @@
-//! The package under systemd: the service is installed, restarted, upgraded, stopped and removed, and the machine is switched
-//! off and on again.
+//! The package under systemd: install, restart, upgrade, stop, power cycle and removal.
 //!
-//! `boot.sh` starts the machine, with the test's folder at `/mnt`.
+//! `boot.sh` starts the machine with the test's directory at `/mnt`.
 
 use super::{SCRIPT, run};
 use anyhow::{Context, Result, ensure};
-use shoal_tests::{PATIENCE, busybox_root, dist, until};
+use shoal_tests::{WAIT_TIMEOUT, busybox_root, dist, until};
 use std::{
     fs,
     io::{BufRead, BufReader},
@@ -24,21 +23,21 @@ const PROGRAM: &str = "trap 'echo $(hostname) >>/mnt/ended; exit' TERM; mkdir /w
 
 #[test]
 fn containers_survive_the_service_and_stop_with_the_machine() -> Result<()> {
-    let folder = tempfile::Builder::new()
+    let dir = tempfile::Builder::new()
         .prefix("shoal-machine-")
         .tempdir_in("/var/tmp")?;
     run(Command::new(SCRIPT)
         .arg("--trial")
         .arg(dist().join("dev"))
-        .arg(folder.path()))?;
-    fs::write(folder.path().join("image.tar"), busybox_root()?)?;
-    fs::write(folder.path().join("program"), PROGRAM)?;
+        .arg(dir.path()))?;
+    fs::write(dir.path().join("image.tar"), busybox_root()?)?;
+    fs::write(dir.path().join("program"), PROGRAM)?;
     let install = format!(
         "dpkg --install /mnt/shoal_{}_amd64.deb",
         env!("CARGO_PKG_VERSION")
     );
 
-    let machine = Machine::boot(folder.path())?;
+    let machine = Machine::boot(dir.path())?;
     machine.run(&install)?;
     machine.expect_state("active")?;
     machine.run("shoal cluster init")?;
@@ -58,15 +57,15 @@ fn containers_survive_the_service_and_stop_with_the_machine() -> Result<()> {
     machine.run("systemctl start shoald")?;
     machine.expect_running(&pid).context("after a stop")?;
     ensure!(
-        !folder.path().join("ended").exists(),
-        "the container was asked to end"
+        !dir.path().join("ended").exists(),
+        "the container received SIGTERM"
     );
 
     machine.power_off()?;
     let ended =
-        fs::read_to_string(folder.path().join("ended")).context("the container was not asked to end")?;
+        fs::read_to_string(dir.path().join("ended")).context("the container did not receive SIGTERM")?;
     ensure!(ended.lines().count() == 1, "{ended}");
-    let machine = Machine::boot(folder.path())?;
+    let machine = Machine::boot(dir.path())?;
     machine.expect_state("active")?;
     machine.container_pid().context("after a boot")?;
 
@@ -76,64 +75,64 @@ fn containers_survive_the_service_and_stop_with_the_machine() -> Result<()> {
     machine.run("dpkg --purge shoal")?;
     let left = machine.run("ls /var/lib")?;
     ensure!(!left.contains("shoal"), "{left}");
-    the_tarball_works_as_its_file_says(&machine, folder.path())?;
+    check_tarball_install(&machine, dir.path())?;
     machine.power_off()
 }
 
-/// Types the two blocks of commands in its file `INSTALL`.
-fn the_tarball_works_as_its_file_says(machine: &Machine, folder: &Path) -> Result<()> {
+/// Runs the two command blocks of the tarball's `INSTALL` file.
+fn check_tarball_install(machine: &Machine, dir: &Path) -> Result<()> {
     let name = format!("shoal-{}-linux-x86_64", env!("CARGO_PKG_VERSION"));
     machine.run(&format!("tar -C /mnt -xf /mnt/{name}.tar.gz"))?;
-    let text = fs::read_to_string(folder.join(&name).join("INSTALL"))?;
+    let text = fs::read_to_string(dir.join(&name).join("INSTALL"))?;
     let blocks: Vec<_> = text
         .split("\n\n")
         .filter(|block| block.starts_with("    "))
         .collect();
     ensure!(blocks.len() == 2, "{blocks:?}");
-    let type_in = |block: &str| {
-        fs::write(folder.join("typed"), format!("cd /mnt/{name}\n{block}"))?;
+    let run_block = |block: &str| {
+        fs::write(dir.join("typed"), format!("cd /mnt/{name}\n{block}"))?;
         machine.run("sh -e /mnt/typed")
     };
-    type_in(blocks[0])?;
+    run_block(blocks[0])?;
     machine.expect_state("active")?;
     machine.run("shoal cluster init")?;
     machine.run("shoal image import /mnt/image.tar busybox:1")?;
     machine.run(SERVICE)?;
     machine.container_pid()?;
-    type_in(blocks[1])?;
-    for look in ["ps -eo args=", "ls /var/lib /usr/bin /usr/libexec"] {
-        let left = machine.run(look)?;
-        ensure!(!left.contains("shoal"), "{look}: {left}");
+    run_block(blocks[1])?;
+    for command in ["ps -eo args=", "ls /var/lib /usr/bin /usr/libexec"] {
+        let left = machine.run(command)?;
+        ensure!(!left.contains("shoal"), "{command}: {left}");
     }
     Ok(())
 }
 
 struct Machine {
     boot: Child,
-    /// The host's pid of its process 1.
+    /// Pid of the machine's init process, as seen from outside.
     init_pid: String,
 }
 
 impl Machine {
     /// Boots with the files of the previous boot, if there was one.
-    fn boot(folder: &Path) -> Result<Self> {
+    fn boot(dir: &Path) -> Result<Self> {
         let name = format!("shoal-machine-{}", std::process::id());
         let mut boot = Command::new(BOOT)
             .arg(name)
-            .arg(folder)
+            .arg(dir)
             .stdout(Stdio::piped())
             .spawn()
             .context(BOOT)?;
         let mut init_pid = String::new();
         let output = boot.stdout.take().context("no output")?;
         BufReader::new(output).read_line(&mut init_pid)?;
-        let log = || fs::read_to_string(folder.join("boot.log")).unwrap_or_default();
+        let log = || fs::read_to_string(dir.join("boot.log")).unwrap_or_default();
         ensure!(!init_pid.is_empty(), "the machine did not start: {}", log());
         let machine = Self {
             boot,
             init_pid: init_pid.trim().to_owned(),
         };
-        until("the machine to run", PATIENCE, || {
+        until("the machine to run", WAIT_TIMEOUT, || {
             let state = machine.run("systemctl is-system-running")?;
             ensure!(state.trim() == "running", "{state}");
             Ok(())
@@ -144,20 +143,20 @@ impl Machine {
 
     /// Runs a command on the machine and returns its standard output.
     fn run(&self, command: &str) -> Result<String> {
-        let mut entering = Command::new("nsenter");
-        entering.args(["--all", "--target", &self.init_pid, "--"]);
-        run(entering.args(command.split_whitespace()).stdin(Stdio::null()))
+        let mut nsenter = Command::new("nsenter");
+        nsenter.args(["--all", "--target", &self.init_pid, "--"]);
+        run(nsenter.args(command.split_whitespace()).stdin(Stdio::null()))
     }
 
     fn expect_state(&self, expected: &str) -> Result<()> {
-        let said = self.run("systemctl show --property=ActiveState shoald")?;
-        ensure!(said.trim() == format!("ActiveState={expected}"), "{said}");
+        let output = self.run("systemctl show --property=ActiveState shoald")?;
+        ensure!(output.trim() == format!("ActiveState={expected}"), "{output}");
         Ok(())
     }
 
     /// Waits until the service's page is served, and returns the pid of its container.
     fn container_pid(&self) -> Result<String> {
-        until("the page", PATIENCE, || {
+        until("the page", WAIT_TIMEOUT, || {
             let page = self.run("curl -sf localhost:8080")?;
             ensure!(page == "served\n", "{page}");
             self.run("shoal ps --format {{.Pid}}")
@@ -176,8 +175,8 @@ impl Machine {
 
     fn power_off(mut self) -> Result<()> {
         self.run("systemctl poweroff")?;
-        until("the machine to be off", PATIENCE, || {
-            let status = self.boot.try_wait()?.context("it runs")?;
+        until("the machine to be off", WAIT_TIMEOUT, || {
+            let status = self.boot.try_wait()?.context("still running")?;
             ensure!(status.success(), "{status}");
             Ok(())
         })
@@ -186,7 +185,7 @@ impl Machine {
 
 impl Drop for Machine {
     fn drop(&mut self) {
-        // Only a test that failed leaves it running.
+        // Only a failed test leaves the machine running.
         if let Ok(None) = self.boot.try_wait() {
             drop(Command::new("kill").args(["-KILL", &self.init_pid]).status());
             drop(self.boot.wait());

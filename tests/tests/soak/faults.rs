@@ -1,38 +1,40 @@
-//! Faults of members, and what the cluster must do meanwhile: whoever is left takes writes, and so does everyone afterwards.
+//! Injects faults into members. The remaining quorum must accept writes during a fault, and every member
+//! afterwards.
 //!
-//! Each kind comes once, alone and in random order. After that two members may fail at once, which leaves no majority.
+//! Each kind of fault occurs once, alone and in random order. After that two members may fail at once, which
+//! loses the quorum.
 
 use crate::history::History;
 use anyhow::{Context, Result, ensure};
-use shoal_tests::{Dice, Host, PATIENCE, leader, until};
+use shoal_tests::{Dice, Host, WAIT_TIMEOUT, leader, until};
 use std::{
     fmt,
     time::{Duration, Instant},
 };
 
-/// Between the managers, and not between them and the users: the hosts' addresses, without the switch's.
+/// The hosts' addresses without the switch's, so that partitions separate managers but not clients.
 const MANAGERS: &str = "198.51.100.8/29";
 
-/// A fault lasts between these. An election takes up to a second, or two.
-const SHORTEST: Duration = Duration::from_secs(1);
-const LONGEST: Duration = Duration::from_secs(4);
+/// Bounds on a fault's duration. An election takes one or two seconds at most.
+const MIN_FAULT_DURATION: Duration = Duration::from_secs(1);
+const MAX_FAULT_DURATION: Duration = Duration::from_secs(4);
 
 #[derive(Clone, Copy, Debug)]
 enum Fault {
     Killed,
     Paused,
-    CutOff,
-    HearsNobody,
-    HeardByNobody,
+    Partitioned,
+    InboundBlocked,
+    OutboundBlocked,
     DiskFull,
 }
 
 const FAULTS: [Fault; 6] = [
     Fault::Killed,
     Fault::Paused,
-    Fault::CutOff,
-    Fault::HearsNobody,
-    Fault::HeardByNobody,
+    Fault::Partitioned,
+    Fault::InboundBlocked,
+    Fault::OutboundBlocked,
     Fault::DiskFull,
 ];
 
@@ -41,31 +43,31 @@ impl fmt::Display for Fault {
         f.write_str(match self {
             Self::Killed => "killed",
             Self::Paused => "paused",
-            Self::CutOff => "cut off",
-            Self::HearsNobody => "not reached by others",
-            Self::HeardByNobody => "not able to reach others",
+            Self::Partitioned => "cut off",
+            Self::InboundBlocked => "not reached by others",
+            Self::OutboundBlocked => "not able to reach others",
             Self::DiskFull => "out of disk space",
         })
     }
 }
 
 impl Fault {
-    fn begin(self, host: &mut Host) -> Result<()> {
+    fn apply(self, host: &mut Host) -> Result<()> {
         match self {
             Self::Killed => host.kill_daemon(),
             Self::Paused => host.signal("-STOP", &host.daemon_pid()?.to_string()),
-            Self::CutOff => drop_packets(host, &["input", "output"]),
-            Self::HearsNobody => drop_packets(host, &["input"]),
-            Self::HeardByNobody => drop_packets(host, &["output"]),
+            Self::Partitioned => drop_packets(host, &["input", "output"]),
+            Self::InboundBlocked => drop_packets(host, &["input"]),
+            Self::OutboundBlocked => drop_packets(host, &["output"]),
             Self::DiskFull => host.fill_disk(),
         }
     }
 
-    fn end(self, host: &mut Host) -> Result<()> {
+    fn heal(self, host: &mut Host) -> Result<()> {
         match self {
             Self::Killed => host.start_daemon(),
             Self::Paused => host.signal("-CONT", &host.daemon_pid()?.to_string()),
-            Self::CutOff | Self::HearsNobody | Self::HeardByNobody => {
+            Self::Partitioned | Self::InboundBlocked | Self::OutboundBlocked => {
                 host.run("nft", "delete table ip fault").map(drop)
             }
             Self::DiskFull => host.free_disk(),
@@ -73,7 +75,7 @@ impl Fault {
     }
 }
 
-/// Drops what passes these hooks of the host on its way from or to another manager.
+/// Drops packets from or to other managers at these netfilter hooks.
 fn drop_packets(host: &Host, hooks: &[&str]) -> Result<()> {
     host.run("nft", "add table ip fault")?;
     for hook in hooks {
@@ -88,15 +90,15 @@ fn drop_packets(host: &Host, hooks: &[&str]) -> Result<()> {
     Ok(())
 }
 
-/// Goes on for so many seconds, and until every kind of fault was there.
+/// Injects faults for `seconds`, and until every kind has occurred.
 pub(crate) fn inject(hosts: &mut [Host], history: &History, seconds: u64, seed: u64) -> Result<()> {
-    let (began, duration) = (Instant::now(), Duration::from_secs(seconds));
+    let (started, duration) = (Instant::now(), Duration::from_secs(seconds));
     let mut dice = Dice::new(seed);
     let mut untried = FAULTS.to_vec();
-    while !untried.is_empty() || began.elapsed() < duration {
-        let leader = until("a leader", PATIENCE, || leader(&hosts[0]))?;
+    while !untried.is_empty() || started.elapsed() < duration {
+        let leader = until("a leader", WAIT_TIMEOUT, || leader(&hosts[0]))?;
         let leader = hosts.iter().position(|host| host.name() == leader).unwrap_or(0);
-        // The leader more often than not: its faults cost the most.
+        // Prefer the leader, whose faults are the most disruptive.
         let first = [leader, leader, dice.roll(hosts.len())][dice.roll(3)];
         let mut faults = Vec::new();
         if untried.is_empty() {
@@ -108,34 +110,31 @@ pub(crate) fn inject(hosts: &mut [Host], history: &History, seconds: u64, seed: 
         } else {
             faults.push((first, untried.swap_remove(dice.roll(untried.len()))));
         }
-        let span = usize::try_from((LONGEST - SHORTEST).as_millis())?;
-        let length = SHORTEST + Duration::from_millis(u64::try_from(dice.roll(span))?);
-        let what: Vec<_> = faults
+        let span = usize::try_from((MAX_FAULT_DURATION - MIN_FAULT_DURATION).as_millis())?;
+        let length = MIN_FAULT_DURATION + Duration::from_millis(u64::try_from(dice.roll(span))?);
+        let description: Vec<_> = faults
             .iter()
             .map(|(member, fault)| {
                 let role = if *member == leader { "leader" } else { "follower" };
                 format!("{role} {} {fault}", hosts[*member].name())
             })
             .collect();
-        let what = format!("{} for {length:?}", what.join(", "));
-        let healed = inject_once(hosts, history, &faults, length).with_context(|| what.clone())?;
-        let time = began.elapsed().as_secs_f64();
+        let description = format!("{} for {length:?}", description.join(", "));
+        let healed = inject_once(hosts, history, &faults, length).with_context(|| description.clone())?;
+        let time = started.elapsed().as_secs_f64();
         report(&format!(
-            "{time:>6.1} s: {what}, all take writes {healed:.1?} later. {history}"
+            "{time:>6.1} s: {description}, all accept writes {healed:.1?} later. {history}"
         ));
     }
     Ok(())
 }
 
-#[expect(
-    clippy::print_stdout,
-    reason = "progress for people who let it run for minutes"
-)]
+#[expect(clippy::print_stdout, reason = "progress output for long manual runs")]
 fn report(text: &str) {
     println!("{text}");
 }
 
-/// Gives how long after the faults' end every member took writes again.
+/// Injects the faults and returns how long after their end every member accepted writes again.
 fn inject_once(
     hosts: &mut [Host],
     history: &History,
@@ -143,34 +142,37 @@ fn inject_once(
     length: Duration,
 ) -> Result<Duration> {
     for (member, fault) in faults {
-        fault.begin(&mut hosts[*member])?;
+        fault.apply(&mut hosts[*member])?;
     }
-    let (begun, since) = (Instant::now(), history.now());
-    let is_well = |member: &usize| faults.iter().all(|(failed, _)| failed != member);
-    let well: Vec<usize> = (0..hosts.len()).filter(is_well).collect();
-    let has_majority = well.len() > hosts.len() / 2;
-    until("writes without the failed member", PATIENCE, || {
-        ensure!(begun.elapsed() >= length, "the fault is not over yet");
-        if has_majority {
-            take_writes(hosts, history, &well, since)?;
+    let (started, since) = (Instant::now(), history.now());
+    let is_healthy = |member: &usize| faults.iter().all(|(failed, _)| failed != member);
+    let healthy: Vec<usize> = (0..hosts.len()).filter(is_healthy).collect();
+    let has_quorum = healthy.len() > hosts.len() / 2;
+    until("writes without the failed member", WAIT_TIMEOUT, || {
+        ensure!(started.elapsed() >= length, "the fault is not over yet");
+        if has_quorum {
+            expect_writes(hosts, history, &healthy, since)?;
         }
         Ok(())
     })?;
-    let over = Instant::now();
+    let ended = Instant::now();
     for (member, fault) in faults {
-        fault.end(&mut hosts[*member])?;
+        fault.heal(&mut hosts[*member])?;
     }
     let (all, since): (Vec<usize>, _) = ((0..hosts.len()).collect(), history.now());
-    until("writes through every member", PATIENCE, || {
-        take_writes(hosts, history, &all, since)
+    until("writes through every member", WAIT_TIMEOUT, || {
+        expect_writes(hosts, history, &all, since)
     })?;
-    Ok(over.elapsed())
+    Ok(ended.elapsed())
 }
 
-fn take_writes(hosts: &[Host], history: &History, members: &[usize], since: u64) -> Result<()> {
+fn expect_writes(hosts: &[Host], history: &History, members: &[usize], since: u64) -> Result<()> {
     for member in members {
         let name = hosts[*member].name();
-        ensure!(history.took_write(*member, since), "{name} takes no writes");
+        ensure!(
+            history.acknowledged_write_since(*member, since),
+            "{name} accepts no writes"
+        );
     }
     Ok(())
 }

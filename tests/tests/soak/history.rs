@@ -1,7 +1,8 @@
-//! What users asked for and when they were answered, and the rules that it must keep.
+//! The history of client operations, and its consistency checks.
 //!
-//! A register is a label of a service. Every write has a value of its own and names the one that it replaces: the manager
-//! refuses it if the service was changed since it was read. So the last value leads back to every write that took effect.
+//! A register is a service label. Every write has a unique value and records the value that it replaces; the
+//! manager rejects it if the service changed since the read. The final value therefore chains back to every
+//! write that took effect.
 
 use anyhow::{Result, bail};
 use shoal_core::check::Registers;
@@ -15,11 +16,11 @@ use std::{
     time::Instant,
 };
 
-/// What every register holds before the first write.
+/// Value of every register before the first write.
 pub(crate) const INITIAL: u64 = 0;
 
-/// How many operations before a contradiction are shown.
-const SHOWN: usize = 40;
+/// Number of operations shown before a violation.
+const MAX_OPERATIONS_SHOWN: usize = 40;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Action {
@@ -27,8 +28,8 @@ pub(crate) enum Action {
     Write {
         replaces: u64,
     },
-    /// The manager said that the service had been changed: the write must have had no effect.
-    RefusedWrite {
+    /// The manager reported a version conflict, so the write must have had no effect.
+    RejectedWrite {
         replaces: u64,
     },
 }
@@ -38,12 +39,12 @@ pub(crate) struct Operation {
     pub(crate) register: usize,
     pub(crate) action: Action,
     pub(crate) value: u64,
-    /// The number of the manager that answered, or was asked last.
+    /// Index of the manager that responded or was tried last.
     pub(crate) manager: usize,
-    /// In nanoseconds since the history began.
-    pub(crate) asked: u64,
-    /// Absent if the outcome of a write is unknown: it may have taken effect, and may yet.
-    pub(crate) answered: Option<u64>,
+    /// Start time, in nanoseconds since the history began.
+    pub(crate) started: u64,
+    /// Completion time. `None` if a write's outcome is unknown: it may have taken effect, or still may.
+    pub(crate) completed: Option<u64>,
 }
 
 #[derive(Debug)]
@@ -68,7 +69,7 @@ impl History {
         u64::try_from(self.began.elapsed().as_nanos()).unwrap_or(u64::MAX)
     }
 
-    /// A value that nobody else writes.
+    /// Returns a unique value to write.
     pub(crate) fn new_value(&self) -> u64 {
         self.last_value.fetch_add(1, Ordering::Relaxed) + 1
     }
@@ -77,41 +78,41 @@ impl History {
         self.operations().push(operation);
     }
 
-    /// Has this manager acknowledged a write that was asked for after `since`?
-    pub(crate) fn took_write(&self, manager: usize, since: u64) -> bool {
+    /// Returns whether this manager has acknowledged a write that started after `since`.
+    pub(crate) fn acknowledged_write_since(&self, manager: usize, since: u64) -> bool {
         let operations = self.operations();
-        // They were added as they ended.
+        // Operations are stored in order of completion.
         let recent = operations
             .iter()
             .rev()
-            .take_while(|operation| operation.answered.is_none_or(|at| at > since));
+            .take_while(|operation| operation.completed.is_none_or(|at| at > since));
         recent
-            .filter(|operation| operation.manager == manager && operation.asked > since)
+            .filter(|operation| operation.manager == manager && operation.started > since)
             .any(Operation::is_acknowledged_write)
     }
 
-    /// Fails with the first operations that no order explains, or with an acknowledged write that is lost.
+    /// Fails with the first non-linearizable operations, or with a lost acknowledged write.
     pub(crate) fn check(&self) -> Result<()> {
         let mut registers: BTreeMap<usize, Vec<Operation>> = BTreeMap::new();
         for operation in self.operations().iter() {
             registers.entry(operation.register).or_default().push(*operation);
         }
         for operations in registers.values_mut() {
-            operations.sort_by_key(|operation| operation.asked);
+            operations.sort_by_key(|operation| operation.started);
             check_order(operations)?;
-            check_kept(operations)?;
+            check_no_lost_writes(operations)?;
         }
         Ok(())
     }
 
-    /// All of it, in the order in which it was asked for.
+    /// Formats all operations in order of their start.
     pub(crate) fn text(&self) -> String {
         let mut operations = self.operations().clone();
-        operations.sort_by_key(|operation| operation.asked);
+        operations.sort_by_key(|operation| operation.started);
         lines(&operations)
     }
 
-    /// Every change is one insertion, so a panic of its last holder has left it whole.
+    /// Ignoring a poisoned lock is safe: each update is a single insertion.
     fn operations(&self) -> MutexGuard<'_, Vec<Operation>> {
         self.operations.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -120,29 +121,30 @@ impl History {
 impl fmt::Display for History {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let operations = self.operations();
-        let count = |wanted: fn(&Operation) -> bool| operations.iter().filter(|one| wanted(one)).count();
+        let count =
+            |predicate: fn(&Operation) -> bool| operations.iter().filter(|one| predicate(one)).count();
         write!(
             f,
-            "{} reads, {} acknowledged writes, {} refused, {} with an unknown outcome",
+            "{} reads, {} acknowledged writes, {} rejected, {} with an unknown outcome",
             count(|one| one.action == Action::Read),
             count(Operation::is_acknowledged_write),
-            count(|one| matches!(one.action, Action::RefusedWrite { .. })),
-            count(|one| one.answered.is_none()),
+            count(|one| matches!(one.action, Action::RejectedWrite { .. })),
+            count(|one| one.completed.is_none()),
         )
     }
 }
 
 impl Operation {
     fn is_acknowledged_write(&self) -> bool {
-        matches!(self.action, Action::Write { .. }) && self.answered.is_some()
+        matches!(self.action, Action::Write { .. }) && self.completed.is_some()
     }
 }
 
 impl fmt::Display for Operation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (register, manager, value) = (self.register, self.manager, self.value);
-        write!(f, "{:>14} ", self.asked)?;
-        match self.answered {
+        write!(f, "{:>14} ", self.started)?;
+        match self.completed {
             Some(at) => write!(f, "{at:>14} ")?,
             None => write!(f, "{:>14} ", "unknown")?,
         }
@@ -150,7 +152,7 @@ impl fmt::Display for Operation {
         match self.action {
             Action::Read => write!(f, "read {value}"),
             Action::Write { replaces } => write!(f, "wrote {value} over {replaces}"),
-            Action::RefusedWrite { replaces } => write!(f, "was refused to write {value} over {replaces}"),
+            Action::RejectedWrite { replaces } => write!(f, "rejected write of {value} over {replaces}"),
         }
     }
 }
@@ -160,71 +162,71 @@ fn lines(operations: &[Operation]) -> String {
     lines.collect()
 }
 
-/// One register's operations must be linearizable.
+/// Checks that one register's operations are linearizable.
 fn check_order(operations: &[Operation]) -> Result<()> {
-    let Some(reason) = contradiction(operations, u64::MAX) else {
+    let Some(reason) = find_violation(operations, u64::MAX) else {
         return Ok(());
     };
-    // What a longer history has, a shorter one may already have: the first answer that cannot be explained ends it.
-    let mut answers: Vec<u64> = operations.iter().filter_map(|one| one.answered).collect();
-    answers.sort_unstable();
-    let first = answers.partition_point(|at| contradiction(operations, *at).is_none());
-    let end = answers.get(first).copied().unwrap_or(u64::MAX);
-    let reason = contradiction(operations, end).unwrap_or(reason);
+    // Find the shortest prefix that is not linearizable.
+    let mut completions: Vec<u64> = operations.iter().filter_map(|one| one.completed).collect();
+    completions.sort_unstable();
+    let first = completions.partition_point(|at| find_violation(operations, *at).is_none());
+    let end = completions.get(first).copied().unwrap_or(u64::MAX);
+    let reason = find_violation(operations, end).unwrap_or(reason);
     bail!(
-        "not linearizable: {reason}. Asked and answered, in nanoseconds:\n{}",
-        before(operations, end)
+        "not linearizable: {reason}. Start and completion times, in nanoseconds:\n{}",
+        format_before(operations, end)
     )
 }
 
-/// Why the answers up to a time cannot be explained.
-fn contradiction(operations: &[Operation], end: u64) -> Option<String> {
+/// Returns why the operations completed by `end` are not linearizable, if they are not.
+fn find_violation(operations: &[Operation], end: u64) -> Option<String> {
     let mut registers = Registers::default();
     if let Some(first) = operations.first() {
         registers.write(first.register, INITIAL, 0, Some(0));
     }
     for operation in operations {
-        let (register, value, asked) = (operation.register, operation.value, operation.asked);
-        let answered = operation.answered.filter(|at| *at <= end);
-        match (operation.action, answered) {
-            (Action::Write { .. }, _) => registers.write(register, value, asked, answered),
-            (Action::Read, Some(answered)) => registers.read(register, value, asked, answered),
-            (Action::Read, None) | (Action::RefusedWrite { .. }, _) => {}
+        let (register, value, started) = (operation.register, operation.value, operation.started);
+        let completed = operation.completed.filter(|at| *at <= end);
+        match (operation.action, completed) {
+            (Action::Write { .. }, _) => registers.write(register, value, started, completed),
+            (Action::Read, Some(completed)) => registers.read(register, value, started, completed),
+            (Action::Read, None) | (Action::RejectedWrite { .. }, _) => {}
         }
     }
     registers.check().err()
 }
 
-/// The last value read must lead back to every acknowledged write.
-fn check_kept(operations: &[Operation]) -> Result<()> {
+/// Checks that the last value read chains back to every acknowledged write.
+fn check_no_lost_writes(operations: &[Operation]) -> Result<()> {
     let replaced: BTreeMap<u64, u64> = operations
         .iter()
         .filter_map(|operation| match operation.action {
             Action::Write { replaces } => Some((operation.value, replaces)),
-            Action::Read | Action::RefusedWrite { .. } => None,
+            Action::Read | Action::RejectedWrite { .. } => None,
         })
         .collect();
     let last_read = operations.iter().rfind(|one| one.action == Action::Read);
-    let mut kept = BTreeSet::new();
+    let mut chain = BTreeSet::new();
     let mut next = last_read.map(|read| read.value);
-    while let Some(value) = next.filter(|value| kept.insert(*value)) {
+    while let Some(value) = next.filter(|value| chain.insert(*value)) {
         next = replaced.get(&value).copied();
     }
-    let lost = |one: &&Operation| one.is_acknowledged_write() && !kept.contains(&one.value);
+    let lost = |one: &&Operation| one.is_acknowledged_write() && !chain.contains(&one.value);
     if let Some(lost) = operations.iter().find(lost) {
-        let end = lost.answered.unwrap_or(u64::MAX);
+        let end = lost.completed.unwrap_or(u64::MAX);
         bail!(
             "an acknowledged write is lost:\n{lost}\nBefore it was acknowledged:\n{}",
-            before(operations, end)
+            format_before(operations, end)
         );
     }
     Ok(())
 }
 
-/// The last operations that began before a time.
-fn before(operations: &[Operation], end: u64) -> String {
-    let count = operations.partition_point(|operation| operation.asked <= end);
-    lines(&operations[count.saturating_sub(SHOWN)..count])
+/// Formats the last operations that started before `end`.
+fn format_before(operations: &[Operation], end: u64) -> String {
+    let count = operations.partition_point(|operation| operation.started <= end);
+    lines(&operations[count.saturating_sub(MAX_OPERATIONS_SHOWN)..count])
 }
 
 #[cfg(test)]
@@ -233,23 +235,24 @@ mod tests {
 
     fn history(operations: &[(Action, u64, u64, Option<u64>)]) -> History {
         let history = History::default();
-        for (action, value, asked, answered) in operations.iter().copied() {
+        for (action, value, started, completed) in operations.iter().copied() {
             history.add(Operation {
                 register: 0,
                 action,
                 value,
                 manager: 0,
-                asked,
-                answered,
+                started,
+                completed,
             });
         }
         history
     }
 
     #[test]
-    fn old_reads_and_lost_writes_are_found() {
-        let write = |value, replaces, asked| (Action::Write { replaces }, value, asked, Some(asked + 1));
-        let read = |value, asked| (Action::Read, value, asked, Some(asked + 1));
+    fn detects_stale_reads_and_lost_writes() {
+        let write =
+            |value, replaces, started| (Action::Write { replaces }, value, started, Some(started + 1));
+        let read = |value, started| (Action::Read, value, started, Some(started + 1));
         let (one, two) = (write(1, 0, 10), write(2, 1, 20));
         let unknown = (Action::Write { replaces: 2 }, 3, 30, None);
         for (operations, expected) in [
@@ -257,14 +260,14 @@ mod tests {
             (vec![one, two, unknown, read(3, 40)], None),
             (vec![one, two, read(1, 30), read(2, 40)], Some("not linearizable")),
             (vec![one, two, read(7, 30)], Some("never written")),
-            // Both replaced the same value, while the register was not read in between.
+            // Both replaced the same value, with no read in between.
             (vec![one, write(2, 0, 10), read(2, 40)], Some("1 over 0")),
         ] {
             let outcome = history(&operations).check().map_err(|error| error.to_string());
             match expected {
                 None => assert_eq!(outcome, Ok(())),
                 Some(part) => assert!(
-                    outcome.as_ref().is_err_and(|said| said.contains(part)),
+                    outcome.as_ref().is_err_and(|message| message.contains(part)),
                     "{outcome:?}"
                 ),
             }

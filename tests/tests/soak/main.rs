@@ -1,7 +1,8 @@
-//! Users read and write through every manager of a cluster while its members fail, one or two at a time.
+//! Clients read and write through every manager while members fail, one or two at a time.
 //!
-//! No acknowledged write may be lost, all reads and writes must be linearizable, and the members must end with the same
-//! state. `SHOAL_SOAK_SECONDS` sets the duration and `SHOAL_SOAK_SEED` the choices; `cargo xtask soak` sets both.
+//! No acknowledged write may be lost, all operations must be linearizable, and the members must end with the
+//! same state. `SHOAL_SOAK_SECONDS` sets the duration and `SHOAL_SOAK_SEED` the random seed; `cargo xtask
+//! soak` sets both.
 
 mod faults;
 mod history;
@@ -9,20 +10,22 @@ mod users;
 
 use anyhow::{Context, Result, ensure};
 use history::{Action, History, Operation};
-use shoal_tests::{Host, HostOptions, Lan, PATIENCE, SLEEP, cluster_with, finish, json_lines, text, until};
+use shoal_tests::{
+    Host, HostOptions, Lan, SLEEP, WAIT_TIMEOUT, cluster_with, finish, json_lines, text, until,
+};
 use std::{
     env, fs,
     path::{Path, PathBuf},
     sync::Arc,
 };
-use users::{LABEL, REGISTERS, Users, service_of, value_of};
+use users::{LABEL, REGISTERS, Users, parse_value, service_name};
 
-/// In `make test`: each kind of fault once, and a few more.
+/// Default duration, as in `make test`: each kind of fault once, plus a few more.
 const SECONDS: u64 = 40;
 
 const MANAGERS: [&str; 3] = ["one", "two", "three"];
 
-/// Of a host's state. The managers refuse writes when less than 12 MB are free.
+/// Size of each host's state disk. Managers reject writes when less than 12 MB is free.
 const DISK: &str = "128m";
 
 #[test]
@@ -38,7 +41,7 @@ fn acknowledged_writes_outlast_the_faults_of_members() -> Result<()> {
     let initial = format!("{LABEL}={}", history::INITIAL);
     for register in 0..REGISTERS {
         let flags = ["-d", "--replicas", "0", "--label", &initial];
-        hosts[0].create(&service_of(register), &flags, &SLEEP)?;
+        hosts[0].create(&service_name(register), &flags, &SLEEP)?;
     }
     let history = Arc::new(History::default());
     let users = Users::start(&lan, &hosts[0], &history, seed)?;
@@ -48,10 +51,10 @@ fn acknowledged_writes_outlast_the_faults_of_members() -> Result<()> {
         .and_then(|()| wait_for_agreement(&hosts))
         .and_then(|()| history.check());
     if let Err(error) = outcome {
-        let folder = keep_evidence(&hosts, &history)?;
+        let dir = save_artifacts(&hosts, &history)?;
         return Err(error.context(format!(
             "seed {seed}; the history and the daemons' logs are in {}",
-            folder.display()
+            dir.display()
         )));
     }
     finish(hosts)
@@ -64,33 +67,33 @@ fn setting(name: &str, default: u64) -> Result<u64> {
     }
 }
 
-/// Every register, as each manager shows it once all is over.
+/// Reads every register from every manager after the faults have ended.
 fn read_everywhere(hosts: &[Host], history: &History) -> Result<()> {
     for (manager, host) in hosts.iter().enumerate() {
         for register in 0..REGISTERS {
-            let asked = history.now();
-            let service = host.inspect("service", &service_of(register))?;
+            let started = history.now();
+            let service = host.inspect("service", &service_name(register))?;
             history.add(Operation {
                 register,
                 action: Action::Read,
-                value: value_of(service["Spec"]["Labels"][LABEL].as_str()),
+                value: parse_value(service["Spec"]["Labels"][LABEL].as_str()),
                 manager,
-                asked,
-                answered: Some(history.now()),
+                started,
+                completed: Some(history.now()),
             });
         }
     }
     Ok(())
 }
 
-/// Waits until all managers have the same state. Only states of the same position can be compared.
+/// Waits until all managers have the same state. Digests are comparable only at the same log position.
 fn wait_for_agreement(hosts: &[Host]) -> Result<()> {
-    until("the same state on all managers", PATIENCE, || {
+    until("the same state on all managers", WAIT_TIMEOUT, || {
         let states = hosts
             .iter()
             .map(|host| {
                 let rows = json_lines(&host.shoal(&["cluster", "info", "--format", "json"])?)?;
-                let info = rows.first().context("no answer")?;
+                let info = rows.first().context("no output")?;
                 Ok([text(info, "Epoch"), text(info, "Index"), text(info, "Digest")])
             })
             .collect::<Result<Vec<_>>>()?;
@@ -99,14 +102,14 @@ fn wait_for_agreement(hosts: &[Host]) -> Result<()> {
     })
 }
 
-/// Copies what explains a failure to a folder that outlives the hosts.
-fn keep_evidence(hosts: &[Host], history: &History) -> Result<PathBuf> {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../target/soak");
-    fs::create_dir_all(&folder)?;
-    let folder = folder.canonicalize()?;
-    fs::write(folder.join("history.txt"), history.text())?;
+/// Saves the history and the daemons' logs to a directory that outlives the hosts.
+fn save_artifacts(hosts: &[Host], history: &History) -> Result<PathBuf> {
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../target/soak");
+    fs::create_dir_all(&dir)?;
+    let dir = dir.canonicalize()?;
+    fs::write(dir.join("history.txt"), history.text())?;
     for host in hosts {
-        fs::write(folder.join(format!("{}.log", host.name())), host.daemon_log())?;
+        fs::write(dir.join(format!("{}.log", host.name())), host.daemon_log())?;
     }
-    Ok(folder)
+    Ok(dir)
 }

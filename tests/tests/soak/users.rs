@@ -1,7 +1,7 @@
-//! Users outside of the cluster: each asks one manager, and others only to learn the outcome of a write.
+//! External clients. Each uses one manager, and contacts others only to learn the outcome of a write.
 //!
-//! They speak the managers' API, as `shoal` does with a context: a command for each request would take longer than the
-//! request.
+//! They call the managers' API directly, as `shoal` does with a context, because spawning a command would
+//! take longer than the request.
 
 use crate::history::{Action, History, Operation};
 use anyhow::{Context, Result, bail};
@@ -28,32 +28,32 @@ use tokio::{
 };
 use tonic::{Status, transport::Channel};
 
-/// Fewer than users, so that they meet.
+/// Fewer than there are clients, so that writes conflict.
 pub(crate) const REGISTERS: usize = 6;
 
-/// The label of a service that is a register.
+/// The service label that holds a register's value.
 pub(crate) const LABEL: &str = "value";
 
-/// In the order of the hosts.
+/// Manager addresses, in host order.
 const MANAGERS: [&str; 3] = ["198.51.100.11:2377", "198.51.100.12:2377", "198.51.100.13:2377"];
 
-const USERS_OF_EACH_MANAGER: usize = 4;
+const USERS_PER_MANAGER: usize = 4;
 
-/// Users are less patient than managers, which wait up to 10 s for a leader: many outcomes are unknown.
-const PATIENCE: Duration = Duration::from_secs(2);
+/// Shorter than the 10 s that managers wait for a leader, so many outcomes are unknown.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Between two requests of a user: the machine runs the managers, too.
+/// Pause between a client's requests, which leaves CPU time to the managers.
 const PAUSE: Duration = Duration::from_millis(15);
 
-/// How often a user asks for one write at most, with the same request id.
-const MOST_TRIES: usize = 4;
+/// Maximum attempts per write, all with the same request id.
+const MAX_ATTEMPTS: usize = 4;
 
-pub(crate) fn service_of(register: usize) -> String {
+pub(crate) fn service_name(register: usize) -> String {
     format!("register{register}")
 }
 
-/// What no user wrote becomes a value that none writes.
-pub(crate) fn value_of(label: Option<&str>) -> u64 {
+/// Parses a register's label. A missing or invalid one yields a value that no client writes.
+pub(crate) fn parse_value(label: Option<&str>) -> u64 {
     label.and_then(|text| text.parse().ok()).unwrap_or(u64::MAX)
 }
 
@@ -64,15 +64,17 @@ pub(crate) struct Users {
 }
 
 impl Users {
-    /// Starts users on the switch, with a certificate that this host's manager issues. They are connected when this returns.
+    /// Starts clients on the switch, with a certificate issued by this host's manager. Returns once they are
+    /// connected.
     pub(crate) fn start(lan: &Lan, host: &Host, history: &Arc<History>, seed: u64) -> Result<Self> {
         let credentials = credentials(&host.shoal(&["cluster", "client-cert"])?)?;
-        let (net, history) = (lan.net.again()?, history.clone());
+        let (net, history) = (lan.net.try_clone()?, history.clone());
         let stop = Arc::<AtomicBool>::default();
         let stopped = stop.clone();
         let (connected, is_connected) = mpsc::channel();
         let thread = thread::spawn(move || {
-            // Sockets belong to the namespace of the thread that makes them, so one thread runs all users.
+            // Sockets belong to the namespace of the thread that creates them, so one thread runs all
+            // clients.
             net.inside(|| {
                 let mut runtime = tokio::runtime::Builder::new_current_thread();
                 let runtime = runtime.enable_all().build()?;
@@ -90,7 +92,7 @@ impl Users {
         }
     }
 
-    /// Lets every user finish its request.
+    /// Stops the clients after their current requests.
     pub(crate) fn finish(self) -> Result<()> {
         self.stop.store(true, Ordering::Relaxed);
         match self.thread.join() {
@@ -100,7 +102,7 @@ impl Users {
     }
 }
 
-/// The certificate and key of a context, as `shoal cluster client-cert` prints it.
+/// Parses the certificate and key from the output of `shoal cluster client-cert`.
 fn credentials(context: &str) -> Result<Credentials> {
     let context: toml::Table = context.parse()?;
     let part = |name: &str| {
@@ -114,7 +116,7 @@ fn credentials(context: &str) -> Result<Credentials> {
     })
 }
 
-/// One connection to each manager, which all users share. They connect again by themselves.
+/// Opens one connection per manager, shared by all clients. They reconnect automatically.
 async fn connect(credentials: &Credentials) -> Result<Vec<ControlClient<Channel>>> {
     let cluster = credentials.identity()?.cluster;
     let managers = Managers::new(Vec::new(), &LiveCredentials::new(credentials)?, &cluster)?;
@@ -132,16 +134,16 @@ async fn run(
     stop: &Arc<AtomicBool>,
 ) -> Result<()> {
     let mut users = JoinSet::new();
-    for number in 0..managers.len() * USERS_OF_EACH_MANAGER {
+    for number in 0..managers.len() * USERS_PER_MANAGER {
         let seed = seed.wrapping_mul(1_000).wrapping_add(number as u64);
         let user = User {
             managers: managers.to_vec(),
-            own: number % managers.len(),
+            home: number % managers.len(),
             history: history.clone(),
             dice: Dice::new(seed),
             ids: IdGen::from_number(seed),
         };
-        users.spawn(user.live(stop.clone()));
+        users.spawn(user.run(stop.clone()));
     }
     while let Some(ended) = users.join_next().await {
         ended?;
@@ -152,15 +154,15 @@ async fn run(
 #[derive(Debug)]
 struct User {
     managers: Vec<ControlClient<Channel>>,
-    /// The manager that it asks first.
-    own: usize,
+    /// Index of the manager that this client tries first.
+    home: usize,
     history: Arc<History>,
     dice: Dice,
     ids: IdGen,
 }
 
 impl User {
-    async fn live(mut self, stop: Arc<AtomicBool>) {
+    async fn run(mut self, stop: Arc<AtomicBool>) {
         while !stop.load(Ordering::Relaxed) {
             let register = self.dice.roll(REGISTERS);
             let read = self.read(register).await;
@@ -173,15 +175,15 @@ impl User {
         }
     }
 
-    /// Without an answer nothing is known, and nothing has changed.
+    /// Reads a register. A read without a response is not recorded.
     async fn read(&mut self, register: usize) -> Option<v1::Service> {
-        let asked = self.history.now();
+        let started = self.history.now();
         let request = v1::GetServiceRequest {
-            reference: service_of(register),
+            reference: service_name(register),
         };
-        let answer = timeout(PATIENCE, self.managers[self.own].get_service(request)).await;
-        let service = match answer.ok()? {
-            Ok(answer) => answer.into_inner().service?.service,
+        let response = timeout(REQUEST_TIMEOUT, self.managers[self.home].get_service(request)).await;
+        let service = match response.ok()? {
+            Ok(response) => response.into_inner().service?.service,
             Err(status) if code(&status) == ErrorCode::NotFound => None,
             Err(_) => return None,
         };
@@ -189,14 +191,14 @@ impl User {
             register,
             action: Action::Read,
             value: value_in(service.as_ref()),
-            manager: self.own,
-            asked,
-            answered: Some(self.history.now()),
+            manager: self.home,
+            started,
+            completed: Some(self.history.now()),
         });
         service
     }
 
-    /// Replaces the value that was read, and no other.
+    /// Writes a new value, conditional on the version that was read.
     async fn write(&mut self, register: usize, service: v1::Service) {
         let (replaces, value) = (value_in(Some(&service)), self.history.new_value());
         let mut spec = service.spec.unwrap_or_default();
@@ -213,20 +215,20 @@ impl User {
             register,
             action: Action::Write { replaces },
             value,
-            manager: self.own,
-            asked: self.history.now(),
-            answered: None,
+            manager: self.home,
+            started: self.history.now(),
+            completed: None,
         };
-        for number in 0..=self.dice.roll(MOST_TRIES) {
-            operation.manager = (self.own + number) % self.managers.len();
+        for number in 0..=self.dice.roll(MAX_ATTEMPTS) {
+            operation.manager = (self.home + number) % self.managers.len();
             let manager = &mut self.managers[operation.manager];
-            match timeout(PATIENCE, manager.update_service(request.clone())).await {
-                Ok(Ok(_)) => operation.answered = Some(self.history.now()),
+            match timeout(REQUEST_TIMEOUT, manager.update_service(request.clone())).await {
+                Ok(Ok(_)) => operation.completed = Some(self.history.now()),
                 Ok(Err(status)) if code(&status) == ErrorCode::Stale => {
-                    operation.action = Action::RefusedWrite { replaces };
-                    operation.answered = Some(self.history.now());
+                    operation.action = Action::RejectedWrite { replaces };
+                    operation.completed = Some(self.history.now());
                 }
-                // It may have taken effect, whatever the reason.
+                // The write may have taken effect despite the error.
                 Ok(Err(_)) | Err(_) => {
                     sleep(PAUSE).await;
                     continue;
@@ -240,7 +242,7 @@ impl User {
 
 fn value_in(service: Option<&v1::Service>) -> u64 {
     let spec = service.and_then(|service| service.spec.as_ref());
-    value_of(spec.and_then(|spec| spec.labels.get(LABEL)).map(String::as_str))
+    parse_value(spec.and_then(|spec| spec.labels.get(LABEL)).map(String::as_str))
 }
 
 fn code(status: &Status) -> ErrorCode {

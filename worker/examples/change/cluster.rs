@@ -1,6 +1,7 @@
-//! What the worker is told of: a thousand services of ten endpoints in one network, and tasks of its own.
+//! The simulated cluster: 1,000 services with ten endpoints each in one network, and tasks assigned to the
+//! worker.
 //!
-//! The tasks have ended and are kept as history: they need no image, and are carried through every update.
+//! The tasks are finished and kept as history, so they need no image but are carried through every update.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -18,7 +19,7 @@ use crate::Outcome;
 pub(crate) const SERVICES: u16 = 1_000;
 const ENDPOINTS: u16 = 10;
 
-/// Of the worker's own: a hundred containers' worth.
+/// Number of tasks assigned to the worker.
 const TASKS: u32 = 100;
 
 pub(crate) fn node() -> NodeId {
@@ -44,33 +45,33 @@ pub(crate) fn tables() -> Outcome<NetworkTables> {
         ..NetworkTables::default()
     };
     for service in 0..SERVICES {
-        let place = TableUse {
-            vip: Some(addresses(first(service))?),
+        let network_use = TableUse {
+            vip: Some(addresses(vip_number(service))?),
             aliases: Vec::new(),
         };
         let described = TableService {
             name: format!("service-{service}"),
-            networks: BTreeMap::from([(network_id(), place)]),
+            networks: BTreeMap::from([(network_id(), network_use)]),
             ports: Vec::new(),
             stack: None,
         };
         tables.services.insert(service_id(service), described);
         for number in 1..=ENDPOINTS {
-            let task = task_id(first(service) + number);
+            let task = task_id(vip_number(service) + number);
             tables.endpoints.insert(task, endpoint(service, number)?);
         }
     }
     Ok(tables)
 }
 
-/// The last endpoint of a service leaves, or comes back.
+/// Returns a diff that removes or restores the last endpoint of a service.
 pub(crate) fn change(service: u16, leaves: bool) -> Outcome<TablesDiff> {
-    let there = match leaves {
+    let value = match leaves {
         true => None,
         false => Some(endpoint(service, ENDPOINTS)?),
     };
     Ok(TablesDiff {
-        endpoints: BTreeMap::from([(task_id(first(service) + ENDPOINTS), there)]),
+        endpoints: BTreeMap::from([(task_id(vip_number(service) + ENDPOINTS), value)]),
         ..TablesDiff::default()
     })
 }
@@ -127,8 +128,8 @@ fn ended(number: u32) -> TaskAssignment {
 fn endpoint(service: u16, number: u16) -> Outcome<TableEndpoint> {
     let attachment = Attachment {
         network: network_id(),
-        number: u32::from(first(service) + number),
-        addresses: addresses(first(service) + number)?,
+        number: u32::from(vip_number(service) + number),
+        addresses: addresses(vip_number(service) + number)?,
     };
     Ok(TableEndpoint {
         service: service_id(service),
@@ -141,8 +142,8 @@ fn endpoint(service: u16, number: u16) -> Outcome<TableEndpoint> {
     })
 }
 
-/// A service's VIP has its first number, its endpoints have those that follow.
-fn first(service: u16) -> u16 {
+/// Returns the number of a service's VIP. Its endpoints use the following numbers.
+fn vip_number(service: u16) -> u16 {
     256 + service * (ENDPOINTS + 1)
 }
 

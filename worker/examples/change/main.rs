@@ -1,11 +1,12 @@
-//! Measures a change's way through a worker: `change DIRECTORY-OF-PROGRAMS`.
+//! Measures how long a worker takes to apply a change: `change DIRECTORY-OF-PROGRAMS`.
 //!
-//! A whole worker, with its state on this machine's disk and its network in namespaces of its own, in session with a
-//! manager of a few lines. Of a thousand services of ten endpoints one endpoint leaves, or comes back. Lines `change MS`:
-//! from the update sent until the worker has it on disk and in force and listens again; lines `asking MS`: the same
-//! without an update, which is the way there and back; lines `disk MS`: keeping such an update, alone.
+//! It runs a complete worker, with its state on disk and its network in private namespaces, against a minimal
+//! manager. Each change removes or restores one endpoint among 1,000 services of ten. Output lines:
+//! - `change MS`: from sending the update until the worker has stored and applied it and reads again.
+//! - `asking MS`: the same without an update, that is, the round trip.
+//! - `disk MS`: storing such an update, alone.
 
-#![expect(clippy::print_stdout, reason = "a tool for people at a terminal")]
+#![expect(clippy::print_stdout, reason = "a command-line tool")]
 
 mod cluster;
 mod manager;
@@ -23,10 +24,10 @@ use shoal_agent_runtime::{Runtime, RuntimeConfig};
 use shoal_core::dispatcher::TablesDiff;
 use shoal_core::model::Role;
 use shoal_overlay_net::{NetConfig, purge};
-use shoal_worker::assignment::{AssignmentSet, Touched};
+use shoal_worker::assignment::{AssignmentSet, ChangedTasks};
 use shoal_worker::disk::Disk;
 use shoal_worker::local::NodeFacts;
-use shoal_worker::network::NodeSide;
+use shoal_worker::network::NodeNetConfig;
 use shoal_worker::{ImageLimits, Worker, WorkerConfig};
 use tokio::sync::watch;
 
@@ -38,7 +39,7 @@ fn main() -> Outcome<()> {
     let programs = std::env::args_os()
         .nth(1)
         .ok_or("expected the directory of the programs")?;
-    // Before any thread: every one that follows is in them.
+    // Unshare before spawning any thread, so that all threads inherit the namespaces.
     unshare(CloneFlags::CLONE_NEWNET | CloneFlags::CLONE_NEWNS)?;
     let private = rustix::mount::MountPropagationFlags::PRIVATE | rustix::mount::MountPropagationFlags::REC;
     rustix::mount::mount_change("/", private)?;
@@ -46,33 +47,33 @@ fn main() -> Outcome<()> {
         .worker_threads(2)
         .enable_all()
         .build()?;
-    // On a disk: what is in memory only costs nothing to keep.
-    let folder = PathBuf::from(format!("/var/tmp/shoal-change-{}", std::process::id()));
-    let outcome = runtime.block_on(measure(&folder, Path::new(&programs)));
-    std::fs::remove_dir_all(&folder)?;
+    // Use a real disk, since syncing to memory would cost nothing.
+    let dir = PathBuf::from(format!("/var/tmp/shoal-change-{}", std::process::id()));
+    let outcome = runtime.block_on(measure(&dir, Path::new(&programs)));
+    std::fs::remove_dir_all(&dir)?;
     outcome
 }
 
-async fn measure(folder: &Path, programs: &Path) -> Outcome<()> {
+async fn measure(dir: &Path, programs: &Path) -> Outcome<()> {
     let net = NetConfig {
         tag: tag().parse()?,
-        run_dir: folder.join("net"),
+        run_dir: dir.join("net"),
         program: programs.join("shoal-net"),
         keys: None,
         devices: BTreeMap::new(),
     };
-    let outcome = in_session(folder, programs, net.clone()).await;
+    let outcome = measure_session(dir, programs, net.clone()).await;
     purge(net).await?;
     outcome?;
-    keeping(&folder.join("kept")).await
+    measure_disk(&dir.join("kept")).await
 }
 
-async fn in_session(folder: &Path, programs: &Path, net: NetConfig) -> Outcome<()> {
+async fn measure_session(dir: &Path, programs: &Path, net: NetConfig) -> Outcome<()> {
     let runtime = Runtime::open(RuntimeConfig {
-        state_dir: folder.join("state"),
-        run_dir: folder.join("run"),
-        logs_dir: folder.join("logs"),
-        volumes_dir: folder.join("volumes"),
+        state_dir: dir.join("state"),
+        run_dir: dir.join("run"),
+        logs_dir: dir.join("logs"),
+        volumes_dir: dir.join("volumes"),
         tag: tag(),
         shim: programs.join("shoal-shim"),
         spawn: programs.join("shoal-spawn"),
@@ -83,20 +84,20 @@ async fn in_session(folder: &Path, programs: &Path, net: NetConfig) -> Outcome<(
     .await?;
     let config = WorkerConfig {
         hostname: "example".to_owned(),
-        state_dir: folder.join("worker"),
+        state_dir: dir.join("worker"),
         facts: NodeFacts {
             node_id: node().to_string(),
             cluster_id: String::new(),
             role: watch::Sender::new(Role::Worker).subscribe(),
             version: String::new(),
-            state_dir: folder.join("state"),
-            run_dir: folder.join("run"),
+            state_dir: dir.join("state"),
+            run_dir: dir.join("run"),
         },
         address: String::new(),
         node: node(),
         labels: BTreeMap::new(),
         generic: BTreeMap::new(),
-        side: NodeSide {
+        side: NodeNetConfig {
             tag: tag().parse()?,
             open_host_ports: BTreeSet::new(),
         },
@@ -115,36 +116,36 @@ async fn changes(session: &mut Session) -> Outcome<()> {
     session.welcome().await?;
     let tasks = ended_tasks();
     let expected = tasks.len();
-    session.everything(tasks, TablesDiff::full(tables()?)).await?;
-    session.listens().await?;
-    // What it has to say of its tasks is not part of what follows.
-    session.hear_reports(expected).await?;
+    session.send_full(tasks, TablesDiff::full(tables()?)).await?;
+    session.sync().await?;
+    // Wait for the task reports, so that they are not measured.
+    session.wait_for_reports(expected).await?;
     for round in 0..CHANGES {
-        let begun = Instant::now();
-        session.change(change(SERVICES / 2, round % 2 == 0)?).await?;
-        session.listens().await?;
-        println!("change {}", millis(begun));
-        let begun = Instant::now();
-        session.listens().await?;
-        println!("asking {}", millis(begun));
+        let start = Instant::now();
+        session.send_diff(change(SERVICES / 2, round % 2 == 0)?).await?;
+        session.sync().await?;
+        println!("change {}", millis(start));
+        let start = Instant::now();
+        session.sync().await?;
+        println!("asking {}", millis(start));
     }
     Ok(())
 }
 
-/// What the disk takes of it.
-async fn keeping(folder: &Path) -> Outcome<()> {
-    let path = folder.to_owned();
+/// Measures the disk's share of a change.
+async fn measure_disk(dir: &Path) -> Outcome<()> {
+    let path = dir.to_owned();
     let (disk, _nothing) = tokio::task::spawn_blocking(move || Disk::open(&path)).await??;
     let mut set = AssignmentSet::default();
-    let untouched = Touched::default();
+    let untouched = ChangedTasks::default();
     disk.put_assignments(&set, &untouched, &TablesDiff::full(tables()?), "boot")
         .await?;
     for round in 0..CHANGES {
         set.at.index += 1;
         let change = change(SERVICES / 2, round % 2 == 0)?;
-        let begun = Instant::now();
+        let start = Instant::now();
         disk.put_assignments(&set, &untouched, &change, "boot").await?;
-        println!("disk {}", millis(begun));
+        println!("disk {}", millis(start));
     }
     Ok(())
 }
@@ -153,6 +154,6 @@ fn tag() -> String {
     format!("{:08x}", std::process::id())
 }
 
-fn millis(begun: Instant) -> f64 {
-    begun.elapsed().as_secs_f64() * 1000.0
+fn millis(start: Instant) -> f64 {
+    start.elapsed().as_secs_f64() * 1000.0
 }

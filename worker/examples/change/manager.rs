@@ -1,6 +1,6 @@
-//! A manager of a few lines: takes the worker's session and says what it is told to say.
+//! A minimal manager that accepts the worker's session and sends scripted messages.
 //!
-//! It is reached over a pipe within the process, so that no socket is measured.
+//! It is connected through an in-process pipe, so that no socket is measured.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -21,18 +21,18 @@ use tonic::{Request, Response, Status, Streaming};
 
 use crate::Outcome;
 
-/// Bytes that the pipe holds: an update of one endpoint many times over.
+/// Capacity of the pipe in bytes, many times the size of an update of one endpoint.
 const PIPE: usize = 1 << 20;
-/// A heartbeat while something is measured would be measured too.
+/// A long heartbeat period, so that heartbeats do not affect the measurement.
 const HEARTBEAT_NS: u64 = 60_000_000_000;
 
-/// Whom the worker dials.
+/// The fake manager that the worker dials.
 #[derive(Clone)]
 pub(crate) struct Manager {
     sessions: mpsc::Sender<Session>,
 }
 
-/// What one session says and hears.
+/// The manager's side of a session.
 pub(crate) struct Session {
     up: Streaming<v1::SessionUp>,
     down: mpsc::Sender<Result<v1::SessionDown, Status>>,
@@ -51,7 +51,7 @@ impl Manager {
         let service = v1::dispatcher_server::DispatcherServer::new(self.clone())
             .max_decoding_message_size(MAX_MESSAGE_BYTES)
             .max_encoding_message_size(MAX_MESSAGE_BYTES);
-        // One connection, and the end of them never comes: it would be the server's.
+        // Yield one connection and never end, because the server stops when the stream ends.
         let incoming = tokio_stream::once(Ok::<_, io::Error>(ours)).chain(tokio_stream::pending());
         tokio::spawn(
             Server::builder()
@@ -112,43 +112,43 @@ impl Session {
             heartbeat_period_ns: HEARTBEAT_NS,
             ..v1::Welcome::default()
         };
-        self.tell(Down::Welcome(welcome)).await
+        self.send(Down::Welcome(welcome)).await
     }
 
-    pub(crate) async fn everything(&mut self, tasks: Vec<TaskAssignment>, tables: TablesDiff) -> Outcome<()> {
+    pub(crate) async fn send_full(&mut self, tasks: Vec<TaskAssignment>, tables: TablesDiff) -> Outcome<()> {
         self.at.index += 1;
         self.assign(None, self.at, tasks, tables).await
     }
 
-    pub(crate) async fn change(&mut self, tables: TablesDiff) -> Outcome<()> {
+    pub(crate) async fn send_diff(&mut self, tables: TablesDiff) -> Outcome<()> {
         let before = self.at;
         self.at.index += 1;
         self.assign(Some(before), self.at, Vec::new(), tables).await
     }
 
-    /// Until the worker has carried out all that it was told: only then it takes the next message, and this one follows
-    /// on nothing, which it says.
-    pub(crate) async fn listens(&mut self) -> Outcome<()> {
+    /// Waits until the worker has applied all earlier updates. It sends a diff with a gap, which the worker
+    /// reads only then and responds to with a resync.
+    pub(crate) async fn sync(&mut self) -> Outcome<()> {
         let nowhere = Position {
             epoch: 0,
             ..Position::default()
         };
         self.assign(Some(nowhere), self.at, Vec::new(), TablesDiff::default())
             .await?;
-        while !self.hear().await? {}
+        while !self.receive().await? {}
         Ok(())
     }
 
-    /// Until so many tasks were reported.
-    pub(crate) async fn hear_reports(&mut self, tasks: usize) -> Outcome<()> {
+    /// Waits until this many tasks have been reported.
+    pub(crate) async fn wait_for_reports(&mut self, tasks: usize) -> Outcome<()> {
         while self.reported.len() < tasks {
-            self.hear().await?;
+            self.receive().await?;
         }
         Ok(())
     }
 
-    /// The next message; whether it asks for everything.
-    async fn hear(&mut self) -> Outcome<bool> {
+    /// Receives the next message and returns whether it requests a resync.
+    async fn receive(&mut self) -> Outcome<bool> {
         let message = self.up.message().await?.and_then(|message| message.up);
         match message.ok_or("the worker ended the session")? {
             Up::Resync(_) => Ok(true),
@@ -156,7 +156,7 @@ impl Session {
                 self.reported
                     .extend(reports.reports.into_iter().map(|report| report.task));
                 let sequence = reports.sequence;
-                self.tell(Down::ReportsTaken(v1::ReportsTaken { sequence }))
+                self.send(Down::ReportsTaken(v1::ReportsTaken { sequence }))
                     .await?;
                 Ok(false)
             }
@@ -179,12 +179,12 @@ impl Session {
             tables,
         };
         for part in assignments_parts(assignments) {
-            self.tell(Down::Assignments(part)).await?;
+            self.send(Down::Assignments(part)).await?;
         }
         Ok(())
     }
 
-    async fn tell(&mut self, down: Down) -> Outcome<()> {
+    async fn send(&mut self, down: Down) -> Outcome<()> {
         let message = v1::SessionDown { down: Some(down) };
         let sent = self.down.send(Ok(message)).await;
         Ok(sent.map_err(|_closed| "the worker ended the session")?)

@@ -1,9 +1,10 @@
-//! The thread that writes the worker's state, and goes on after a write has failed.
+//! The thread that writes the worker's state and recovers from failed writes.
 //!
-//! sled refuses everything after its first failed write, so the database is opened anew once the disk has room. Any part of a
-//! failed write may have reached the disk; it is taken back then, since the worker goes on from what it had before.
+//! sled rejects everything after its first failed write, so the database is reopened once the disk has space.
+//! Part of a failed write may have reached the disk; it is rolled back, because the worker continues from its
+//! previous state.
 
-use super::{DiskError, Op, QUEUE, TREES, Tree, Write};
+use super::{DiskError, Op, QUEUE_CAPACITY, TREES, Tree, Write};
 use crate::crash;
 use shoal_agent_runtime::reopening::{self, has_room, wait_until_released};
 use shoal_agent_runtime::sled_sync::SledSync;
@@ -15,13 +16,13 @@ use std::io;
 use std::path::{Path, PathBuf};
 use tokio::sync::mpsc;
 
-/// Pages kept in memory; sled's default is a gigabyte.
+/// Size of sled's page cache. The default is a gigabyte.
 const CACHE_BYTES: u64 = 4 * 1024 * 1024;
 
 /// A tree, a key, and the key's new value.
 type Change<'a> = (Tree, &'a str, Option<&'a [u8]>);
 
-pub(super) struct Open {
+pub(super) struct Database {
     db: sled::Db,
     sync: SledSync,
     pub(super) trees: Vec<sled::Tree>,
@@ -29,22 +30,22 @@ pub(super) struct Open {
 
 pub(super) struct Writer {
     path: PathBuf,
-    /// None after a failed write, until the next one that has room.
-    open: Option<Open>,
-    /// For each key written since the last flush, the value that it had before.
-    flushed: BTreeMap<(Tree, String), Option<IVec>>,
+    /// `None` after a failed write, until a later write finds enough disk space.
+    open: Option<Database>,
+    /// Undo log: the previous value of each key written since the last flush.
+    undo: BTreeMap<(Tree, String), Option<IVec>>,
 }
 
-pub(super) fn open(path: &Path) -> sled::Result<Open> {
+pub(super) fn open(path: &Path) -> sled::Result<Database> {
     let db = reopening::open(path, CACHE_BYTES)?;
     let trees = TREES.iter().map(|name| db.open_tree(name));
     let trees = trees.collect::<sled::Result<_>>()?;
     let sync = SledSync::new(path)?;
-    Ok(Open { db, sync, trees })
+    Ok(Database { db, sync, trees })
 }
 
-impl Open {
-    /// Sets or removes these keys atomically: a crash must not keep a position without the tasks that belong to it.
+impl Database {
+    /// Sets or removes keys atomically, so that a crash cannot leave a position without its tasks.
     fn apply<'a>(&self, changes: impl Iterator<Item = Change<'a>> + Clone) -> sled::Result<()> {
         let applied = self.trees.as_slice().transaction(|trees| {
             for (tree, key, value) in changes.clone() {
@@ -63,32 +64,32 @@ impl Open {
 }
 
 impl Writer {
-    pub(super) fn new(path: &Path, open: Open) -> Self {
+    pub(super) fn new(path: &Path, open: Database) -> Self {
         Self {
             path: path.to_owned(),
             open: Some(open),
-            flushed: BTreeMap::new(),
+            undo: BTreeMap::new(),
         }
     }
 
     pub(super) fn run(mut self, mut queue: mpsc::Receiver<Write>) {
         while let Some(first) = queue.blocking_recv() {
             let mut batch = vec![first];
-            while batch.len() < QUEUE {
+            while batch.len() < QUEUE_CAPACITY {
                 let Ok(next) = queue.try_recv() else { break };
                 batch.push(next);
             }
-            let wanted = batch.iter().any(|write| write.done.is_some());
-            let result = self.write(batch.iter().flat_map(|write| &write.ops), wanted);
+            let needs_flush = batch.iter().any(|write| write.done.is_some());
+            let result = self.write(batch.iter().flat_map(|write| &write.ops), needs_flush);
             crash::reached("worker.disk.2-flushed");
             for done in batch.into_iter().filter_map(|write| write.done) {
-                // Whoever asked may have gone.
+                // The caller may have stopped waiting.
                 drop(done.send(result.clone().map_err(DiskError::Write)));
             }
         }
     }
 
-    /// After an error of sled the database stays closed until the next write.
+    /// Writes a batch. After a sled error the database stays closed until the next write.
     fn write<'a>(&mut self, ops: impl Iterator<Item = &'a Op> + Clone, flush: bool) -> sled::Result<()> {
         let bytes = ops.clone().filter_map(|op| op.value.as_ref()).map(Vec::len).sum();
         if !has_room(&self.path, bytes) {
@@ -100,22 +101,22 @@ impl Writer {
         };
         for op in ops.clone() {
             let before = open.trees[op.tree as usize].get(&op.key)?;
-            self.flushed.entry((op.tree, op.key.clone())).or_insert(before);
+            self.undo.entry((op.tree, op.key.clone())).or_insert(before);
         }
         open.apply(ops.map(|op| (op.tree, op.key.as_str(), op.value.as_deref())))?;
         crash::reached("worker.disk.1-written");
         if flush {
             open.sync.flush(&open.db)?;
-            self.flushed.clear();
+            self.undo.clear();
         }
         self.open = Some(open);
         Ok(())
     }
 
-    fn reopen(&self) -> sled::Result<Open> {
+    fn reopen(&self) -> sled::Result<Database> {
         wait_until_released(&self.path);
         let open = open(&self.path)?;
-        let before = self.flushed.iter();
+        let before = self.undo.iter();
         open.apply(before.map(|((tree, key), value)| (*tree, key.as_str(), value.as_deref())))?;
         Ok(open)
     }
@@ -127,7 +128,7 @@ mod tests {
     use crate::disk::{put, remove};
 
     #[test]
-    fn what_reached_the_disk_of_a_failed_write_is_taken_back() {
+    fn rolls_back_failed_write() {
         let dir = tempfile::tempdir().unwrap();
         let mut writer = Writer::new(dir.path(), open(dir.path()).unwrap());
         let first = [put(Tree::Tasks, "changed", &1), put(Tree::Tasks, "removed", &1)];
@@ -139,7 +140,7 @@ mod tests {
             remove(Tree::Tasks, "removed"),
         ];
         writer.write(failed.iter(), false).unwrap();
-        // As if the flush had reported an error although everything reached the disk.
+        // Simulate a flush that reported an error although everything reached the disk.
         writer.open.take().unwrap().db.flush().unwrap();
 
         writer

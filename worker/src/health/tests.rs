@@ -1,4 +1,4 @@
-//! Docker's rules, case by case.
+//! Tests of Docker's health check rules.
 
 use super::*;
 
@@ -17,16 +17,16 @@ fn plan() -> HealthPlan {
     }
 }
 
-/// Runs a list of (seconds after the start at which the probe ran, exit code) and gives the verdicts.
-fn run(plan: HealthPlan, probes: &[(u64, i32)]) -> Vec<Verdict> {
+/// Feeds in probes, each as (seconds since start, exit code), and returns the status after each.
+fn run(plan: HealthPlan, probes: &[(u64, i32)]) -> Vec<HealthStatus> {
     let start = Instant::now();
-    let mut health = Health::new(plan, start, Verdict::Starting, start);
+    let mut health = Health::new(plan, start, HealthStatus::Starting, start);
     probes
         .iter()
         .map(|(second, code)| {
             let now = start + secs(*second);
-            let probe = Probe {
-                began: now,
+            let probe = ProbeResult {
+                started_at: now,
                 exit_code: Some(*code),
                 output: format!("at {second}"),
             };
@@ -37,7 +37,7 @@ fn run(plan: HealthPlan, probes: &[(u64, i32)]) -> Vec<Verdict> {
 
 #[test]
 fn failures_count_only_after_the_start_period_or_a_first_success() {
-    use Verdict::{Healthy, Starting, Unhealthy};
+    use HealthStatus::{Healthy, Starting, Unhealthy};
     for (name, probes, expect) in [
         (
             "within the start period",
@@ -55,7 +55,7 @@ fn failures_count_only_after_the_start_period_or_a_first_success() {
             vec![Healthy, Healthy, Unhealthy],
         ),
         (
-            "a success resets the row",
+            "a success resets the failure count",
             vec![(2, 0), (4, 1), (6, 0), (8, 1)],
             vec![Healthy; 4],
         ),
@@ -72,13 +72,13 @@ fn failures_count_only_after_the_start_period_or_a_first_success() {
 #[test]
 fn probes_are_due_by_start_interval_then_interval() {
     let start = Instant::now();
-    let mut health = Health::new(plan(), start, Verdict::Starting, start);
+    let mut health = Health::new(plan(), start, HealthStatus::Starting, start);
     assert_eq!(health.next_deadline(), Some(start + secs(2)));
     assert!(health.take_due(start + secs(1)).is_none());
     assert!(health.take_due(start + secs(2)).is_some());
     assert_eq!(health.next_deadline(), None, "one probe at a time");
-    let failed = |began| Probe {
-        began,
+    let failed = |began| ProbeResult {
+        started_at: began,
         exit_code: None,
         output: "timed out".to_owned(),
     };
@@ -94,7 +94,7 @@ fn probes_are_due_by_start_interval_then_interval() {
 }
 
 #[test]
-fn the_services_check_wins_field_by_field_over_the_images() {
+fn service_check_overrides_image_check_by_field() {
     let image = HealthCheck {
         test: Some(HealthTest::CmdShell("curl -f localhost".to_owned())),
         interval: Some(secs(7)),
@@ -109,7 +109,7 @@ fn the_services_check_wins_field_by_field_over_the_images() {
     let merged = HealthPlan::merge(Some(&service), Some(&image), &[]).unwrap();
     assert_eq!(merged.command, ["/bin/sh", "-c", "curl -f localhost"]);
     assert_eq!((merged.interval, merged.retries), (secs(7), 4));
-    // An image with a shell of its own has it run the check, as Docker does.
+    // An image's own shell runs the check, as in Docker.
     let shell = ["/bin/bash", "-lc"].map(str::to_owned);
     let by_shell = HealthPlan::merge(Some(&service), Some(&image), &shell).unwrap();
     assert_eq!(by_shell.command, ["/bin/bash", "-lc", "curl -f localhost"]);
@@ -126,19 +126,19 @@ fn the_services_check_wins_field_by_field_over_the_images() {
 }
 
 #[test]
-fn a_pause_asks_nothing_and_a_check_that_it_cut_short_says_nothing() {
+fn pause_suspends_probes_and_ignores_interrupted_one() {
     let start = Instant::now();
-    let probe = |began, exit_code| Probe {
-        began,
+    let probe = |began, exit_code| ProbeResult {
+        started_at: began,
         exit_code,
         output: String::new(),
     };
-    let mut health = Health::new(plan(), start, Verdict::Healthy, start);
+    let mut health = Health::new(plan(), start, HealthStatus::Healthy, start);
     health.pause();
     assert_eq!(health.next_deadline(), None);
     health.resume(start + secs(100));
     assert_eq!(health.next_deadline(), Some(start + secs(110)));
-    // One is under way, and runs out of time: twice would make the container unhealthy.
+    // A probe is running and times out. Two counted timeouts would make the container unhealthy.
     for round in 1..4 {
         let now = start + secs(1000 * round);
         assert!(health.take_due(now).is_some());
@@ -148,7 +148,10 @@ fn a_pause_asks_nothing_and_a_check_that_it_cut_short_says_nothing() {
             health.resume(now + secs(1));
             assert_eq!(health.next_deadline(), None, "one probe at a time");
         }
-        assert_eq!(health.handle(probe(now, None), now + secs(3)), Verdict::Healthy);
+        assert_eq!(
+            health.handle(probe(now, None), now + secs(3)),
+            HealthStatus::Healthy
+        );
         assert_eq!(health.next_deadline().is_some(), before_the_end);
         if !before_the_end {
             health.resume(now + secs(5));
@@ -157,5 +160,5 @@ fn a_pause_asks_nothing_and_a_check_that_it_cut_short_says_nothing() {
     let now = start + secs(9000);
     assert!(health.take_due(now).is_some());
     health.handle(probe(now, Some(1)), now);
-    assert_eq!(health.handle(probe(now, Some(1)), now), Verdict::Unhealthy);
+    assert_eq!(health.handle(probe(now, Some(1)), now), HealthStatus::Unhealthy);
 }

@@ -1,6 +1,6 @@
-//! Looks at one path of the host: whether it exists, and whether other machines may share its file system.
+//! Probes one host path: whether it exists, and whether it is on a network file system.
 //!
-//! Blocks for as long as a file server takes to answer.
+//! Blocks for as long as a file server takes to respond.
 
 use std::path::Path;
 
@@ -23,24 +23,24 @@ const NETWORK_FILE_SYSTEMS: [u32; 14] = [
 ];
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Probe {
+pub(super) struct PathProbe {
     pub(super) exists: bool,
-    pub(super) is_folder: bool,
+    pub(super) is_dir: bool,
     /// For a missing path, this describes its nearest existing parent.
     pub(super) on_network: bool,
 }
 
-impl Probe {
-    pub(super) fn of(path: &Path) -> Self {
+impl PathProbe {
+    pub(super) fn new(path: &Path) -> Self {
         let found = std::fs::metadata(path);
         let file_system = path.ancestors().find_map(|path| rustix::fs::statfs(path).ok());
         let kind = file_system.and_then(|found| u32::try_from(found.f_type).ok());
         Self {
-            // Any other error, such as a stale file handle, is no reason to create a folder or to move a task.
+            // Any other error, such as a stale file handle, must not create a directory or move a task.
             exists: found
                 .as_ref()
                 .map_or_else(|error| error.kind() != std::io::ErrorKind::NotFound, |_| true),
-            is_folder: found.is_ok_and(|found| found.is_dir()),
+            is_dir: found.is_ok_and(|found| found.is_dir()),
             on_network: kind.is_some_and(|kind| NETWORK_FILE_SYSTEMS.contains(&kind)),
         }
     }

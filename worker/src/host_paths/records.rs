@@ -1,8 +1,9 @@
-//! The bind sources that this node reports, and the file that keeps them.
+//! The bind sources that this node reports, and the file that stores them.
 //!
-//! The file describes the machine's disk, not its membership, so it stays when the node leaves a cluster.
+//! The file describes the host's disk rather than its membership, so it is kept when the node leaves a
+//! cluster.
 
-use super::{Action, probe::Probe};
+use super::{Action, probe::PathProbe};
 use serde::{Deserialize, Serialize};
 use shoal_core::model::{HostPath, MAX_HOST_PATH_BYTES, MAX_HOST_PATHS};
 use std::collections::BTreeMap;
@@ -20,9 +21,10 @@ pub(super) struct Records {
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 struct Record {
     exists: bool,
-    /// The state while it exists. It outlasts an absence, such as that of a disk which is not mounted yet.
+    /// The state while the path exists. It survives a temporary absence, such as a disk that is not mounted
+    /// yet.
     mark: HostPath,
-    /// Orders the records by their last use.
+    /// Sequence number of the last use, for LRU eviction.
     used: u64,
 }
 
@@ -53,28 +55,29 @@ impl Records {
             .collect()
     }
 
-    /// Records a probe and returns the path's state. `Action::Look` adds no record.
-    pub(super) fn update(&mut self, path: &str, probe: Probe, action: Action) -> HostPath {
+    /// Records a probe and returns the path's state. `Action::Check` adds no record.
+    pub(super) fn update(&mut self, path: &str, probe: PathProbe, action: Action) -> HostPath {
         let old = self.paths.get(path).copied();
-        let can_hold = probe.is_folder && !probe.on_network;
+        let can_hold = probe.is_dir && !probe.on_network;
         let mark = match action {
             Action::Claim if can_hold => HostPath::Project,
             Action::Hold | Action::Create if can_hold => HostPath::Held,
-            Action::Look | Action::Report | Action::Hold | Action::Create | Action::Claim => {
+            Action::Check | Action::Report | Action::Hold | Action::Create | Action::Claim => {
                 HostPath::Present
             }
         };
-        // A network file system that is mounted over a held folder releases it.
-        let kept = old.filter(|_| !(probe.exists && probe.on_network));
+        // Mounting a network file system over a held directory releases it.
+        let previous = old.filter(|_| !(probe.exists && probe.on_network));
         let new = Record {
             exists: probe.exists,
-            mark: kept.map_or(mark, |old| old.mark.max(mark)),
+            mark: previous.map_or(mark, |old| old.mark.max(mark)),
             used: match (action, old) {
-                (Action::Look, Some(old)) => old.used,
+                (Action::Check, Some(old)) => old.used,
                 _ => self.paths.values().map(|other| other.used + 1).max().unwrap_or(0),
             },
         };
-        if old.is_some() || (action > Action::Look && path.len() <= MAX_HOST_PATH_BYTES && self.make_room()) {
+        if old.is_some() || (action > Action::Check && path.len() <= MAX_HOST_PATH_BYTES && self.make_room())
+        {
             self.is_saved &= old.is_some_and(|old| (old.exists, old.mark) == (new.exists, new.mark));
             self.paths.insert(path.to_owned(), new);
         }
@@ -105,8 +108,8 @@ impl Records {
         file.write_all(&serde_json::to_vec(&self.paths)?)?;
         file.sync_all()?;
         fs::rename(&temporary, &self.file)?;
-        if let Some(folder) = self.file.parent() {
-            File::open(folder)?.sync_all()?;
+        if let Some(dir) = self.file.parent() {
+            File::open(dir)?.sync_all()?;
         }
         self.is_saved = true;
         Ok(())
@@ -117,58 +120,55 @@ impl Records {
 mod tests {
     use super::*;
 
-    const FOLDER: Probe = Probe {
+    const DIR: PathProbe = PathProbe {
         exists: true,
-        is_folder: true,
+        is_dir: true,
         on_network: false,
     };
 
-    fn open(folder: &tempfile::TempDir) -> Records {
-        Records::open(folder.path().join("host-paths.json")).unwrap()
+    fn open(dir: &tempfile::TempDir) -> Records {
+        Records::open(dir.path().join("host-paths.json")).unwrap()
     }
 
     #[test]
-    fn only_folders_on_a_local_file_system_hold_tasks() {
-        let folder = tempfile::tempdir().unwrap();
-        let mut records = open(&folder);
-        let shared = Probe {
+    fn only_local_directories_hold_tasks() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut records = open(&dir);
+        let shared = PathProbe {
             on_network: true,
-            ..FOLDER
+            ..DIR
         };
-        let file = Probe {
-            is_folder: false,
-            ..FOLDER
-        };
-        assert_eq!(records.update("/local", FOLDER, Action::Create), HostPath::Held);
+        let file = PathProbe { is_dir: false, ..DIR };
+        assert_eq!(records.update("/local", DIR, Action::Create), HostPath::Held);
         assert_eq!(records.update("/nfs", shared, Action::Create), HostPath::Present);
         assert_eq!(records.update("/file", file, Action::Claim), HostPath::Present);
-        assert_eq!(records.update("/local", shared, Action::Look), HostPath::Present);
-        records.update("/other", FOLDER, Action::Look);
+        assert_eq!(records.update("/local", shared, Action::Check), HostPath::Present);
+        records.update("/other", DIR, Action::Check);
         assert!(!records.states().contains_key("/other"));
     }
 
     #[test]
-    fn a_mark_outlasts_a_restart_and_an_absence() {
-        let folder = tempfile::tempdir().unwrap();
-        let mut records = open(&folder);
-        records.update("/data", FOLDER, Action::Claim);
+    fn mark_survives_restart_and_absence() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut records = open(&dir);
+        records.update("/data", DIR, Action::Claim);
         records.save().unwrap();
-        let mut records = open(&folder);
+        let mut records = open(&dir);
         assert_eq!(records.states()["/data"], HostPath::Project);
         assert_eq!(
-            records.update("/data", Probe::default(), Action::Look),
+            records.update("/data", PathProbe::default(), Action::Check),
             HostPath::Missing
         );
-        assert_eq!(records.update("/data", FOLDER, Action::Hold), HostPath::Project);
+        assert_eq!(records.update("/data", DIR, Action::Hold), HostPath::Project);
     }
 
     #[test]
-    fn held_folders_are_never_evicted() {
-        let folder = tempfile::tempdir().unwrap();
-        let mut records = open(&folder);
-        records.update("/held", FOLDER, Action::Hold);
+    fn held_directories_are_never_evicted() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut records = open(&dir);
+        records.update("/held", DIR, Action::Hold);
         for number in 0..MAX_HOST_PATHS {
-            records.update(&format!("/{number}"), FOLDER, Action::Report);
+            records.update(&format!("/{number}"), DIR, Action::Report);
         }
         let states = records.states();
         assert_eq!(states.len(), MAX_HOST_PATHS);

@@ -1,8 +1,8 @@
-//! `shoal build`: a Dockerfile and its context come in, progress and the image go out.
+//! `shoal build`: receives a Dockerfile and its context, and streams back progress and the resulting image.
 //!
-//! The build ends when its reader goes.
+//! The build is cancelled when the client disconnects.
 
-use super::{LocalService, context::Context, images::reference, refuse};
+use super::{LocalService, context::BuildContext, error_status, images::parse_reference};
 use shoal_agent_runtime::image::{Credential, Reference};
 use shoal_api::convert::{Details, status};
 use shoal_api::v1::{self, ErrorCode, image_build_progress::Progress, image_build_request::Request};
@@ -13,12 +13,12 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
 
-/// Messages that wait for a slow terminal; the program of a step goes on meanwhile.
-const QUEUE: usize = 64;
+/// Number of messages buffered for a slow client. The step's process keeps running meanwhile.
+const QUEUE_CAPACITY: usize = 64;
 
-pub(super) type Answer = Result<v1::ImageBuildProgress, Status>;
+pub(super) type BuildMessage = Result<v1::ImageBuildProgress, Status>;
 
-pub(super) type BuildProgress = ReceiverStream<Answer>;
+pub(super) type BuildProgress = ReceiverStream<BuildMessage>;
 
 impl LocalService {
     pub(super) async fn build(
@@ -34,43 +34,49 @@ impl LocalService {
             return Err(status(details));
         };
         let (in_context, key) = (options.file_in_context, options.context.clone());
-        let spec = self.spec(options)?;
-        let (answers, stream) = mpsc::channel(QUEUE);
+        let spec = self.build_spec(options)?;
+        let (responses, stream) = mpsc::channel(QUEUE_CAPACITY);
         let service = self.clone();
         tokio::spawn(async move {
-            let work = service.carry_out((spec, in_context, key), request, &answers);
+            let work = service.run_build((spec, in_context, key), request, &responses);
             let done = tokio::select! {
                 done = work => done,
-                () = answers.closed() => return,
+                () = responses.closed() => return,
             };
             let last = done.map(Progress::Done);
-            send(&answers, last).await;
+            send(&responses, last).await;
         });
         Ok(ReceiverStream::new(stream))
     }
 
-    async fn carry_out(
+    async fn run_build(
         &self,
         (mut spec, in_context, key): (BuildSpec, bool, String),
         request: Streaming<v1::ImageBuildRequest>,
-        answers: &mpsc::Sender<Answer>,
+        responses: &mpsc::Sender<BuildMessage>,
     ) -> Result<v1::ImageDone, Status> {
         let images = self.runtime.images().clone();
-        let context = Context::new(images, Arc::clone(&self.contexts), key, request, answers.clone());
+        let context = BuildContext::new(
+            images,
+            Arc::clone(&self.contexts),
+            key,
+            request,
+            responses.clone(),
+        );
         if context.key.is_empty() {
             context.files().await?;
         }
         if in_context {
             let (directory, name) = (context.files().await?.to_owned(), spec.file.clone());
             let read = tokio::task::spawn_blocking(move || read_context(&directory, &name)).await;
-            let read = read.map_err(|error| refuse(ErrorCode::Internal, &error))?;
-            spec.dockerfile = read.map_err(|error| refuse(ErrorCode::Image, &error))?;
+            let read = read.map_err(|error| error_status(ErrorCode::Internal, &error))?;
+            spec.dockerfile = read.map_err(|error| error_status(ErrorCode::Image, &error))?;
         }
-        let mut built = self.build_once(&spec, &context, answers).await;
-        if context.was_mistaken() {
-            let text = "files changed while the build began: it begins anew".to_owned();
-            send(answers, Ok(Progress::Status(text))).await;
-            built = self.build_once(&spec, &context, answers).await;
+        let mut built = self.build_once(&spec, &context, responses).await;
+        if context.used_stale_keys() {
+            let text = "files changed while the build was starting: restarting it".to_owned();
+            send(responses, Ok(Progress::Status(text))).await;
+            built = self.build_once(&spec, &context, responses).await;
         }
         let built = built?;
         Ok(v1::ImageDone {
@@ -83,17 +89,17 @@ impl LocalService {
     async fn build_once(
         &self,
         spec: &BuildSpec,
-        context: &Context,
-        answers: &mpsc::Sender<Answer>,
+        context: &BuildContext,
+        responses: &mpsc::Sender<BuildMessage>,
     ) -> Result<BuiltImage, Status> {
-        let (sender, mut events) = mpsc::channel(QUEUE);
+        let (sender, mut events) = mpsc::channel(QUEUE_CAPACITY);
         let steps = self.worker.borrow().as_ref().map(|worker| worker.steps.clone());
         let builds = ImageBuilder {
             runtime: &self.runtime,
             network: steps.as_ref().map(|steps| -> &dyn StepNetwork { steps }),
         };
         let building = builds.build(spec, context, sender);
-        let telling = async {
+        let forwarding = async {
             while let Some(event) = events.recv().await {
                 let (progress, stderr) = match event {
                     BuildEvent::Status(text) => (Progress::Status(text), false),
@@ -104,41 +110,42 @@ impl LocalService {
                     progress: Some(progress),
                     stderr,
                 };
-                // A reader that has gone is noticed by `closed`.
-                drop(answers.send(Ok(progress)).await);
+                // A disconnected client is detected through `closed`.
+                drop(responses.send(Ok(progress)).await);
             }
         };
-        let (built, ()) = tokio::join!(Box::pin(building), telling);
-        built.map_err(|error| refuse(ErrorCode::Image, &error))
+        let (built, ()) = tokio::join!(Box::pin(building), forwarding);
+        built.map_err(|error| error_status(ErrorCode::Image, &error))
     }
 }
 
-pub(super) async fn send(answers: &mpsc::Sender<Answer>, progress: Result<Progress, Status>) {
-    let answer = progress.map(|progress| v1::ImageBuildProgress {
+pub(super) async fn send(responses: &mpsc::Sender<BuildMessage>, progress: Result<Progress, Status>) {
+    let response = progress.map(|progress| v1::ImageBuildProgress {
         progress: Some(progress),
         stderr: false,
     });
-    // A reader that has gone is noticed by `closed`.
-    drop(answers.send(answer).await);
+    // A disconnected client is detected through `closed`.
+    drop(responses.send(response).await);
 }
 
 impl LocalService {
-    fn spec(&self, options: v1::ImageBuildOptions) -> Result<BuildSpec, Status> {
+    fn build_spec(&self, options: v1::ImageBuildOptions) -> Result<BuildSpec, Status> {
         let names: Vec<Reference> = options
             .references
             .iter()
-            .map(|name| reference(name))
+            .map(|name| parse_reference(name))
             .collect::<Result<_, _>>()?;
         if let Some(name) = names.iter().find(|name| name.digest().is_some()) {
             let message = format!(
-                "{} has a digest: an image that is built gets a name and a tag",
+                "cannot name a built image {}: use NAME[:TAG], without a digest",
                 name.familiar()
             );
             return Err(status(Details::of(ErrorCode::Invalid, message).with_field("tag")));
         }
         if !matches!(options.network.as_str(), "" | "default" | "host" | "none") {
             let message = format!(
-                "steps have the network default, host or none, found {}; containers of services are in no network of theirs",
+                "expected the build network default, host or none, found {}; build steps cannot join \
+                 the networks of services",
                 options.network
             );
             return Err(status(
@@ -166,13 +173,13 @@ impl LocalService {
             secrets: secrets
                 .map(|secret| (secret.id, Secret::from(secret.content)))
                 .collect(),
-            hosts: self.hosts(options.hosts)?,
+            hosts: self.resolve_hosts(options.hosts)?,
             shm_bytes: options.shm_bytes,
         })
     }
 
-    /// Names with their addresses; `host-gateway` is the node's own towards containers.
-    fn hosts(&self, hosts: Vec<v1::ImageBuildHost>) -> Result<Vec<(String, String)>, Status> {
+    /// Resolves `--add-host` entries. `host-gateway` becomes the node's address as seen from containers.
+    fn resolve_hosts(&self, hosts: Vec<v1::ImageBuildHost>) -> Result<Vec<(String, String)>, Status> {
         let gateway = self.worker.borrow();
         let gateway = gateway.as_ref().map(|worker| worker.steps.host().to_string());
         let address = |host: &v1::ImageBuildHost| match (host.address.as_str(), &gateway) {
@@ -184,7 +191,7 @@ impl LocalService {
             .map(|host| match address(&host) {
                 Some(address) => Ok((host.name, address)),
                 None => {
-                    let message = format!("{} is no address for the host {}", host.address, host.name);
+                    let message = format!("invalid address {} for host {}", host.address, host.name);
                     Err(status(
                         Details::of(ErrorCode::Invalid, message).with_field("add-host"),
                     ))

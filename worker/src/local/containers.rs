@@ -1,11 +1,9 @@
-//! `ps`: the containers of this node.
-//!
-//! Called on the local socket; shows what this node runs and never asks a manager.
+//! `ps`: lists the containers of this node, without contacting a manager.
 
-use super::{LocalService, refuse};
-use crate::board::Posted;
+use super::{LocalService, error_status};
+use crate::board::PostedReport;
 use crate::clock;
-use crate::health::Verdict;
+use crate::health::HealthStatus;
 use crate::name::task_of;
 use crate::translate;
 use shoal_agent_runtime::{ContainerState, ContainerStatus, Mount, MountKind};
@@ -23,22 +21,22 @@ impl LocalService {
             .runtime
             .list()
             .await
-            .map_err(|error| refuse(ErrorCode::Internal, &error))?;
+            .map_err(|error| error_status(ErrorCode::Internal, &error))?;
         let posted = self.board().map(|board| board.all()).unwrap_or_default();
-        let mut found: BTreeMap<String, ContainerStatus> = listed
+        let mut statuses: BTreeMap<String, ContainerStatus> = listed
             .into_iter()
             .map(|status| (status.id.to_string(), status))
             .collect();
         let mut containers = Vec::with_capacity(posted.len());
         for posted in &posted {
-            let mut container = of_task(posted, found.remove(posted.container.as_str()).as_ref());
+            let mut container = task_container(posted, statuses.remove(posted.container.as_str()).as_ref());
             if request.mounts {
                 container.mounts = self.mounts(posted).await;
                 container.spec = Some(posted.task.spec.container.clone().into());
             }
             containers.push(container);
         }
-        containers.extend(found.values().map(stray));
+        containers.extend(statuses.values().map(orphan_container));
         if !request.all {
             containers.retain(|container| container.pid.is_some());
         }
@@ -47,7 +45,7 @@ impl LocalService {
 }
 
 impl LocalService {
-    pub(super) async fn mounts(&self, posted: &Posted) -> Vec<v1::ContainerMount> {
+    pub(super) async fn mounts(&self, posted: &PostedReport) -> Vec<v1::ContainerMount> {
         let digest = posted.task.spec.container.image_digest.as_deref();
         let config = match digest.and_then(|digest| digest.parse().ok()) {
             Some(digest) => self.runtime.images().config(&digest).await.ok(),
@@ -58,17 +56,17 @@ impl LocalService {
         let volumes = &self.runtime.config().volumes_dir;
         mounts
             .into_iter()
-            .map(|mount| described(mount, volumes))
+            .map(|mount| mount_to_proto(mount, volumes))
             .collect()
     }
 }
 
-fn described(mount: Mount, volumes: &Path) -> v1::ContainerMount {
+fn mount_to_proto(mount: Mount, volumes: &Path) -> v1::ContainerMount {
     let (kind, name, source) = match mount.kind {
         MountKind::Bind => ("bind", String::new(), mount.source),
         MountKind::Volume => {
-            let place = volumes.join(&mount.source).join("_data");
-            ("volume", mount.source, place.display().to_string())
+            let path = volumes.join(&mount.source).join("_data");
+            ("volume", mount.source, path.display().to_string())
         }
         MountKind::Tmpfs => ("tmpfs", String::new(), String::new()),
         MountKind::Image => ("image", String::new(), mount.source),
@@ -82,33 +80,27 @@ fn described(mount: Mount, volumes: &Path) -> v1::ContainerMount {
     }
 }
 
-fn of_task(posted: &Posted, found: Option<&ContainerStatus>) -> v1::Container {
+fn task_container(posted: &PostedReport, status: Option<&ContainerStatus>) -> v1::Container {
     let (task, report) = (&posted.task, &posted.report);
-    let wanted = &task.spec.container;
-    let command = wanted
-        .command
-        .iter()
-        .chain(&wanted.args)
-        .flatten()
-        .cloned()
-        .collect();
-    let started = found.and_then(|status| status.started_at).map(clock::wall_of);
+    let spec = &task.spec.container;
+    let command = spec.command.iter().chain(&spec.args).flatten().cloned().collect();
+    let started = status.and_then(|status| status.started_at).map(clock::to_wall);
     let health = posted.health.map_or("", |verdict| match verdict {
-        Verdict::Starting => "starting",
-        Verdict::Healthy => "healthy",
-        Verdict::Unhealthy => "unhealthy",
+        HealthStatus::Starting => "starting",
+        HealthStatus::Healthy => "healthy",
+        HealthStatus::Unhealthy => "unhealthy",
     });
     v1::Container {
         id: posted.container.to_string(),
         task: task.id.to_string(),
         service_name: task.service_name.clone(),
         slot: Some(task.slot.clone().into()),
-        image: wanted.image.clone(),
+        image: spec.image.clone(),
         command,
-        // Unknown where none was made.
+        // 0 if no container was created.
         created_at: report.created.or(started).map_or(0, |wall| wall.0),
         state: v1::TaskState::from(report.state).into(),
-        pid: found.and_then(|status| status.pid),
+        pid: status.and_then(|status| status.pid),
         exit_code: report.exit_code,
         started_at: started.map_or(0, |wall| wall.0),
         finished_at: if report.state.is_terminal() {
@@ -118,22 +110,22 @@ fn of_task(posted: &Posted, found: Option<&ContainerStatus>) -> v1::Container {
         },
         ports: task.ports.iter().copied().map(Into::into).collect(),
         health: health.to_owned(),
-        paused: found.is_some_and(|status| status.is_paused),
+        paused: status.is_some_and(|status| status.is_paused),
         own: task.layer().map(|id| id.to_string()).unwrap_or_default(),
         mounts: Vec::new(),
         spec: None,
     }
 }
 
-/// A container of no task: one that is about to be swept away.
-fn stray(status: &ContainerStatus) -> v1::Container {
+/// Describes a container that belongs to no task and is about to be removed.
+fn orphan_container(status: &ContainerStatus) -> v1::Container {
     let label = |name: &str| status.labels.get(name).cloned().unwrap_or_default();
     let state = match status.state {
         ContainerState::Created => v1::TaskState::Ready,
         ContainerState::Running => v1::TaskState::Running,
         ContainerState::Exited(_) => v1::TaskState::Remove,
     };
-    let started = status.started_at.map_or(0, |at| clock::wall_of(at).0);
+    let started = status.started_at.map_or(0, |at| clock::to_wall(at).0);
     v1::Container {
         id: status.id.to_string(),
         task: task_of(&status.id)

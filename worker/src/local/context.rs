@@ -1,11 +1,13 @@
-//! The context of a build: its files are asked for when a step needs them, and known again when nothing in them changed.
+//! The build context: its files are requested only when a step needs them, and are not sent again if they are
+//! unchanged.
 //!
-//! What a client says of its files is believed only if they came here once and were what it said.
+//! The client sends a key that describes its files. The key is trusted only if the files were received once
+//! and matched it.
 
 use super::{
-    building::{Answer, send},
+    building::{BuildMessage, send},
+    error_status,
     images::reader,
-    refuse,
 };
 use futures::future::BoxFuture;
 use shoal_agent_runtime::building::WorkDirectory;
@@ -21,27 +23,28 @@ use tokio::sync::{OnceCell, mpsc};
 use tokio_util::io::SyncIoBridge;
 use tonic::{Status, Streaming};
 
-/// Steps whose files are known without looking at them, of all builds.
-const KNOWN: usize = 1024;
+/// Maximum number of cached step keys, across all builds.
+const MAX_CACHED_KEYS: usize = 1024;
 
-/// Begins what is said of files by their names, sizes and times, as clients of BuildKit know them: nobody can look whether it
-/// is so, and it vouches for them as well as times do.
-const LISTED: &str = "listed:";
+/// Prefix of a key computed from file names, sizes and times, as BuildKit clients provide them. It cannot be
+/// verified here, so it is as reliable as modification times are.
+const LISTED_PREFIX: &str = "listed:";
 
-/// What earlier builds read of contexts whose files were here. Lost with the daemon: then files are sent once more.
+/// Keys of the paths that earlier builds read from verified contexts. The cache is in memory, so files are
+/// sent again after a restart.
 #[derive(Debug, Default)]
-pub(super) struct KnownContexts(Mutex<VecDeque<Known>>);
+pub(super) struct ContextKeyCache(Mutex<VecDeque<CachedKey>>);
 
 #[derive(Debug)]
-struct Known {
+struct CachedKey {
     context: String,
     paths: Vec<String>,
     key: Key,
 }
 
-impl KnownContexts {
-    /// What is inside is whole whatever its last holder did: a change adds or removes one at a time.
-    fn lock(&self) -> MutexGuard<'_, VecDeque<Known>> {
+impl ContextKeyCache {
+    /// Ignoring a poisoned lock is safe: each update adds or removes one entry.
+    fn lock(&self) -> MutexGuard<'_, VecDeque<CachedKey>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -52,21 +55,21 @@ impl KnownContexts {
         found.map(|known| known.key)
     }
 
-    fn add(&self, new: Known) {
+    fn add(&self, new: CachedKey) {
         let mut known = self.lock();
-        if known.len() == KNOWN {
+        if known.len() == MAX_CACHED_KEYS {
             known.pop_front();
         }
         known.push_back(new);
     }
 }
 
-/// A directory of this node with the files. They are removed behind the back of whoever waits for the image: there may be
-/// many.
+/// A temporary directory with the context's files. It is removed in the background, because there may be many
+/// files.
 #[derive(Debug)]
-struct Directory(Option<WorkDirectory>);
+struct ContextDir(Option<WorkDirectory>);
 
-impl Drop for Directory {
+impl Drop for ContextDir {
     fn drop(&mut self) {
         let directory = self.0.take();
         if let Ok(threads) = tokio::runtime::Handle::try_current() {
@@ -76,99 +79,97 @@ impl Drop for Directory {
 }
 
 #[derive(Debug)]
-struct Arrived {
+struct ReceivedFiles {
     files: PathBuf,
-    /// Are they what the client said of them?
-    as_said: bool,
-    _directory: Directory,
+    /// Whether the files match the client's key.
+    matches_key: bool,
+    _directory: ContextDir,
 }
 
-/// The files of one build, which may still be the client's alone.
-pub(super) struct Context {
+/// The context of one build, whose files may not have been received yet.
+pub(super) struct BuildContext {
     pub(super) images: Images,
-    pub(super) known: Arc<KnownContexts>,
-    /// What the client says of all its files; empty if it sends them unasked.
+    pub(super) known: Arc<ContextKeyCache>,
+    /// The client's key for all its files. Empty if the client sends the files without being asked.
     pub(super) key: String,
-    pub(super) answers: mpsc::Sender<Answer>,
+    pub(super) responses: mpsc::Sender<BuildMessage>,
     request: Mutex<Option<Streaming<v1::ImageBuildRequest>>>,
-    arrived: OnceCell<Arrived>,
-    /// Was a step found by what the client said?
-    believed: AtomicBool,
+    received: OnceCell<ReceivedFiles>,
+    /// Whether a step was looked up using the client's key.
+    used_cached_key: AtomicBool,
 }
 
-impl Context {
+impl BuildContext {
     pub(super) fn new(
         images: Images,
-        known: Arc<KnownContexts>,
+        known: Arc<ContextKeyCache>,
         key: String,
         request: Streaming<v1::ImageBuildRequest>,
-        answers: mpsc::Sender<Answer>,
+        responses: mpsc::Sender<BuildMessage>,
     ) -> Self {
         Self {
             images,
             known,
             key,
-            answers,
+            responses,
             request: Mutex::new(Some(request)),
-            arrived: OnceCell::new(),
-            believed: AtomicBool::new(false),
+            received: OnceCell::new(),
+            used_cached_key: AtomicBool::new(false),
         }
     }
 
-    /// The directory with the files, once they are there.
+    /// Returns the directory with the files, receiving them first if necessary.
     pub(super) async fn files(&self) -> Result<&Path, Status> {
-        let arrived = self.arrived.get_or_try_init(|| self.receive()).await?;
-        Ok(&arrived.files)
+        let received = self.received.get_or_try_init(|| self.receive()).await?;
+        Ok(&received.files)
     }
 
-    /// Files changed between being looked at and being sent: steps were found that are not of these.
-    pub(super) fn was_mistaken(&self) -> bool {
-        let other = self.arrived.get().is_some_and(|arrived| !arrived.as_said);
-        other && self.believed.load(Ordering::Relaxed)
+    /// Returns whether cached keys were used although the files changed between being hashed and being sent.
+    pub(super) fn used_stale_keys(&self) -> bool {
+        let is_mismatch = self.received.get().is_some_and(|received| !received.matches_key);
+        is_mismatch && self.used_cached_key.load(Ordering::Relaxed)
     }
 
-    async fn receive(&self) -> Result<Arrived, Status> {
+    async fn receive(&self) -> Result<ReceivedFiles, Status> {
         if !self.key.is_empty() {
-            send(&self.answers, Ok(Progress::FilesWanted(true))).await;
+            send(&self.responses, Ok(Progress::FilesWanted(true))).await;
         }
         let request = self.request.lock().unwrap_or_else(PoisonError::into_inner).take();
-        let request = request.ok_or_else(broke_off)?;
+        let request = request.ok_or_else(truncated)?;
         let directory = self.images.work_directory();
-        let directory = directory.map_err(|error| refuse(ErrorCode::Internal, &error))?;
+        let directory = directory.map_err(|error| error_status(ErrorCode::Internal, &error))?;
         let files = directory.path().join("context");
-        let directory = Directory(Some(directory));
+        let directory = ContextDir(Some(directory));
         let archive = reader(request, |request| match request.request {
             Some(Request::Data(data)) => Some(data),
             Some(Request::Options(_)) | None => None,
         });
         let (archive, images) = (SyncIoBridge::new(archive), self.images.clone());
-        let (into, said) = (files.clone(), self.key.clone());
+        let (into, claimed_key) = (files.clone(), self.key.clone());
         let unpack = move || {
-            std::fs::create_dir(&into).map_err(|error| refuse(ErrorCode::Internal, &error))?;
-            let whole = images.unpack_into(archive, &into);
-            if !whole.map_err(|error| refuse(ErrorCode::Image, &error))? {
-                return Err(broke_off());
+            std::fs::create_dir(&into).map_err(|error| error_status(ErrorCode::Internal, &error))?;
+            let is_complete = images.unpack_into(archive, &into);
+            if !is_complete.map_err(|error| error_status(ErrorCode::Image, &error))? {
+                return Err(truncated());
             }
-            let is_as_said = |key: Key| key.to_string() == said;
-            Ok(said.starts_with(LISTED) || !said.is_empty() && context_key(&into).is_ok_and(is_as_said))
+            let is_claimed_key = |key: Key| key.to_string() == claimed_key;
+            Ok(claimed_key.starts_with(LISTED_PREFIX)
+                || !claimed_key.is_empty() && context_key(&into).is_ok_and(is_claimed_key))
         };
-        let as_said = tokio::task::spawn_blocking(unpack).await;
-        Ok(Arrived {
+        let matches_key = tokio::task::spawn_blocking(unpack).await;
+        Ok(ReceivedFiles {
             files,
-            as_said: as_said.map_err(|error| refuse(ErrorCode::Internal, &error))??,
+            matches_key: matches_key.map_err(|error| error_status(ErrorCode::Internal, &error))??,
             _directory: directory,
         })
     }
 }
 
-fn broke_off() -> Status {
-    status(Details::of(
-        ErrorCode::Image,
-        "the files of the build broke off before their end",
-    ))
+fn truncated() -> Status {
+    status(Details::of(ErrorCode::Image, "the build context is truncated"))
 }
 
-impl ContextFiles for Context {
+impl ContextFiles for BuildContext {
     fn directory(&self) -> BoxFuture<'_, Result<PathBuf, String>> {
         Box::pin(async {
             let files = self.files().await;
@@ -179,17 +180,17 @@ impl ContextFiles for Context {
     }
 
     fn cached_key(&self, paths: &[String]) -> Option<Key> {
-        if self.key.is_empty() || self.arrived.initialized() {
+        if self.key.is_empty() || self.received.initialized() {
             return None;
         }
         let found = self.known.find(&self.key, paths);
-        self.believed.fetch_or(found.is_some(), Ordering::Relaxed);
+        self.used_cached_key.fetch_or(found.is_some(), Ordering::Relaxed);
         found
     }
 
     fn store_key(&self, paths: &[String], key: Key) {
-        if self.arrived.get().is_some_and(|arrived| arrived.as_said) {
-            self.known.add(Known {
+        if self.received.get().is_some_and(|received| received.matches_key) {
+            self.known.add(CachedKey {
                 context: self.key.clone(),
                 paths: paths.to_vec(),
                 key,

@@ -1,10 +1,10 @@
-//! `cp`, `diff`, `export` and `commit`: the files of a container of this node.
+//! `cp`, `diff`, `export` and `commit`: access to the files of a container on this node.
 //!
-//! Called on the local socket and by managers. Archives travel in pieces, as fast as the slower side takes them.
+//! Called on the local socket and by managers. Archives are streamed in chunks, with backpressure.
 
-use super::images::{reader, reference};
-use super::{Blob, LocalService, refuse, target::Target};
-use crate::board::Posted;
+use super::images::{parse_reference, reader};
+use super::{Blob, LocalService, error_status, target::Target};
+use crate::board::PostedReport;
 use crate::clock;
 use futures::stream::{self, BoxStream};
 use futures::{FutureExt, StreamExt};
@@ -18,8 +18,8 @@ use shoal_api::v1::{
 };
 use tonic::{Status, Streaming};
 
-/// Changes in one message: some hundred bytes each.
-const BATCH: usize = 1000;
+/// Number of changes per message, at a few hundred bytes each.
+const CHANGES_PER_MESSAGE: usize = 1000;
 
 pub(super) type PathRead = BoxStream<'static, Result<v1::ContainerPathReadResponse, Status>>;
 pub(super) type Changes = BoxStream<'static, Result<v1::ContainerChangesResponse, Status>>;
@@ -29,25 +29,27 @@ impl LocalService {
         &self,
         request: &v1::ContainerPathStatRequest,
     ) -> Result<v1::ContainerPathStatResponse, Status> {
-        let target = self.target(&request.container).await?;
-        let (at, path) = self.place(&target, &request.path).await;
+        let target = self.resolve_target(&request.container).await?;
+        let (at, path) = self.resolve_path(&target, &request.path).await;
         let stat = self.runtime.stat_path(at, &path).await;
-        stat.map(described).map_err(|error| refused(&error))
+        stat.map(stat_to_proto).map_err(|error| to_status(&error))
     }
 
     pub(super) async fn read_path(&self, request: v1::ContainerPathReadRequest) -> Result<PathRead, Status> {
-        let target = self.target(&request.container).await?;
-        let (at, path) = self.place(&target, &request.path).await;
-        // The root of a volume has no name of its own.
+        let target = self.resolve_target(&request.container).await?;
+        let (at, path) = self.resolve_path(&target, &request.path).await;
+        // The root of a volume has no name, so use the last component of the requested path.
         let last = || request.path.rsplit('/').find(|part| !part.is_empty());
         let is_root = path.split('/').all(|part| matches!(part, "" | "."));
-        let own = last().filter(|last| is_root && *last != ".").map(str::to_owned);
-        let name = Some(request.name.clone()).filter(|name| !name.is_empty()).or(own);
+        let root_name = last().filter(|last| is_root && *last != ".").map(str::to_owned);
+        let name = Some(request.name.clone())
+            .filter(|name| !name.is_empty())
+            .or(root_name);
         let read = self.runtime.read_path(at, &path, name).await;
-        let (stat, archive) = read.map_err(|error| refused(&error))?;
-        let first = Ok(Response::Stat(described(stat)));
+        let (stat, archive) = read.map_err(|error| to_status(&error))?;
+        let first = Ok(Response::Stat(stat_to_proto(stat)));
         let messages =
-            stream::once(async { first }).chain(pieces(archive).map(|piece| piece.map(Response::Data)));
+            stream::once(async { first }).chain(chunks(archive).map(|chunk| chunk.map(Response::Data)));
         let messages = messages.map(|message| {
             message.map(|response| v1::ContainerPathReadResponse {
                 response: Some(response),
@@ -68,8 +70,8 @@ impl LocalService {
             );
             return Err(status(details));
         };
-        let target = self.target(&options.container).await?;
-        let (at, path) = self.place(&target, &options.path).await;
+        let target = self.resolve_target(&options.container).await?;
+        let (at, path) = self.resolve_path(&target, &options.path).await;
         let put = PutFiles {
             path,
             keep_kinds: options.keep_kinds,
@@ -80,7 +82,7 @@ impl LocalService {
             Some(Request::Options(_)) | None => None,
         });
         let written = self.runtime.write_path(at, put, archive).await;
-        written.map_err(|error| refused(&error))?;
+        written.map_err(|error| to_status(&error))?;
         Ok(v1::ContainerPathWriteResponse {})
     }
 
@@ -88,14 +90,14 @@ impl LocalService {
         &self,
         request: &v1::ContainerExportRequest,
     ) -> Result<Blob, Status> {
-        let target = self.target(&request.container).await?;
+        let target = self.resolve_target(&request.container).await?;
         let mut archive = self.runtime.export(&target.container).await;
-        if let (Err(FilesError::NotFound(_)), Some(files)) = (&archive, target.files()) {
+        if let (Err(FilesError::NotFound(_)), Some(files)) = (&archive, target.layer_id()) {
             archive = self.runtime.export(&files).await;
         }
-        let archive = pieces(archive.map_err(|error| refused(&error))?);
+        let archive = chunks(archive.map_err(|error| to_status(&error))?);
         Ok(archive
-            .map(|piece| piece.map(|data| v1::ImageBytes { data }))
+            .map(|chunk| chunk.map(|data| v1::ImageBytes { data }))
             .boxed())
     }
 
@@ -103,13 +105,13 @@ impl LocalService {
         &self,
         request: &v1::ContainerChangesRequest,
     ) -> Result<Changes, Status> {
-        let target = self.target(&request.container).await?;
+        let target = self.resolve_target(&request.container).await?;
         let mut changes = self.runtime.changes(&target.container).await;
-        if let (Err(FilesError::NotFound(_)), Some(files)) = (&changes, target.files()) {
+        if let (Err(FilesError::NotFound(_)), Some(files)) = (&changes, target.layer_id()) {
             changes = self.runtime.changes(&files).await;
         }
         let changes = changes
-            .map_err(|error| refused(&error))?
+            .map_err(|error| to_status(&error))?
             .into_iter()
             .map(|change| {
                 let kind = match change.kind {
@@ -122,7 +124,7 @@ impl LocalService {
                     path: change.path.to_string_lossy().into_owned(),
                 }
             });
-        let batches = stream::iter(changes).chunks(BATCH);
+        let batches = stream::iter(changes).chunks(CHANGES_PER_MESSAGE);
         Ok(batches
             .map(|changes| Ok(v1::ContainerChangesResponse { changes }))
             .boxed())
@@ -132,54 +134,54 @@ impl LocalService {
         &self,
         request: v1::ContainerCommitRequest,
     ) -> Result<v1::ContainerCommitResponse, Status> {
-        let target = self.target(&request.container).await?;
+        let target = self.resolve_target(&request.container).await?;
         let name = match request.reference.as_str() {
             "" => None,
-            text => Some(reference(text)?),
+            text => Some(parse_reference(text)?),
         };
         let spec = CommitSpec {
             name,
             author: request.author,
             message: request.message,
             changes: request.changes,
-            container_spec: self.made_with(&target),
+            container_spec: self.image_settings(&target),
             without_pause: request.without_pause,
         };
         let service = self.clone();
         let work = async move {
             if !spec.without_pause {
-                service.expect_pause(&target);
+                service.mark_pausing(&target);
             }
-            let mut kept = service.runtime.commit(&target.container, spec.clone()).await;
-            if let (Err(CommitError::NotFound(_)), Some(files)) = (&kept, target.files()) {
-                kept = service.runtime.commit(&files, spec).await;
+            let mut committed = service.runtime.commit(&target.container, spec.clone()).await;
+            if let (Err(CommitError::NotFound(_)), Some(files)) = (&committed, target.layer_id()) {
+                committed = service.runtime.commit(&files, spec).await;
             }
-            service.note_pause(&target);
-            kept
+            service.sync_pause_state(&target);
+            committed
         };
-        // It ends although its caller may have gone: the container is paused until then.
-        let kept = tokio::spawn(work.boxed()).await;
-        let kept = kept.map_err(|error| refuse(ErrorCode::Internal, &error))?;
-        let kept = kept.map_err(|error| {
+        // Finish the commit even if the caller disconnects, because the container is paused until then.
+        let committed = tokio::spawn(work.boxed()).await;
+        let committed = committed.map_err(|error| error_status(ErrorCode::Internal, &error))?;
+        let committed = committed.map_err(|error| {
             let code = match &error {
                 CommitError::NotFound(_) => ErrorCode::NotFound,
                 CommitError::Digest(_) | CommitError::Change(_) => ErrorCode::Invalid,
                 CommitError::Building(_) => ErrorCode::Image,
                 CommitError::Pause { .. } => ErrorCode::Internal,
             };
-            refuse(code, &error)
+            error_status(code, &error)
         })?;
         Ok(v1::ContainerCommitResponse {
-            id: kept.id.to_string(),
-            digest: kept.digest.to_string(),
+            id: committed.id.to_string(),
+            digest: committed.digest.to_string(),
         })
     }
 }
 
 impl LocalService {
-    /// Where the files of a path are. What a container has mounted is not in its own files while it does not run: then it is
-    /// looked for where it comes from.
-    async fn place(&self, target: &Target, path: &str) -> (FilesRoot, String) {
+    /// Returns where the files at `path` are. A stopped container's mounts are not part of its own files, so
+    /// paths under a mount resolve to the mount's source.
+    async fn resolve_path(&self, target: &Target, path: &str) -> (FilesRoot, String) {
         let in_container = || (FilesRoot::from(&target.container), path.to_owned());
         if target.is_running {
             return in_container();
@@ -188,78 +190,83 @@ impl LocalService {
             return in_container();
         };
         let mounts = self.mounts(&posted).await;
-        let held = mounts
+        let on_host = mounts
             .iter()
             .filter(|mount| !mount.source.is_empty() && mount.kind != "image");
-        let below = held.filter_map(|mount| Some((mount, rest_below(&mount.target, path)?)));
+        let below = on_host.filter_map(|mount| Some((mount, relative_to(&mount.target, path)?)));
         match below.max_by_key(|(mount, _)| mount.target.len()) {
             Some((mount, rest)) => (FilesRoot::Directory(mount.source.clone().into()), rest),
             None => in_container(),
         }
     }
 
-    /// The task that has or last had the container, whether it was found by itself or by the files that it has left.
-    fn last_posted(&self, target: &Target) -> Option<Posted> {
-        let of_target = |posted: &Posted| {
+    /// Returns the latest report of the task that has or had the container, matching by container ID or by
+    /// layer ID.
+    fn last_posted(&self, target: &Target) -> Option<PostedReport> {
+        let of_target = |posted: &PostedReport| {
             posted.container == target.container || posted.task.layer().as_ref() == Some(&target.container)
         };
         let posted = self.board()?.all().into_iter().filter(of_target);
         posted.max_by_key(|posted| posted.wall)
     }
 
-    /// The settings of a container, as far as an image has them: for one that is stopped, or ends before it is committed.
-    fn made_with(&self, target: &Target) -> Option<ContainerSpec> {
+    /// Returns the container settings that an image stores. They are needed if the container is stopped, or
+    /// exits before the commit.
+    fn image_settings(&self, target: &Target) -> Option<ContainerSpec> {
         let posted = self.last_posted(target)?;
-        let wanted = &posted.task.spec.container;
+        let container = &posted.task.spec.container;
         let image = PinnedImage {
-            reference: wanted.image.clone(),
-            digest: wanted.image_digest.clone().unwrap_or_default(),
+            reference: container.image.clone(),
+            digest: container.image_digest.clone().unwrap_or_default(),
         };
         let mut spec = ContainerSpec::new(target.container.clone(), image, Network::None);
-        spec.labels.clone_from(&wanted.labels);
-        spec.entrypoint.clone_from(&wanted.command);
-        spec.command.clone_from(&wanted.args);
-        spec.env = wanted.env.clone().into_iter().collect();
-        spec.workdir.clone_from(&wanted.workdir);
-        spec.user.clone_from(&wanted.user);
-        spec.stop_signal = wanted.stop_signal.as_deref().and_then(|name| name.parse().ok());
+        spec.labels.clone_from(&container.labels);
+        spec.entrypoint.clone_from(&container.command);
+        spec.command.clone_from(&container.args);
+        spec.env = container.env.clone().into_iter().collect();
+        spec.workdir.clone_from(&container.workdir);
+        spec.user.clone_from(&container.user);
+        spec.stop_signal = container
+            .stop_signal
+            .as_deref()
+            .and_then(|name| name.parse().ok());
         Some(spec)
     }
 }
 
-/// What is left of a path behind a directory that it leads through.
-fn rest_below(directory: &str, path: &str) -> Option<String> {
+/// Returns `path` relative to `directory`, or `None` if it is not below it.
+fn relative_to(directory: &str, path: &str) -> Option<String> {
     let mut parts = path.split('/').filter(|part| !matches!(*part, "" | "."));
     let mut above = directory.split('/').filter(|part| !part.is_empty());
-    let leads_through = above.all(|name| parts.next() == Some(name));
+    let has_prefix = above.all(|name| parts.next() == Some(name));
     let rest: Vec<&str> = parts.collect();
-    // A way back up may lead out of it.
-    let is_clear = leads_through && !path.split('/').any(|part| part == "..");
+    // A `..` component could leave the directory.
+    let is_below = has_prefix && !path.split('/').any(|part| part == "..");
     let end = match path {
         path if path.ends_with("/.") => "/.",
         path if path.ends_with('/') => "/",
         _ => "",
     };
-    is_clear.then(|| format!("/{}{end}", rest.join("/")))
+    is_below.then(|| format!("/{}{end}", rest.join("/")))
 }
 
-fn pieces(archive: FileStream) -> BoxStream<'static, Result<bytes::Bytes, Status>> {
+fn chunks(archive: FileStream) -> BoxStream<'static, Result<bytes::Bytes, Status>> {
     archive
-        .map(|piece| piece.map_err(|error| refused(&error)))
+        .map(|chunk| chunk.map_err(|error| to_status(&error)))
         .boxed()
 }
 
-fn described(stat: PathStat) -> v1::ContainerPathStatResponse {
+fn stat_to_proto(stat: PathStat) -> v1::ContainerPathStatResponse {
     v1::ContainerPathStatResponse {
         name: stat.name,
         size: stat.size,
         mode: stat.mode,
-        modified_at: clock::wall_of(stat.modified).0,
+        modified_at: clock::to_wall(stat.modified).0,
         link_target: stat.link_target.unwrap_or_default(),
     }
 }
 
-fn refused(error: &FilesError) -> Status {
+fn to_status(error: &FilesError) -> Status {
     let code = match error {
         FilesError::Missing { .. } | FilesError::NotFound(_) => ErrorCode::NotFound,
         FilesError::NotDirectory { .. }
@@ -270,7 +277,7 @@ fn refused(error: &FilesError) -> Status {
         FilesError::Removed(_) => ErrorCode::InUse,
         FilesError::Disk(_) | FilesError::Snapshot(_) | FilesError::Stopped => ErrorCode::Internal,
     };
-    let mut details = Details::of(code, crate::keeper::chain(error));
+    let mut details = Details::of(code, crate::task_runner::error_chain(error));
     if matches!(
         error,
         FilesError::Missing { .. } | FilesError::NotDirectory { .. } | FilesError::NulInPath
@@ -282,10 +289,10 @@ fn refused(error: &FilesError) -> Status {
 
 #[cfg(test)]
 mod tests {
-    use super::rest_below;
+    use super::relative_to;
 
     #[test]
-    fn paths_below_what_is_mounted() {
+    fn resolves_paths_below_mounts() {
         for (directory, path, expect) in [
             ("/data", "/data/a/b", Some("/a/b")),
             ("/data/", "data/a/", Some("/a/")),
@@ -296,7 +303,7 @@ mod tests {
             ("/data/sub", "/data", None),
         ] {
             assert_eq!(
-                rest_below(directory, path).as_deref(),
+                relative_to(directory, path).as_deref(),
                 expect,
                 "{directory} {path}"
             );

@@ -1,11 +1,11 @@
-//! `image load`, `import`, `pull`, `ls`, `inspect` and `rm`, and what other nodes are given of this node's images.
+//! `image load`, `import`, `pull`, `ls`, `inspect` and `rm`, and serving this node's images to other nodes.
 //!
-//! Called on the local socket and by managers; never reaches another node's images.
+//! Called on the local socket and by managers. It only accesses this node's images.
 
-use super::{Blob, LocalService, Progress, progress, refuse};
+use super::{Blob, LocalService, Progress, error_status, progress};
 use crate::clock;
-use crate::keeper::chain;
 use crate::project_files::is_project_files;
+use crate::task_runner::error_chain;
 use futures::{Stream, StreamExt};
 use shoal_agent_runtime::image::{
     Credential, Digest, ImageDetails, ImageRemoveError, ImageSummary, ImportSpec, LoadedImage, LookupError,
@@ -25,8 +25,8 @@ impl LocalService {
         let archive = reader(request, |request| Some(request.data));
         progress::stream(move |progress| async move {
             let loaded = images.load(archive, &progress).await;
-            let loaded = loaded.map_err(|error| refuse(ErrorCode::Image, &error))?;
-            Ok(loaded.into_iter().flat_map(done).collect())
+            let loaded = loaded.map_err(|error| error_status(ErrorCode::Image, &error))?;
+            Ok(loaded.into_iter().flat_map(done_messages).collect())
         })
     }
 
@@ -42,17 +42,17 @@ impl LocalService {
             );
             return Err(status(details));
         };
-        let own = &self.runtime.facts().architecture;
-        if !matches!(options.os.as_str(), "" | "linux") || !(options.arch.is_empty() || options.arch == *own)
+        let arch = &self.runtime.facts().architecture;
+        if !matches!(options.os.as_str(), "" | "linux") || !(options.arch.is_empty() || options.arch == *arch)
         {
-            let message = format!("an import is for this node's platform, linux/{own}");
+            let message = format!("images can only be imported for this node's platform, linux/{arch}");
             return Err(status(
                 Details::of(ErrorCode::Unsupported, message).with_field("platform"),
             ));
         }
         let reference = match options.reference.as_str() {
             "" => None,
-            text => Some(reference(text)?),
+            text => Some(parse_reference(text)?),
         };
         let spec = ImportSpec {
             reference,
@@ -66,16 +66,16 @@ impl LocalService {
         });
         Ok(progress::stream(move |progress| async move {
             let imported = images.import(archive, spec, &progress).await;
-            let imported = imported.map_err(|error| refuse(ErrorCode::Image, &error))?;
-            Ok(done(imported))
+            let imported = imported.map_err(|error| error_status(ErrorCode::Image, &error))?;
+            Ok(done_messages(imported))
         }))
     }
 
     pub(super) fn pull(&self, request: &v1::ImagePullRequest) -> Result<Progress, Status> {
-        let reference = reference(&request.reference)?;
-        let own = format!("linux/{}", self.runtime.facts().architecture);
-        if !request.platform.is_empty() && request.platform != own {
-            let message = format!("only images for this node's platform, {own}, are pulled");
+        let reference = parse_reference(&request.reference)?;
+        let platform = format!("linux/{}", self.runtime.facts().architecture);
+        if !request.platform.is_empty() && request.platform != platform {
+            let message = format!("images can only be pulled for this node's platform, {platform}");
             return Err(status(
                 Details::of(ErrorCode::Unsupported, message).with_field("platform"),
             ));
@@ -86,7 +86,7 @@ impl LocalService {
         let login = login.map(|login| Credential::from_json(&login.credential));
         Ok(progress::stream(move |progress| async move {
             let pulled = images.pull_as(&reference, login.as_ref(), &progress).await;
-            let pulled = pulled.map_err(|error| refuse(ErrorCode::Image, &error))?;
+            let pulled = pulled.map_err(|error| error_status(ErrorCode::Image, &error))?;
             Ok(vec![v1::ImageDone {
                 reference: name,
                 digest: pulled.resolved.to_string(),
@@ -96,13 +96,13 @@ impl LocalService {
     }
 
     pub(super) fn push(&self, request: &v1::ImagePushRequest) -> Result<Progress, Status> {
-        let reference = reference(&request.reference)?;
+        let reference = parse_reference(&request.reference)?;
         let images = self.runtime.images().clone();
         let login = request.login.as_ref();
         let login = login.map(|login| Credential::from_json(&login.credential));
         Ok(progress::stream(move |progress| async move {
             let pushed = images.push(&reference, login.as_ref(), &progress).await;
-            let digest = pushed.map_err(|error| refuse(ErrorCode::Image, &error))?;
+            let digest = pushed.map_err(|error| error_status(ErrorCode::Image, &error))?;
             Ok(vec![v1::ImageDone {
                 reference: reference.familiar(),
                 digest: digest.to_string(),
@@ -111,24 +111,24 @@ impl LocalService {
         }))
     }
 
-    pub(super) async fn ask_registry(&self, login: &v1::RegistryLogin) -> Result<(), Status> {
+    pub(super) async fn verify_login(&self, login: &v1::RegistryLogin) -> Result<(), Status> {
         let credential = Credential::from_json(&login.credential);
         let checked = self
             .runtime
             .images()
             .check_login(&login.registry, &credential)
             .await;
-        checked.map_err(|error| refuse(ErrorCode::Image, &error))
+        checked.map_err(|error| error_status(ErrorCode::Image, &error))
     }
 
     pub(super) async fn tags(&self, request: v1::ImageTagsRequest) -> Result<v1::ImageTagsResponse, Status> {
-        let repository = reference(&request.repository)?;
+        let repository = parse_reference(&request.repository)?;
         let login = request
             .login
             .map(|login| Credential::from_json(&login.credential));
         let tags = self.runtime.images().tags(&repository, login.as_ref()).await;
         Ok(v1::ImageTagsResponse {
-            tags: tags.map_err(|error| refuse(ErrorCode::Image, &error))?,
+            tags: tags.map_err(|error| error_status(ErrorCode::Image, &error))?,
         })
     }
 
@@ -137,8 +137,8 @@ impl LocalService {
         request: &v1::ImageListRequest,
     ) -> Result<v1::ImageListResponse, Status> {
         let listed = self.runtime.images().list().await;
-        let listed = listed.map_err(|error| refuse(ErrorCode::Internal, &error))?;
-        let wanted = |image: &ImageSummary| {
+        let listed = listed.map_err(|error| error_status(ErrorCode::Internal, &error))?;
+        let is_listed = |image: &ImageSummary| {
             request.reference.is_empty() && !image.is_step && !is_project_files(image)
                 || image.repo_tags.iter().any(|tag| {
                     *tag == request.reference
@@ -149,7 +149,7 @@ impl LocalService {
         };
         let images = listed
             .into_iter()
-            .filter(wanted)
+            .filter(is_listed)
             .map(|image| self.summary(image))
             .collect();
         Ok(v1::ImageListResponse { images })
@@ -160,11 +160,12 @@ impl LocalService {
         request: &v1::ImageInspectRequest,
     ) -> Result<v1::ImageInspectResponse, Status> {
         let details = self.runtime.images().inspect(&request.reference).await;
-        let details = details.map_err(|error| refuse(lookup_code(&error), &error))?;
+        let details = details.map_err(|error| error_status(lookup_code(&error), &error))?;
         let documents = self.runtime.images().documents(&details.digest).await;
-        let (config_json, manifest_json) = documents.map_err(|error| refuse(ErrorCode::Internal, &error))?;
+        let (config_json, manifest_json) =
+            documents.map_err(|error| error_status(ErrorCode::Internal, &error))?;
         Ok(v1::ImageInspectResponse {
-            image: Some(image_of(&details)),
+            image: Some(image_to_proto(&details)),
             config_json,
             manifest_json,
             layers: details.root_fs.layers.iter().map(Digest::to_string).collect(),
@@ -187,7 +188,7 @@ impl LocalService {
                 ImageRemoveError::InUse { .. } | ImageRemoveError::SeveralNames { .. } => ErrorCode::InUse,
                 _ => ErrorCode::Internal,
             };
-            refuse(code, &error)
+            error_status(code, &error)
         })?;
         let mut response = v1::ImageRemoveResponse::default();
         for effect in removed {
@@ -199,7 +200,8 @@ impl LocalService {
         Ok(response)
     }
 
-    /// What a reference or digest stands for here; nothing if the image is not here.
+    /// Resolves a reference or digest among this node's images. The response is empty if the image is not
+    /// present.
     pub(super) async fn resolve_image(
         &self,
         request: &v1::ImageResolveRequest,
@@ -212,8 +214,8 @@ impl LocalService {
                 is_here.then_some((digest, false))
             }
             Err(_not_a_digest) => {
-                let known = images.resolve_shared(&reference(&request.reference)?).await;
-                let known = known.map_err(|error| refuse(ErrorCode::Internal, &error))?;
+                let known = images.resolve_shared(&parse_reference(&request.reference)?).await;
+                let known = known.map_err(|error| error_status(ErrorCode::Internal, &error))?;
                 known.map(|known| (known.digest, known.may_have_moved))
             }
         };
@@ -228,23 +230,25 @@ impl LocalService {
         })
     }
 
-    /// A blob of an image from an offset on, in chunks.
+    /// Streams an image blob in chunks, starting at an offset.
     pub(super) async fn read_blob(&self, request: &v1::ImageBlobRequest) -> Result<Blob, Status> {
         let digest = |field: &str, text: &str| {
             let parsed: Result<Digest, _> = text.parse();
-            parsed.map_err(|error| status(Details::of(ErrorCode::Invalid, chain(&error)).with_field(field)))
+            parsed.map_err(|error| {
+                status(Details::of(ErrorCode::Invalid, error_chain(&error)).with_field(field))
+            })
         };
         let (image, blob) = (digest("image", &request.image)?, digest("blob", &request.blob)?);
         let file = self.runtime.images().open_blob(&image, &blob).await;
-        let file = file.map_err(|error| refuse(lookup_code(&error), &error))?;
+        let file = file.map_err(|error| error_status(lookup_code(&error), &error))?;
         let mut file = tokio::fs::File::from_std(file);
         file.seek(io::SeekFrom::Start(request.offset)).await?;
-        let pieces = ReaderStream::with_capacity(file, CHUNK_BYTES);
-        let pieces = pieces.map(|piece| match piece {
+        let chunks = ReaderStream::with_capacity(file, CHUNK_BYTES);
+        let chunks = chunks.map(|chunk| match chunk {
             Ok(data) => Ok(v1::ImageBytes { data }),
-            Err(error) => Err(refuse(ErrorCode::Internal, &error)),
+            Err(error) => Err(error_status(ErrorCode::Internal, &error)),
         });
-        Ok(pieces.boxed())
+        Ok(chunks.boxed())
     }
 
     pub(super) fn summary(&self, image: ImageSummary) -> v1::Image {
@@ -263,12 +267,12 @@ impl LocalService {
     }
 }
 
-fn image_of(details: &ImageDetails) -> v1::Image {
+fn image_to_proto(details: &ImageDetails) -> v1::Image {
     v1::Image {
         id: details.id.to_string(),
         digest: details.digest.to_string(),
         references: details.repo_tags.clone(),
-        created_at: clock::wall_of_text(&details.created).0,
+        created_at: clock::parse_wall(&details.created).0,
         size_bytes: details.size,
         labels: details.config.labels.clone(),
         os: details.os.clone(),
@@ -285,13 +289,13 @@ pub(super) fn lookup_code(error: &LookupError) -> ErrorCode {
     }
 }
 
-pub(super) fn reference(text: &str) -> Result<Reference, Status> {
+pub(super) fn parse_reference(text: &str) -> Result<Reference, Status> {
     text.parse()
-        .map_err(|error: shoal_agent_runtime::image::ReferenceError| refuse(ErrorCode::Invalid, &error))
+        .map_err(|error: shoal_agent_runtime::image::ReferenceError| error_status(ErrorCode::Invalid, &error))
 }
 
-/// One line a name; an image without a name is told by its id.
-fn done(image: LoadedImage) -> Vec<v1::ImageDone> {
+/// Returns one result per name. An unnamed image gets one result with only its ID.
+fn done_messages(image: LoadedImage) -> Vec<v1::ImageDone> {
     let one = |reference: String| v1::ImageDone {
         reference,
         digest: image.digest.to_string(),
@@ -303,7 +307,7 @@ fn done(image: LoadedImage) -> Vec<v1::ImageDone> {
     image.names.iter().map(|name| one(name.familiar())).collect()
 }
 
-/// The bytes of a stream of messages, as something to read from.
+/// Adapts a stream of messages to an `AsyncRead` over their data.
 pub(super) fn reader<T: Send + 'static>(
     stream: Streaming<T>,
     data: fn(T) -> Option<Vec<u8>>,

@@ -1,9 +1,7 @@
-//! `info`: what this node is and what its host lacks.
-//!
-//! Called on the local socket; never changes anything.
+//! `info`: describes this node and the features that its host lacks. Read-only.
 
-use super::{LocalService, refuse};
-use crate::network::{host_problems, notes};
+use super::{LocalService, error_status};
+use crate::network::{host_problems, warning_lines};
 use crate::session::Contact;
 use shoal_agent_runtime::{CgroupVersion, HostFacts, image::RegistrySettings};
 use shoal_api::v1::{self, ErrorCode};
@@ -12,7 +10,7 @@ use std::collections::BTreeMap;
 use std::time::SystemTime;
 use tonic::Status;
 
-/// Controllers that limits need.
+/// The cgroup controllers that limits need, and the effect if each is missing.
 const CONTROLLERS: [(&str, &str); 3] = [
     ("memory", "memory limits are not enforced"),
     ("cpu", "cpu limits are not enforced"),
@@ -25,9 +23,9 @@ impl LocalService {
             .runtime
             .list()
             .await
-            .map_err(|error| refuse(ErrorCode::Internal, &error))?;
+            .map_err(|error| error_status(ErrorCode::Internal, &error))?;
         let images = self.runtime.images().list().await;
-        let images = images.map_err(|error| refuse(ErrorCode::Internal, &error))?;
+        let images = images.map_err(|error| error_status(ErrorCode::Internal, &error))?;
         let running = containers.iter().filter(|status| status.pid.is_some()).count();
         let facts = self.runtime.facts();
         let mut response = v1::InfoResponse {
@@ -47,7 +45,7 @@ impl LocalService {
         host.extend(worker.as_ref().and_then(|worker| worker.disk.borrow().clone()));
         let network = worker.as_ref().map(|worker| worker.network.borrow().clone());
         let network = network.unwrap_or_default();
-        response.warnings.extend(notes(&host, &network));
+        response.warnings.extend(warning_lines(&host, &network));
         response.handshakes = handshakes(&network);
         if let Some(worker) = worker {
             let node = &worker.facts;
@@ -78,12 +76,12 @@ fn registries(settings: &RegistrySettings) -> v1::RegistryInfo {
 }
 
 fn handshakes(network: &NetStatus) -> BTreeMap<String, i64> {
-    let heard = network.mesh.iter().flat_map(|mesh| &mesh.handshakes);
-    let heard = heard.filter_map(|(node, at)| {
+    let handshakes = network.mesh.iter().flat_map(|mesh| &mesh.handshakes);
+    let handshakes = handshakes.filter_map(|(node, at)| {
         let since = at.duration_since(SystemTime::UNIX_EPOCH).ok()?;
         Some((node.to_string(), i64::try_from(since.as_nanos()).ok()?))
     });
-    heard.collect()
+    handshakes.collect()
 }
 
 fn count(number: usize) -> u32 {

@@ -1,9 +1,10 @@
-//! `kill`, `pause`, `unpause`, `update` and `top`: what is done with the processes of a container of this node.
+//! `kill`, `pause`, `unpause`, `update` and `top`: operations on the processes of a container on this node.
 //!
-//! Called on the local socket and by managers. What follows from an end, a new task perhaps, others decide.
+//! Called on the local socket and by managers. The consequences of an exit, such as a replacement task, are
+//! decided elsewhere.
 
-use super::{LocalService, refuse, target::Target};
-use crate::pauses::Pauses;
+use super::{LocalService, error_status, target::Target};
+use crate::pauses::PausedContainers;
 use crate::translate;
 use shoal_agent_runtime::{KillError, PauseError, Signal, TopError};
 use shoal_api::convert::{Details, status};
@@ -23,64 +24,64 @@ impl LocalService {
                 status(Details::of(ErrorCode::Invalid, error.to_string()).with_field("signal"))
             })?,
         };
-        let target = self.target(&request.container).await?;
+        let target = self.resolve_target(&request.container).await?;
         let killed = self.runtime.kill(&target.container, signal).await;
-        self.note_pause(&target);
+        self.sync_pause_state(&target);
         killed.map_err(|error| match error {
             KillError::NotFound(_) | KillError::NotRunning(_) => not_running(&target),
-            KillError::Signal { .. } => refuse(ErrorCode::Internal, &error),
+            KillError::Signal { .. } => error_status(ErrorCode::Internal, &error),
         })?;
         Ok(v1::ContainerKillResponse {})
     }
 
-    /// One that does not run gets its limits when it starts.
+    /// Updates the limits of a running container. A stopped one gets its limits when it starts.
     pub(super) async fn limit_container(&self, request: v1::ContainerLimitRequest) -> Result<(), Status> {
-        let target = self.target(&request.container).await?;
+        let target = self.resolve_target(&request.container).await?;
         let posted = self.board().map(|board| board.all()).unwrap_or_default();
         let posted = posted.iter().find(|posted| posted.container == target.container);
         let Some(posted) = posted.filter(|_| target.is_running) else {
             return Ok(());
         };
-        let mut wanted = posted.task.spec.container.clone();
+        let mut spec = posted.task.spec.container.clone();
         let limits: Limits = request.limits.unwrap_or_default().into();
-        wanted.limits.cpu = limits.cpu.or(wanted.limits.cpu);
-        wanted.limits.memory = limits.memory.or(wanted.limits.memory);
-        wanted.limits.pids = limits.pids.or(wanted.limits.pids);
-        wanted.memory_swap = request.memory_swap.or(wanted.memory_swap);
-        wanted.cpu_shares = request.cpu_shares.or(wanted.cpu_shares);
-        wanted.cpuset = request.cpuset.or(wanted.cpuset);
+        spec.limits.cpu = limits.cpu.or(spec.limits.cpu);
+        spec.limits.memory = limits.memory.or(spec.limits.memory);
+        spec.limits.pids = limits.pids.or(spec.limits.pids);
+        spec.memory_swap = request.memory_swap.or(spec.memory_swap);
+        spec.cpu_shares = request.cpu_shares.or(spec.cpu_shares);
+        spec.cpuset = request.cpuset.or(spec.cpuset);
         let limited = self
             .runtime
-            .update_limits(&target.container, &translate::limits(&wanted))
+            .update_limits(&target.container, &translate::limits(&spec))
             .await;
-        limited.map_err(|error| refuse(ErrorCode::Invalid, &error))
+        limited.map_err(|error| error_status(ErrorCode::Invalid, &error))
     }
 
     pub(super) async fn pause_container(&self, reference: &str) -> Result<(), Status> {
-        let target = self.target(reference).await?;
-        self.expect_pause(&target);
+        let target = self.resolve_target(reference).await?;
+        self.mark_pausing(&target);
         let paused = self.runtime.pause(&target.container).await;
-        self.note_pause(&target);
-        paused.map_err(|error| pause_refused(&target, &error))
+        self.sync_pause_state(&target);
+        paused.map_err(|error| pause_error_status(&target, &error))
     }
 
     pub(super) async fn unpause_container(&self, reference: &str) -> Result<(), Status> {
-        let target = self.target(reference).await?;
+        let target = self.resolve_target(reference).await?;
         let resumed = self.runtime.unpause(&target.container).await;
-        self.note_pause(&target);
-        resumed.map_err(|error| pause_refused(&target, &error))
+        self.sync_pause_state(&target);
+        resumed.map_err(|error| pause_error_status(&target, &error))
     }
 
     pub(super) async fn list_processes(
         &self,
         request: &v1::ContainerTopRequest,
     ) -> Result<v1::ContainerTopResponse, Status> {
-        let target = self.target(&request.container).await?;
+        let target = self.resolve_target(&request.container).await?;
         let table = self.runtime.top(&target.container, &request.ps_options).await;
         let table = table.map_err(|error| match error {
             TopError::NotFound(_) | TopError::NotRunning(_) => not_running(&target),
-            TopError::Options(_) | TopError::PsFailed(_) => refuse(ErrorCode::Invalid, &error),
-            TopError::Run(_) => refuse(ErrorCode::Internal, &error),
+            TopError::Options(_) | TopError::PsFailed(_) => error_status(ErrorCode::Invalid, &error),
+            TopError::Run(_) => error_status(ErrorCode::Internal, &error),
         })?;
         let processes = table.processes.into_iter();
         Ok(v1::ContainerTopResponse {
@@ -91,21 +92,21 @@ impl LocalService {
         })
     }
 
-    /// Before it is paused: a health check that is under way would fail by that.
-    pub(super) fn expect_pause(&self, target: &Target) {
+    /// Marks the container as paused ahead of time, so that the pause does not fail a running health probe.
+    pub(super) fn mark_pausing(&self, target: &Target) {
         if let Some(pauses) = self.pauses() {
             pauses.set(&target.container, true);
         }
     }
 
-    /// Whoever checks its health hears how it is.
-    pub(super) fn note_pause(&self, target: &Target) {
+    /// Publishes the container's actual pause state to its health checker.
+    pub(super) fn sync_pause_state(&self, target: &Target) {
         if let Some(pauses) = self.pauses() {
             pauses.set(&target.container, self.runtime.is_paused(&target.container));
         }
     }
 
-    fn pauses(&self) -> Option<Arc<Pauses>> {
+    fn pauses(&self) -> Option<Arc<PausedContainers>> {
         let worker = self.worker.borrow();
         worker.as_ref().map(|worker| Arc::clone(&worker.pauses))
     }
@@ -113,15 +114,15 @@ impl LocalService {
 
 pub(super) fn not_running(target: &Target) -> Status {
     let details = Details::of(ErrorCode::InUse, format!("{} is not running", target.name));
-    status(details.with_hint("`shoal ps` shows the containers that run"))
+    status(details.with_hint("`shoal ps` lists the running containers"))
 }
 
-fn pause_refused(target: &Target, error: &PauseError) -> Status {
+fn pause_error_status(target: &Target, error: &PauseError) -> Status {
     let message = match error {
         PauseError::NotFound(_) | PauseError::NotRunning(_) => return not_running(target),
         PauseError::AlreadyPaused(_) => format!("{} is already paused", target.name),
         PauseError::NotPaused(_) => format!("{} is not paused", target.name),
-        PauseError::Freezer { .. } => return refuse(ErrorCode::Internal, error),
+        PauseError::Freezer { .. } => return error_status(ErrorCode::Internal, error),
     };
     status(Details::of(ErrorCode::InUse, message))
 }

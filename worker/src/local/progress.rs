@@ -1,6 +1,6 @@
-//! From the runtime's image events to the wire's progress, and the task that joins the two.
+//! Converts the runtime's image events into progress messages and streams them to the client.
 //!
-//! Used by `load`, `import` and `pull`; never holds an image back for a slow reader.
+//! Used by `load`, `import` and `pull`. A slow client never delays the operation.
 
 use shoal_agent_runtime::image::{ImageEvent, Progress};
 use shoal_api::v1::{self, LayerStep, image_progress::Progress as Wire};
@@ -9,19 +9,19 @@ use tokio::sync::mpsc;
 use tokio_stream::{StreamExt, wrappers::ReceiverStream};
 use tonic::Status;
 
-/// Messages that wait for a slow terminal; the runtime drops events that do not fit.
-const QUEUE: usize = 64;
+/// Number of messages buffered for a slow client. The runtime drops events that do not fit.
+const QUEUE_CAPACITY: usize = 64;
 
-pub(super) type Answer = Result<v1::ImageProgress, Status>;
+pub(super) type ProgressMessage = Result<v1::ImageProgress, Status>;
 
-/// Runs an operation and streams its progress, then its images, or why it failed.
+/// Runs an operation and streams its progress, followed by the resulting images or the error.
 ///
-/// The operation ends with its reader: nobody would see what came of it.
-pub(super) fn stream<F>(work: impl FnOnce(Progress) -> F) -> ReceiverStream<Answer>
+/// The operation is cancelled when the client disconnects.
+pub(super) fn stream<F>(work: impl FnOnce(Progress) -> F) -> ReceiverStream<ProgressMessage>
 where
     F: Future<Output = Result<Vec<v1::ImageDone>, Status>> + Send + 'static,
 {
-    let (answers, stream) = mpsc::channel(QUEUE);
+    let (responses, stream) = mpsc::channel(QUEUE_CAPACITY);
     let (progress, mut events) = Progress::channel();
     let work = work(progress);
     tokio::spawn(async move {
@@ -29,34 +29,34 @@ where
         let result = loop {
             tokio::select! {
                 result = &mut work => break result,
-                () = answers.closed() => return,
-                Some(event) = events.next() => forward(&answers, event).await,
+                () = responses.closed() => return,
+                Some(event) = events.next() => forward(&responses, event).await,
             }
         };
         while let Some(event) = futures::FutureExt::now_or_never(events.next()).flatten() {
-            forward(&answers, event).await;
+            forward(&responses, event).await;
         }
         match result {
             Ok(images) => {
                 for done in images {
-                    send(&answers, Ok(Wire::Done(done))).await;
+                    send(&responses, Ok(Wire::Done(done))).await;
                 }
             }
-            Err(status) => send(&answers, Err(status)).await,
+            Err(status) => send(&responses, Err(status)).await,
         }
     });
     ReceiverStream::new(stream)
 }
 
-async fn send(answers: &mpsc::Sender<Answer>, progress: Result<Wire, Status>) {
-    let answer = progress.map(|progress| v1::ImageProgress {
+async fn send(responses: &mpsc::Sender<ProgressMessage>, progress: Result<Wire, Status>) {
+    let response = progress.map(|progress| v1::ImageProgress {
         progress: Some(progress),
     });
-    // A reader that has gone is noticed by `closed`.
-    drop(answers.send(answer).await);
+    // A disconnected client is detected through `closed`.
+    drop(responses.send(response).await);
 }
 
-async fn forward(answers: &mpsc::Sender<Answer>, event: ImageEvent) {
+async fn forward(responses: &mpsc::Sender<ProgressMessage>, event: ImageEvent) {
     let layer = |digest: &dyn ToString, done_bytes, total_bytes, step: LayerStep| {
         Wire::Layer(v1::LayerProgress {
             digest: digest.to_string(),
@@ -81,8 +81,8 @@ async fn forward(answers: &mpsc::Sender<Answer>, event: ImageEvent) {
             Wire::Status(format!("try {attempt} failed: {reason}"))
         }
         ImageEvent::Committing => Wire::Status("writing to disk".to_owned()),
-        // Told by the result.
+        // Reported through the operation's result.
         ImageEvent::Done { .. } => return,
     };
-    send(answers, Ok(wire)).await;
+    send(responses, Ok(wire)).await;
 }

@@ -1,8 +1,8 @@
-//! Local calls for a compose project: its shipped files and the sources of its binds.
+//! Local calls for a compose project: its shipped files and its bind sources.
 //!
 //! Called by a client that deploys a stack, and by managers.
 
-use super::{LocalService, refuse};
+use super::{LocalService, error_status};
 use crate::host_paths::Action;
 use crate::storage::Storage;
 use shoal_agent_runtime::image::Progress;
@@ -41,13 +41,13 @@ impl LocalService {
             ));
         }
         let action = match request.action() {
-            HostPathAction::Unspecified => Action::Look,
+            HostPathAction::Unspecified => Action::Check,
             HostPathAction::Report => Action::Report,
             HostPathAction::Hold => Action::Hold,
             HostPathAction::Claim => Action::Claim,
         };
         let statuses = self.storage()?.host_paths.inspect(request.paths, action).await;
-        let statuses = statuses.map_err(|error| refuse(ErrorCode::Internal, &error))?;
+        let statuses = statuses.map_err(|error| error_status(ErrorCode::Internal, &error))?;
         let paths = statuses.into_iter().map(|found| v1::HostPathStatus {
             state: v1::HostPath::from(found.state).into(),
             on_network: found.on_network,

@@ -1,6 +1,6 @@
-//! `stats`: what containers of this node use, read each second for as long as somebody wants to know.
+//! `stats`: streams the resource usage of this node's containers once a second.
 //!
-//! Called on the local socket and by managers. Nothing is read while nobody asks.
+//! Called on the local socket and by managers. Usage is read only while a client is connected.
 
 use super::{LocalService, target::Target};
 use crate::clock;
@@ -13,48 +13,48 @@ use tokio::time::{MissedTickBehavior, interval};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
-/// As often as Docker.
-const EACH: Duration = Duration::from_secs(1);
-/// Containers that are read at a time: each is a dozen small files.
-const TOGETHER: usize = 8;
+/// The same interval as Docker's.
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
+/// Number of containers read concurrently. Each read opens about a dozen small files.
+const READ_CONCURRENCY: usize = 8;
 
-pub(super) type Readings = ReceiverStream<Result<v1::ContainerStatsResponse, Status>>;
+pub(super) type StatsStream = ReceiverStream<Result<v1::ContainerStatsResponse, Status>>;
 
-/// Whose numbers somebody wants.
-enum Choice {
+/// The containers to report on.
+enum Selection {
     Named(Vec<Target>),
     Running,
     All,
 }
 
 impl LocalService {
-    pub(super) async fn read_stats(&self, request: v1::ContainerStatsRequest) -> Result<Readings, Status> {
+    pub(super) async fn read_stats(&self, request: v1::ContainerStatsRequest) -> Result<StatsStream, Status> {
         let mut named = Vec::new();
         for reference in &request.containers {
-            named.push(self.target(reference).await?);
+            named.push(self.resolve_target(reference).await?);
         }
-        let choice = match (named.is_empty(), request.all) {
-            (false, _) => Choice::Named(named),
-            (true, false) => Choice::Running,
-            (true, true) => Choice::All,
+        let selection = match (named.is_empty(), request.all) {
+            (false, _) => Selection::Named(named),
+            (true, false) => Selection::Running,
+            (true, true) => Selection::All,
         };
-        // A reader that is slow gets fewer readings, not old ones.
-        let (answers, readings) = mpsc::channel(1);
+        // A slow client gets fewer samples rather than stale ones.
+        let (responses, readings) = mpsc::channel(1);
         let service = self.clone();
         tokio::spawn(async move {
-            let mut ticks = interval(EACH);
+            let mut ticks = interval(SAMPLE_INTERVAL);
             ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
             loop {
                 tokio::select! {
                     _ = ticks.tick() => {}
-                    () = answers.closed() => return,
+                    () = responses.closed() => return,
                 }
-                let reading = service.reading(&choice).await;
-                let is_last = match (&choice, &reading) {
-                    (Choice::Named(_), Ok(reading)) => !reading.containers.iter().any(|one| one.running),
+                let reading = service.sample(&selection).await;
+                let is_last = match (&selection, &reading) {
+                    (Selection::Named(_), Ok(reading)) => !reading.containers.iter().any(|one| one.running),
                     (_, reading) => reading.is_err(),
                 };
-                if answers.send(reading).await.is_err() || is_last {
+                if responses.send(reading).await.is_err() || is_last {
                     return;
                 }
             }
@@ -62,42 +62,42 @@ impl LocalService {
         Ok(ReceiverStream::new(readings))
     }
 
-    async fn reading(&self, choice: &Choice) -> Result<v1::ContainerStatsResponse, Status> {
-        let targets = match choice {
-            Choice::Named(targets) => targets.clone(),
-            Choice::Running | Choice::All => self.targets().await?,
+    async fn sample(&self, selection: &Selection) -> Result<v1::ContainerStatsResponse, Status> {
+        let targets = match selection {
+            Selection::Named(targets) => targets.clone(),
+            Selection::Running | Selection::All => self.targets().await?,
         };
         let chosen = targets
             .into_iter()
-            .filter(|target| target.is_running || !matches!(choice, Choice::Running));
+            .filter(|target| target.is_running || !matches!(selection, Selection::Running));
         let containers = stream::iter(chosen)
-            .map(|target| self.stats_of(target))
-            .buffered(TOGETHER);
+            .map(|target| self.container_stats(target))
+            .buffered(READ_CONCURRENCY);
         Ok(v1::ContainerStatsResponse {
             containers: containers.collect().await,
         })
     }
 
-    async fn stats_of(&self, target: Target) -> v1::ContainerStats {
-        let nothing = v1::ContainerStats {
+    async fn container_stats(&self, target: Target) -> v1::ContainerStats {
+        let empty = v1::ContainerStats {
             id: target.container.to_string(),
             name: target.full_name(),
             read_at: clock::wall().0,
             ..v1::ContainerStats::default()
         };
         let has_started = target.is_running;
-        // One that has ended meanwhile has no control group any more.
+        // A container that has exited in the meantime has no cgroup.
         match self.runtime.detailed_stats(&target.container).await {
             Ok(stats) if has_started => {
                 let memory = self.runtime.facts().memory;
-                numbers(stats, memory, nothing)
+                stats_to_proto(stats, memory, empty)
             }
-            Ok(_) | Err(_) => nothing,
+            Ok(_) | Err(_) => empty,
         }
     }
 }
 
-fn numbers(stats: DetailedStats, host_memory: u64, of: v1::ContainerStats) -> v1::ContainerStats {
+fn stats_to_proto(stats: DetailedStats, host_memory: u64, base: v1::ContainerStats) -> v1::ContainerStats {
     let nanos = |time: Duration| u64::try_from(time.as_nanos()).unwrap_or(u64::MAX);
     let time = |time: Option<Duration>| time.map_or(0, nanos);
     let limit = stats
@@ -106,7 +106,7 @@ fn numbers(stats: DetailedStats, host_memory: u64, of: v1::ContainerStats) -> v1
         .map_or(host_memory, |limit| limit.min(host_memory));
     v1::ContainerStats {
         running: true,
-        read_at: clock::wall_of(stats.at).0,
+        read_at: clock::to_wall(stats.at).0,
         cpu: Some(v1::CpuStats {
             total: time(stats.basic.cpu),
             user: time(stats.user_cpu),
@@ -132,7 +132,7 @@ fn numbers(stats: DetailedStats, host_memory: u64, of: v1::ContainerStats) -> v1
         block_bytes: stats.block_bytes.into_iter().map(block).collect(),
         block_operations: stats.block_operations.into_iter().map(block).collect(),
         interfaces: stats.interfaces.into_iter().map(interface).collect(),
-        ..of
+        ..base
     }
 }
 

@@ -1,9 +1,11 @@
-//! Which container of this node a user means: by its id, its task's id or name, or the beginning of an id.
+//! Resolves a user's reference to a container on this node: a container ID, a task ID or name, or an ID
+//! prefix.
 //!
-//! Called by every operation on a container. The choice is pure; what there is comes from the board and the runtime.
+//! Used by every container operation. The selection is pure; the candidates come from the report board and
+//! the runtime.
 
-use super::{LocalService, refuse};
-use crate::board::Posted;
+use super::{LocalService, error_status};
+use crate::board::PostedReport;
 use crate::name::task_of;
 use shoal_agent_runtime::{ContainerId, ContainerState, ContainerStatus};
 use shoal_api::convert::{Details, status};
@@ -12,100 +14,106 @@ use shoal_core::model::{TaskState, WallTime};
 use std::collections::BTreeMap;
 use tonic::Status;
 
-/// Candidates that are named where a reference stands for more than one.
-const NAMED: usize = 5;
+/// Maximum number of candidates listed in the error for an ambiguous reference.
+const MAX_LISTED: usize = 5;
 
 /// A container that is or was on this node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Target {
     pub(super) container: ContainerId,
-    /// Empty for a container of no task.
+    /// The task ID, or empty if the container belongs to no task.
     task: String,
-    /// The id by which users know a container of the node's own; empty for others.
-    own: String,
-    /// `SERVICE.SLOT` for a task's, else its id.
+    /// The user-visible ID of a standalone container. Empty for other containers.
+    standalone_id: String,
+    /// `SERVICE.SLOT` for a task's container, otherwise the container ID.
     pub(super) name: String,
     pub(super) is_running: bool,
-    /// Of tasks with the same name, the greatest is meant.
+    /// Among tasks with the same name, the one with the highest rank is chosen.
     rank: (bool, bool, WallTime),
 }
 
 impl Target {
-    /// By what the files of a container of the node's own are known once it has ended, which may be at any moment.
-    pub(super) fn files(&self) -> Option<ContainerId> {
-        self.own.parse().ok().filter(|files| *files != self.container)
+    /// Returns the ID under which a standalone container's files are found after it exits, which may happen
+    /// at any time.
+    pub(super) fn layer_id(&self) -> Option<ContainerId> {
+        self.standalone_id
+            .parse()
+            .ok()
+            .filter(|files| *files != self.container)
     }
 
-    /// As a list of containers shows it.
+    /// Returns the name shown in container lists.
     pub(super) fn full_name(&self) -> String {
         match self.task.as_str() {
             "" => self.name.clone(),
-            _ if !self.own.is_empty() => self.name.clone(),
+            _ if !self.standalone_id.is_empty() => self.name.clone(),
             task => format!("{}.{task}", self.name),
         }
     }
 }
 
 impl LocalService {
-    pub(super) async fn target(&self, reference: &str) -> Result<Target, Status> {
+    pub(super) async fn resolve_target(&self, reference: &str) -> Result<Target, Status> {
         choose(self.targets().await?, reference)
     }
 
     pub(super) async fn targets(&self) -> Result<Vec<Target>, Status> {
         let listed = self.runtime.list().await;
-        let listed = listed.map_err(|error| refuse(ErrorCode::Internal, &error))?;
-        let mut found: BTreeMap<ContainerId, ContainerStatus> = listed
+        let listed = listed.map_err(|error| error_status(ErrorCode::Internal, &error))?;
+        let mut statuses: BTreeMap<ContainerId, ContainerStatus> = listed
             .into_iter()
             .map(|status| (status.id.clone(), status))
             .collect();
         let posted = self.board().map(|board| board.all()).unwrap_or_default();
         let mut targets: Vec<Target> = posted
             .iter()
-            .map(|posted| of_task(posted, found.remove(&posted.container).as_ref()))
+            .map(|posted| task_target(posted, statuses.remove(&posted.container).as_ref()))
             .collect();
-        // Of a container of the node's own, which has had many tasks, the last one is meant.
-        targets.sort_by(|a, b| (&a.own, &b.rank).cmp(&(&b.own, &a.rank)));
-        targets.dedup_by(|later, first| !later.own.is_empty() && later.own == first.own);
-        targets.extend(found.values().map(stray));
+        // A standalone container has one task per run, so keep only the latest.
+        targets.sort_by(|a, b| (&a.standalone_id, &b.rank).cmp(&(&b.standalone_id, &a.rank)));
+        targets.dedup_by(|later, first| {
+            !later.standalone_id.is_empty() && later.standalone_id == first.standalone_id
+        });
+        targets.extend(statuses.values().map(orphan_target));
         Ok(targets)
     }
 }
 
-fn runs(status: &ContainerStatus) -> bool {
+fn is_running(status: &ContainerStatus) -> bool {
     status.state == ContainerState::Running
 }
 
-fn of_task(posted: &Posted, found: Option<&ContainerStatus>) -> Target {
+fn task_target(posted: &PostedReport, status: Option<&ContainerStatus>) -> Target {
     let state = posted.report.state;
     let layer = posted.task.layer();
-    // One that has ended is known by its files, which are still there.
-    let files = layer.clone().filter(|_| found.is_none());
+    // An exited standalone container is identified by its layer, which still exists.
+    let files = layer.clone().filter(|_| status.is_none());
     Target {
         container: files.unwrap_or_else(|| posted.container.clone()),
-        own: layer.map(|id| id.to_string()).unwrap_or_default(),
+        standalone_id: layer.map(|id| id.to_string()).unwrap_or_default(),
         task: posted.task.id.to_string(),
         name: posted.task.name(),
-        is_running: found.is_some_and(runs),
+        is_running: status.is_some_and(is_running),
         rank: (state == TaskState::Running, !state.is_terminal(), posted.wall),
     }
 }
 
-fn stray(found: &ContainerStatus) -> Target {
-    let task = task_of(&found.id).map(|(task, _)| task.to_string());
+fn orphan_target(status: &ContainerStatus) -> Target {
+    let task = task_of(&status.id).map(|(task, _)| task.to_string());
     Target {
-        container: found.id.clone(),
+        container: status.id.clone(),
         task: task.unwrap_or_default(),
-        own: String::new(),
-        name: found.id.to_string(),
-        is_running: runs(found),
+        standalone_id: String::new(),
+        name: status.id.to_string(),
+        is_running: is_running(status),
         rank: (false, false, WallTime(0)),
     }
 }
 
-/// In this order: a whole id, a name, the beginning of an id.
+/// Selects a target by full ID, then by name, then by ID prefix.
 fn choose(mut targets: Vec<Target>, reference: &str) -> Result<Target, Status> {
-    let is_whole = |target: &Target| {
-        [target.container.as_str(), &target.task, &target.own].contains(&reference)
+    let is_exact = |target: &Target| {
+        [target.container.as_str(), &target.task, &target.standalone_id].contains(&reference)
             || target.full_name() == reference
     };
     if reference.is_empty() {
@@ -115,7 +123,7 @@ fn choose(mut targets: Vec<Target>, reference: &str) -> Result<Target, Status> {
         );
         return Err(status(details.with_field("container")));
     }
-    if let Some(at) = targets.iter().position(is_whole) {
+    if let Some(at) = targets.iter().position(is_exact) {
         return Ok(targets.swap_remove(at));
     }
     let named = targets.iter().filter(|target| target.name == reference);
@@ -123,7 +131,7 @@ fn choose(mut targets: Vec<Target>, reference: &str) -> Result<Target, Status> {
         return Ok(target.clone());
     }
     targets.retain(|target| {
-        let ids = [target.container.as_str(), &target.task, &target.own];
+        let ids = [target.container.as_str(), &target.task, &target.standalone_id];
         ids.iter().any(|id| id.starts_with(reference))
     });
     if let [only] = targets.as_slice() {
@@ -134,12 +142,15 @@ fn choose(mut targets: Vec<Target>, reference: &str) -> Result<Target, Status> {
             ErrorCode::NotFound,
             format!("there is no container {reference:?} on this node"),
         )
-        .with_hint("`shoal ps -a` lists a node's containers: start one that was only created first; --node names another node"),
+        .with_hint(
+            "`shoal ps -a` lists a node's containers; a container that was only created must be started \
+             first; use --node for another node",
+        ),
         false => {
-            let names = targets.iter().take(NAMED).map(Target::full_name);
+            let names = targets.iter().take(MAX_LISTED).map(Target::full_name);
             let names = names.collect::<Vec<_>>().join(", ");
-            let message = format!("{reference:?} stands for more than one container: {names}");
-            Details::of(ErrorCode::Invalid, message).with_hint("give the whole id")
+            let message = format!("{reference:?} matches more than one container: {names}");
+            Details::of(ErrorCode::Invalid, message).with_hint("use the full id")
         }
     };
     Err(status(details))
@@ -152,7 +163,7 @@ mod tests {
     fn target(id: &str, task: &str, name: &str, age: i64) -> Target {
         Target {
             container: id.repeat(32).parse().unwrap(),
-            own: String::new(),
+            standalone_id: String::new(),
             task: task.to_owned(),
             name: name.to_owned(),
             is_running: true,
@@ -161,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn ids_and_names_are_found_and_the_running_task_of_a_slot_is_meant() {
+    fn resolves_ids_and_names_preferring_running_task() {
         let targets = vec![
             target("a0", "abc1", "web.1", 2),
             target("a1", "abd2", "web.1", 0),
@@ -179,16 +190,16 @@ mod tests {
             ("b", "web.2.xyz3"),
             (
                 "ab",
-                "\"ab\" stands for more than one container: web.1.abc1, web.1.abd2",
+                "\"ab\" matches more than one container: web.1.abc1, web.1.abd2",
             ),
             ("web", "there is no container \"web\" on this node"),
             ("", "container: expected a container's name or id, found none"),
         ] {
-            let said = match choose(targets.clone(), reference) {
+            let outcome = match choose(targets.clone(), reference) {
                 Ok(target) => target.full_name(),
                 Err(status) => status.message().to_owned(),
             };
-            assert_eq!(said, expect, "{reference}");
+            assert_eq!(outcome, expect, "{reference}");
         }
     }
 }

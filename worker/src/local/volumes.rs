@@ -1,8 +1,8 @@
-//! The volumes of this node: `volume create`, `inspect`, `ls`, `rm` and `prune`.
+//! `volume create`, `inspect`, `ls`, `rm` and `prune` for the volumes of this node.
 //!
-//! Called on the local socket; never removes a volume that a container uses.
+//! Called on the local socket. A volume that a container uses is never removed.
 
-use super::{LocalService, refuse};
+use super::{LocalService, error_status};
 use crate::assignment::AssignedTask;
 use crate::clock;
 use crate::translate::is_anonymous_of;
@@ -12,15 +12,15 @@ use shoal_core::model::{MountSource, service_of_container};
 use std::collections::{BTreeMap, BTreeSet};
 use tonic::Status;
 
-/// The label of a volume that was made without a name, as Docker's.
-const ANONYMOUS: &str = "com.docker.volume.anonymous";
+/// Docker's label for a volume that was created without a name.
+const ANONYMOUS_LABEL: &str = "com.docker.volume.anonymous";
 
 impl LocalService {
     pub(super) async fn create_volume(
         &self,
         request: v1::VolumeCreateRequest,
     ) -> Result<v1::VolumeCreateResponse, Status> {
-        let mut wanted = VolumeSpec {
+        let mut spec = VolumeSpec {
             driver: request.driver,
             options: request.options.into_iter().collect(),
             labels: request.labels.into_iter().collect(),
@@ -29,13 +29,13 @@ impl LocalService {
         let mut name = request.name;
         if name.is_empty() {
             name = hex::encode(rand::random::<[u8; 32]>());
-            wanted.labels.insert(ANONYMOUS.to_owned(), String::new());
+            spec.labels.insert(ANONYMOUS_LABEL.to_owned(), String::new());
         }
-        let volume = self.runtime.volumes().ensure(&name, wanted.clone()).await;
-        let volume = volume.map_err(|error| refused(&error))?;
+        let volume = self.runtime.volumes().ensure(&name, spec.clone()).await;
+        let volume = volume.map_err(|error| to_status(&error))?;
         Ok(v1::VolumeCreateResponse {
-            warnings: wanted.differences(&volume),
-            volume: Some(described(volume, &self.users().await?)),
+            warnings: spec.differences(&volume),
+            volume: Some(volume_to_proto(volume, &self.users().await?)),
         })
     }
 
@@ -44,39 +44,39 @@ impl LocalService {
         request: &v1::VolumeInspectRequest,
     ) -> Result<v1::VolumeInspectResponse, Status> {
         let volume = self.runtime.volumes().inspect(&request.name).await;
-        let volume = volume.map_err(|error| refused(&error))?;
+        let volume = volume.map_err(|error| to_status(&error))?;
         Ok(v1::VolumeInspectResponse {
-            volume: Some(described(volume, &self.users().await?)),
+            volume: Some(volume_to_proto(volume, &self.users().await?)),
         })
     }
 
     pub(super) async fn list_volumes(&self) -> Result<v1::VolumeListResponse, Status> {
         let users = self.users().await?;
         let listed = self.runtime.volumes().list().await;
-        let listed = listed.map_err(|error| refused(&error))?;
-        let volumes = listed.into_iter().map(|volume| described(volume, &users));
+        let listed = listed.map_err(|error| to_status(&error))?;
+        let volumes = listed.into_iter().map(|volume| volume_to_proto(volume, &users));
         Ok(v1::VolumeListResponse {
             volumes: volumes.collect(),
         })
     }
 
-    /// Removes what nobody uses; one that fails, or is taken into use meanwhile, stays.
+    /// Removes unused volumes. One that cannot be removed, or that comes into use meanwhile, is skipped.
     pub(super) async fn prune_volumes(
         &self,
         request: &v1::VolumePruneRequest,
     ) -> Result<v1::VolumePruneResponse, Status> {
         let mut pruned = v1::VolumePruneResponse::default();
         let posted = self.board().map(|board| board.all()).unwrap_or_default();
-        // A stopped container of the node's own starts again with its volumes.
-        let is_awaited = |volume: &str| {
+        // A stopped standalone container needs its volumes when it restarts.
+        let is_reserved = |volume: &str| {
             posted.iter().any(|posted| {
-                posted.task.layer().is_some_and(|own| {
-                    is_anonymous_of(&own, volume) || named(&posted.task).any(|name| name == volume)
+                posted.task.layer().is_some_and(|layer| {
+                    is_anonymous_of(&layer, volume) || named_volumes(&posted.task).any(|name| name == volume)
                 })
             })
         };
         for volume in self.list_volumes().await?.volumes {
-            if !volume.users.is_empty() || is_awaited(&volume.name) || !is_pruned(request, &volume) {
+            if !volume.users.is_empty() || is_reserved(&volume.name) || !should_prune(request, &volume) {
                 continue;
             }
             let volumes = self.runtime.volumes();
@@ -89,8 +89,8 @@ impl LocalService {
                 }
                 Err(error) => tracing::warn!(
                     volume = volume.name,
-                    error = crate::keeper::chain(&error),
-                    "an unused volume stays"
+                    error = crate::task_runner::error_chain(&error),
+                    "cannot remove an unused volume"
                 ),
             }
         }
@@ -105,7 +105,7 @@ impl LocalService {
         match self.remove_even_if_kept(&request.name, &users).await {
             Ok(()) => Ok(v1::VolumeRemoveResponse {}),
             Err(VolumeError::NotFound { .. }) if request.force => Ok(v1::VolumeRemoveResponse {}),
-            Err(error) => Err(refused(&error)),
+            Err(error) => Err(to_status(&error)),
         }
     }
 
@@ -114,7 +114,7 @@ impl LocalService {
         request: &v1::VolumeKeepRequest,
     ) -> Result<v1::VolumeKeepResponse, Status> {
         let marked = self.runtime.volumes().set_kept(&request.name, request.keep).await;
-        marked.map_err(|error| refused(&error))?;
+        marked.map_err(|error| to_status(&error))?;
         Ok(v1::VolumeKeepResponse {})
     }
 
@@ -125,15 +125,15 @@ impl LocalService {
         self.runtime.volumes().remove(name, users).await
     }
 
-    /// Which tasks that have not ended use a volume, by name: those that name it, whether they have a container yet or not,
-    /// and those whose image declares it.
+    /// Returns the users of each volume: unfinished tasks that mount it by name, with or without a container,
+    /// and containers whose image declares it.
     async fn users(&self) -> Result<BTreeMap<String, Vec<String>>, Status> {
         let containers = self.runtime.volume_users().await;
-        let containers = containers.map_err(|error| refuse(ErrorCode::Internal, &error))?;
+        let containers = containers.map_err(|error| error_status(ErrorCode::Internal, &error))?;
         let posted = self.board().map(|board| board.all()).unwrap_or_default();
         let mut users: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
         for posted in posted.iter().filter(|posted| !posted.report.state.is_terminal()) {
-            for volume in named(&posted.task) {
+            for volume in named_volumes(&posted.task) {
                 users.entry(volume).or_default().insert(posted.task.name());
             }
         }
@@ -151,7 +151,7 @@ impl LocalService {
     }
 }
 
-fn named(task: &AssignedTask) -> impl Iterator<Item = String> {
+fn named_volumes(task: &AssignedTask) -> impl Iterator<Item = String> {
     let mounts = task.spec.container.mounts.iter();
     mounts.filter_map(|mount| match &mount.source {
         MountSource::Volume { name, .. } => name.clone(),
@@ -159,13 +159,13 @@ fn named(task: &AssignedTask) -> impl Iterator<Item = String> {
     })
 }
 
-fn described(volume: Volume, users: &BTreeMap<String, Vec<String>>) -> v1::Volume {
+fn volume_to_proto(volume: Volume, users: &BTreeMap<String, Vec<String>>) -> v1::Volume {
     let users = users.get(&volume.name).cloned().unwrap_or_default();
     v1::Volume {
         containers: u32::try_from(users.len()).unwrap_or(u32::MAX),
         anonymous: is_anonymous(&volume),
         path: volume.mountpoint.display().to_string(),
-        created_at: clock::wall_of_text(&volume.created_at).0,
+        created_at: clock::parse_wall(&volume.created_at).0,
         name: volume.name,
         driver: volume.driver,
         labels: volume.labels.into_iter().collect(),
@@ -174,34 +174,36 @@ fn described(volume: Volume, users: &BTreeMap<String, Vec<String>>) -> v1::Volum
     }
 }
 
-fn refused(error: &VolumeError) -> Status {
+fn to_status(error: &VolumeError) -> Status {
     let code = match error {
         VolumeError::Name { .. } | VolumeError::Options { .. } => ErrorCode::Invalid,
         VolumeError::NotFound { .. } => ErrorCode::NotFound,
         VolumeError::InUse { .. } => ErrorCode::InUse,
         _ => ErrorCode::Internal,
     };
-    refuse(code, error)
+    error_status(code, error)
 }
 
-/// As Docker has it, only anonymous ones unless all are asked for.
-fn is_pruned(request: &v1::VolumePruneRequest, volume: &v1::Volume) -> bool {
-    let has = |wanted: &String| match wanted.split_once('=') {
-        Some((key, value)) => volume.labels.get(key).is_some_and(|there| there == value),
-        None => volume.labels.contains_key(wanted),
+/// Returns whether the request selects this volume. As in Docker, only anonymous volumes are pruned unless
+/// `all` is set.
+fn should_prune(request: &v1::VolumePruneRequest, volume: &v1::Volume) -> bool {
+    let has = |filter: &String| match filter.split_once('=') {
+        Some((key, value)) => volume.labels.get(key).is_some_and(|actual| actual == value),
+        None => volume.labels.contains_key(filter),
     };
     (request.all || volume.anonymous)
         && request.labels.iter().all(has)
         && !request.without_labels.iter().any(has)
 }
 
-/// Named after a container, as no user's volume can be by accident, or made without a name.
+/// Returns whether a volume was created without a name or is named after a container ID, which a user's
+/// volume cannot be by accident.
 pub(crate) fn is_anonymous(volume: &Volume) -> bool {
     let of_container = volume.name.rsplit_once('-');
     let is_container =
         |id: &str| crate::name::task_of_text(id).is_some() || service_of_container(id).is_some();
     of_container.is_some_and(|(container, _)| is_container(container))
-        || volume.labels.contains_key(ANONYMOUS)
+        || volume.labels.contains_key(ANONYMOUS_LABEL)
 }
 
 #[cfg(test)]
@@ -209,7 +211,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_was_asked_for_is_pruned() {
+    fn prunes_only_selected_volumes() {
         let volume = |anonymous, label: &str| v1::Volume {
             anonymous,
             labels: [(label.to_owned(), "1".to_owned())].into(),
@@ -222,7 +224,8 @@ mod tests {
                 labels: words(with),
                 without_labels: words(without),
             };
-            let pruned = [volume(true, "a"), volume(false, "b")].map(|volume| is_pruned(&request, &volume));
+            let pruned =
+                [volume(true, "a"), volume(false, "b")].map(|volume| should_prune(&request, &volume));
             assert_eq!(pruned, expect, "{request:?}");
         };
         check((false, "", ""), [true, false]);

@@ -1,18 +1,19 @@
-//! The one hand on the node's network: keeps the tables, puts them in force, attaches and detaches tasks.
+//! The single access point to the node's network: holds and applies the tables, and attaches and detaches
+//! tasks.
 //!
-//! Shared by the supervisor and the keepers. Whoever has changed the tables waits until they are in force, but never
-//! longer than a bound: a stop must not hang on a network that does not answer. A task of the hub's own puts them in
-//! force, so that no change is lost when nobody waits any more.
+//! Shared by the supervisor and the task runners. A caller that changes the tables waits until they are
+//! applied, but with a timeout, so that an unresponsive network cannot block a stop. A background task
+//! applies them, so no change is lost when the caller stops waiting.
 
-use super::care::NetworkCare;
+use super::admin::NetworkAdmin;
+use super::build_network::BuildNetwork;
 use super::has_links;
-use super::node_side::NodeSide;
+use super::node_side::NodeNetConfig;
 use super::overlay::Overlay;
-use super::steps::StepPlaces;
-use super::translation::{Standing, Translation, difference};
+use super::translation::{LocalState, Translation, difference};
 use crate::assignment::{AssignedTask, Position};
-use crate::keeper::chain;
 use crate::task::{AttachFailure, Failure};
+use crate::task_runner::error_chain;
 use futures::future::BoxFuture;
 use shoal_agent_runtime::ContainerId;
 use shoal_core::dispatcher::{NetworkTables, TablesDiff};
@@ -27,36 +28,36 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-/// A network that has not taken new tables by then is gone past: what waits for them may be a stop.
-const APPLY_LIMIT: Duration = Duration::from_secs(3);
-/// Attaching takes milliseconds, on a machine short of memory seconds.
-const ATTACH_LIMIT: Duration = Duration::from_secs(10);
+/// How long to wait for new tables to be applied. The caller then proceeds, since it may be stopping a task.
+const APPLY_TIMEOUT: Duration = Duration::from_secs(3);
+/// Attaching normally takes milliseconds, but seconds under memory pressure.
+const ATTACH_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What a hub is opened with.
-pub(crate) struct Opening<'a> {
+/// The initial state of a hub.
+pub(crate) struct HubConfig<'a> {
     pub(crate) node: NodeId,
-    pub(crate) side: NodeSide,
+    pub(crate) side: NodeNetConfig,
     pub(crate) tables: &'a NetworkTables,
     pub(crate) at: Position,
-    /// Tasks that are about to be stopped again: they get no connections meanwhile.
+    /// Tasks whose stop is about to be resumed. They get no new connections meanwhile.
     pub(crate) failing: Vec<TaskId>,
-    /// Containers that are there, and where their namespaces are.
+    /// Existing containers and the paths of their network namespaces.
     pub(crate) attached: Vec<(&'a AssignedTask, ContainerId, PathBuf)>,
 }
 
-/// See the module.
+/// The worker's handle on the node's network.
 pub(crate) struct NetworkHub {
     overlay: Arc<dyn Overlay>,
-    steps: StepPlaces,
+    steps: BuildNetwork,
     translation: Arc<Mutex<Translation>>,
-    /// Counts the changes of the translation's tables.
+    /// Number of changes made to the translated tables.
     changes: watch::Sender<u64>,
-    /// So many of them are in force.
-    in_force: watch::Receiver<u64>,
-    /// Tasks that other nodes are being asked to drop. The channel of each closes when that is done.
+    /// Number of those changes that have been applied.
+    applied: watch::Receiver<u64>,
+    /// Tasks that other nodes are being asked to drop. Each channel closes when that is done.
     departures: Mutex<BTreeMap<TaskId, watch::Receiver<()>>>,
-    /// Puts them there, and ends with the hub.
-    _keeper: JoinSet<()>,
+    /// The task that applies changes. It is aborted when the hub is dropped.
+    _applier: JoinSet<()>,
 }
 
 impl std::fmt::Debug for NetworkHub {
@@ -66,17 +67,17 @@ impl std::fmt::Debug for NetworkHub {
 }
 
 impl NetworkHub {
-    /// Opens the network with what was kept: what runs stays attached, and nothing of it is changed.
-    pub(crate) async fn open<F>(opening: Opening<'_>, open: F) -> Result<Self, OpenError>
+    /// Opens the network from stored state. Running containers stay attached and unchanged.
+    pub(crate) async fn open<F>(config: HubConfig<'_>, open: F) -> Result<Self, OpenError>
     where
         F: FnOnce(Desired) -> BoxFuture<'static, Result<Arc<dyn Overlay>, OpenError>>,
     {
-        let (steps, host) = (opening.side.steps(), opening.side.host_v4());
-        let mut translation = Translation::new(opening.node, opening.side, opening.tables, opening.at);
-        for task in &opening.failing {
-            translation.stand(task, Some(Standing::Draining));
+        let (steps, host) = (config.side.build_subnet(), config.side.host_v4());
+        let mut translation = Translation::new(config.node, config.side, config.tables, config.at);
+        for task in &config.failing {
+            translation.set_local_state(task, Some(LocalState::Draining));
         }
-        let attached = opening.attached.into_iter();
+        let attached = config.attached.into_iter();
         let endpoints = attached.filter_map(|(task, container, namespace)| {
             let endpoint = endpoint(&translation, task, &container, namespace).ok()?;
             Some((endpoint.id.clone(), Arc::new(endpoint)))
@@ -88,22 +89,22 @@ impl NetworkHub {
         let overlay = open(desired).await?;
         let translation = Arc::new(Mutex::new(translation));
         let (changes, changed) = watch::channel(0);
-        let (reached, in_force) = watch::channel(0);
-        let mut keeper = JoinSet::new();
-        keeper.spawn(keep_in_force(
+        let (reached, applied) = watch::channel(0);
+        let mut applier = JoinSet::new();
+        applier.spawn(apply_changes(
             Arc::downgrade(&overlay),
             Arc::clone(&translation),
             changed,
             reached,
         ));
         Ok(Self {
-            steps: StepPlaces::new(Arc::clone(&overlay), steps, host),
+            steps: BuildNetwork::new(Arc::clone(&overlay), steps, host),
             overlay,
             translation,
             changes,
-            in_force,
+            applied,
             departures: Mutex::default(),
-            _keeper: keeper,
+            _applier: applier,
         })
     }
 
@@ -111,36 +112,38 @@ impl NetworkHub {
         self.overlay.status()
     }
 
-    /// Up to where the kernel has the managers' tables.
-    pub(crate) fn position_in_force(&self) -> Position {
+    /// Returns the position of the managers' tables that the kernel has.
+    pub(crate) fn applied_position(&self) -> Position {
         let in_kernel = self.overlay.status().borrow().revision;
         self.state().position(in_kernel)
     }
 
-    /// The network of steps of builds.
-    pub(crate) fn steps(&self) -> StepPlaces {
+    /// Returns the network for build steps.
+    pub(crate) fn steps(&self) -> BuildNetwork {
         self.steps.clone()
     }
 
-    /// For what people ask of it by hand.
-    pub(crate) fn care(&self) -> NetworkCare {
-        NetworkCare::new(Arc::clone(&self.overlay))
+    /// Returns a handle for manual operations.
+    pub(crate) fn admin(&self) -> NetworkAdmin {
+        NetworkAdmin::new(Arc::clone(&self.overlay))
     }
 
-    /// What a message changes of the tables that are held; of a full one, what is different in it.
-    pub(crate) fn change(&self, tables: TablesDiff, full: bool) -> TablesDiff {
+    /// Returns the changes that an update makes to the current tables. For a full update, that is the
+    /// difference from them.
+    pub(crate) fn effective_diff(&self, tables: TablesDiff, full: bool) -> TablesDiff {
         if full {
-            difference(self.state().known(), &tables)
+            difference(self.state().source(), &tables)
         } else {
             tables
         }
     }
 
-    /// Applies the managers' tables of a position, which are on disk, and returns when they are in force, or late. Other nodes
-    /// are then asked in the background to drop the tasks that stop serving here, so that no start waits for their answer.
+    /// Applies the managers' tables at a position, which must be on disk already, and waits until they are
+    /// applied or time out. Other nodes are then asked in the background to drop the tasks that stop serving
+    /// here, so that starts do not wait for them.
     pub(crate) async fn update(&self, at: Position, diff: &TablesDiff) {
         let leaving = self.state().leaving(diff);
-        self.put_in_force(|translation| translation.update(at, diff))
+        self.change_and_apply(|translation| translation.update(at, diff))
             .await;
         let addresses: Vec<_> = leaving.values().flatten().copied().collect();
         if addresses.is_empty() {
@@ -150,46 +153,47 @@ impl NetworkHub {
         locked(&self.departures).extend(leaving.into_keys().map(|task| (task, departure.clone())));
         let overlay = Arc::clone(&self.overlay);
         tokio::spawn(async move {
-            // The overlay has a bound of its own, a second; this one is for an overlay that does not answer.
-            let _late = tokio::time::timeout(APPLY_LIMIT, overlay.leave(addresses)).await;
+            // The overlay has its own timeout of one second. This one guards against an unresponsive overlay.
+            let _timeout = tokio::time::timeout(APPLY_TIMEOUT, overlay.leave(addresses)).await;
             drop(done);
         });
     }
 
-    /// Waits until other nodes have dropped a task, if `update` took it out of service. Its stop signal must not come earlier.
-    pub(crate) async fn departed(&self, task: &TaskId) {
+    /// Waits until other nodes have dropped a task, if `update` took it out of service. The stop signal must
+    /// not be sent earlier.
+    pub(crate) async fn wait_for_departure(&self, task: &TaskId) {
         let departure = locked(&self.departures).remove(task);
         if let Some(mut departure) = departure {
             let _closed = departure.changed().await;
         }
     }
 
-    /// Tasks of this node get no new connections from here on: they are about to be stopped.
+    /// Stops sending new connections to these local tasks, which are about to be stopped.
     pub(crate) async fn withdraw(&self, tasks: &[TaskId]) {
         let drain = |translation: &mut Translation| {
             let mut changed = false;
             for task in tasks {
-                if translation.standing(task).is_none() {
-                    changed |= translation.stand(task, Some(Standing::Draining));
+                if translation.local_state(task).is_none() {
+                    changed |= translation.set_local_state(task, Some(LocalState::Draining));
                 }
             }
             changed
         };
-        self.put_in_force(drain).await;
+        self.change_and_apply(drain).await;
     }
 
-    /// A task runs (again): what the managers say of it counts.
+    /// Clears the local override of a running task, so that the managers' tables apply to it.
     pub(crate) async fn restore(&self, task: &TaskId) {
-        self.put_in_force(|translation| translation.stand(task, None))
+        self.change_and_apply(|translation| translation.set_local_state(task, None))
             .await;
     }
 
-    /// A task is no longer this node's.
+    /// Forgets a task that is no longer assigned to this node.
     pub(crate) fn forget(&self, task: &TaskId) {
         locked(&self.departures).remove(task);
         let mut translation = self.state();
-        if translation.stand(task, None) {
-            // Nobody waits: the next change takes it along.
+        if translation.set_local_state(task, None) {
+            // Do not wake the applier: the next change includes this one.
             self.changes.send_if_modified(|changes| {
                 *changes += 1;
                 false
@@ -197,7 +201,7 @@ impl NetworkHub {
         }
     }
 
-    /// Gives a task's container its links and names.
+    /// Creates the links and DNS names of a task's container.
     pub(crate) async fn attach(
         &self,
         task: &AssignedTask,
@@ -205,47 +209,48 @@ impl NetworkHub {
         namespace: PathBuf,
     ) -> Result<(), AttachFailure> {
         let endpoint = endpoint(&self.state(), task, container, namespace)?;
-        self.put_in_force(|translation| {
-            let is_restart = translation.standing(&task.id) == Some(Standing::Gone);
-            is_restart && translation.stand(&task.id, Some(Standing::Restarted))
+        self.change_and_apply(|translation| {
+            let is_restart = translation.local_state(&task.id) == Some(LocalState::Gone);
+            is_restart && translation.set_local_state(&task.id, Some(LocalState::Restarted))
         })
         .await;
-        let attached = tokio::time::timeout(ATTACH_LIMIT, self.overlay.attach(endpoint)).await;
+        let attached = tokio::time::timeout(ATTACH_TIMEOUT, self.overlay.attach(endpoint)).await;
         match attached {
             Ok(Ok(())) => Ok(()),
             Ok(Err(error @ (AttachError::Gone { .. } | AttachError::Kernel { .. }))) => {
-                Err(AttachFailure::Refused(Failure::new(chain(&error))))
+                Err(AttachFailure::Refused(Failure::new(error_chain(&error))))
             }
             Ok(Err(error @ (AttachError::Names { .. } | AttachError::Closed))) => {
-                Err(AttachFailure::NotReady(chain(&error)))
+                Err(AttachFailure::NotReady(error_chain(&error)))
             }
-            Err(_late) => Err(AttachFailure::NotReady(format!(
-                "it did not answer within {ATTACH_LIMIT:?}: {}",
+            Err(_timeout) => Err(AttachFailure::NotReady(format!(
+                "it did not answer within {ATTACH_TIMEOUT:?}: {}",
                 self.overlay.delay()
             ))),
         }
     }
 
-    /// A task's container has ended, or is about to be removed: its address leaves this node's tables at once.
+    /// Detaches a container that has exited or is about to be removed. Its address leaves this node's tables
+    /// immediately.
     pub(crate) async fn detach(&self, task: &TaskId, container: &ContainerId) {
-        self.put_in_force(|translation| translation.stand(task, Some(Standing::Gone)))
+        self.change_and_apply(|translation| translation.set_local_state(task, Some(LocalState::Gone)))
             .await;
         let Ok(id) = container.as_str().parse::<EndpointId>() else {
             return;
         };
-        match tokio::time::timeout(APPLY_LIMIT, self.overlay.detach(id)).await {
+        match tokio::time::timeout(APPLY_TIMEOUT, self.overlay.detach(id)).await {
             Ok(Ok(())) => {}
             Ok(Err(error)) => {
-                tracing::warn!(%task, error = %chain(&error), "what an ended container had in the network stays for now");
+                tracing::warn!(%task, error = %error_chain(&error), "cannot detach an exited container from the network");
             }
-            Err(_late) => {
-                tracing::warn!(%task, why = self.overlay.delay(), "the network is late; it takes out an ended container by itself");
+            Err(_timeout) => {
+                tracing::warn!(%task, why = self.overlay.delay(), "detaching timed out; the network will remove the exited container later");
             }
         }
     }
 
-    async fn put_in_force(&self, change: impl FnOnce(&mut Translation) -> bool) {
-        let wanted = {
+    async fn change_and_apply(&self, change: impl FnOnce(&mut Translation) -> bool) {
+        let target = {
             let mut translation = self.state();
             if !change(&mut translation) {
                 return;
@@ -253,11 +258,11 @@ impl NetworkHub {
             self.changes.send_modify(|changes| *changes += 1);
             *self.changes.borrow()
         };
-        let mut in_force = self.in_force.clone();
-        let reached = in_force.wait_for(|changes| *changes >= wanted);
-        if tokio::time::timeout(APPLY_LIMIT, reached).await.is_err() {
+        let mut applied = self.applied.clone();
+        let reached = applied.wait_for(|changes| *changes >= target);
+        if tokio::time::timeout(APPLY_TIMEOUT, reached).await.is_err() {
             let why = self.overlay.delay();
-            tracing::warn!(why, "new network tables are not in force yet; going on meanwhile");
+            tracing::warn!(why, "new network tables are not applied yet; continuing");
         }
     }
 
@@ -267,37 +272,37 @@ impl NetworkHub {
 }
 
 fn locked<T>(value: &Mutex<T>) -> MutexGuard<'_, T> {
-    // A change is complete in itself or has not begun, so a panic elsewhere leaves nothing half done.
+    // Ignoring a poisoned lock is safe: every update leaves the state consistent.
     value.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Puts every change of the tables in force, whether or not somebody still waits for it. Changes that come while others
-/// are being put in force go together.
-async fn keep_in_force(
+/// Applies every table change, whether or not a caller still waits for it. Changes that arrive during an
+/// apply are batched.
+async fn apply_changes(
     overlay: Weak<dyn Overlay>,
     translation: Arc<Mutex<Translation>>,
     mut changes: watch::Receiver<u64>,
-    in_force: watch::Sender<u64>,
+    applied: watch::Sender<u64>,
 ) {
     while changes.changed().await.is_ok() {
         let Some(overlay) = overlay.upgrade() else {
             return;
         };
         let (tables, latest) = {
-            // Changes are counted while the translation is locked.
+            // The counter changes only under this lock, so it matches the tables.
             let translation = locked(&translation);
             (translation.tables(), *changes.borrow_and_update())
         };
         if let Err(error) = overlay.apply(tables).await {
-            // The overlay has them and goes on trying by itself.
-            tracing::warn!(error = %chain(&error), "new tables are not wholly in force");
+            // The overlay keeps the tables and retries on its own.
+            tracing::warn!(error = %error_chain(&error), "new network tables were only partly applied");
         }
-        in_force.send_replace(latest);
+        applied.send_replace(latest);
     }
 }
 
-/// The names that a container has for others. The managers let only such through as can be asked for.
-fn links(task: &AssignedTask) -> BTreeMap<Name, Name> {
+/// Returns the container's link aliases for other names. The managers accept only valid DNS names.
+fn link_aliases(task: &AssignedTask) -> BTreeMap<Name, Name> {
     let links = task.spec.networks.iter().flat_map(|used| &used.links);
     let named = links.filter_map(|(name, target)| {
         let name = name.to_ascii_lowercase().parse().ok()?;
@@ -312,9 +317,9 @@ fn endpoint(
     container: &ContainerId,
     namespace: PathBuf,
 ) -> Result<Endpoint, AttachFailure> {
-    let refused = |error: &dyn std::error::Error| AttachFailure::Refused(Failure::new(chain(error)));
+    let refused = |error: &dyn std::error::Error| AttachFailure::Refused(Failure::new(error_chain(error)));
     if task.attachments.is_empty() && has_links(task) {
-        let message = "the managers gave this task no address; update the service to have it made anew";
+        let message = "the managers assigned this task no address; update the service to replace the task";
         return Err(AttachFailure::Refused(Failure::new(message)));
     }
     let id = container.as_str().parse().map_err(|error| refused(&error))?;
@@ -341,7 +346,7 @@ fn endpoint(
             servers: task.spec.container.dns.servers.clone(),
             first: translation.first_names(&task.service, &task.attachments),
             last: translation.last_names(&task.service, &task.attachments),
-            links: links(task),
+            links: link_aliases(task),
         },
     })
 }

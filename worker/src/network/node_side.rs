@@ -1,7 +1,8 @@
-//! What is a node's own in its network: the addresses of host and router, from the tag and the cluster's pools.
+//! The node-local part of the network: host and router addresses, derived from the tag and the cluster's
+//! pools.
 //!
-//! Pure. Two Shoals on one machine have different tags and so do not meet; the same one has the same addresses after
-//! every start, so that nothing of what runs is changed.
+//! Pure. Two nodes on one machine have different tags and thus different addresses. A node gets the same
+//! addresses on every start, so running containers are unaffected.
 
 use ipnet::IpNet;
 use shoal_overlay_net::address::{Addresses, Prefix};
@@ -9,34 +10,34 @@ use shoal_overlay_net::desired::{NodeNet, Protocol, Tag};
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-/// Link-local addresses that others use: the containers' gateway is 169.254.1.1, clouds answer at 169.254.169.254, and
-/// RFC 3927 reserves the first and the last 256.
-const TAKEN: [u8; 4] = [0, 1, 169, 255];
+/// Third octets of 169.254.0.0/16 to avoid: the containers' gateway is 169.254.1.1, cloud metadata is at
+/// 169.254.169.254, and RFC 3927 reserves the first and last 256 addresses.
+const RESERVED_OCTETS: [u8; 4] = [0, 1, 169, 255];
 
-/// Room for thirty steps of builds at a time.
+/// Prefix length of the build subnet, which allows 30 concurrent build steps.
 const STEPS_PREFIX: u8 = 27;
 
-/// What does not change while the daemon runs.
+/// Node-local network settings that are constant while the daemon runs.
 #[derive(Clone, Debug)]
-pub struct NodeSide {
+pub struct NodeNetConfig {
     pub tag: Tag,
-    /// Ports of the host itself that containers may reach.
+    /// Host ports that containers may connect to.
     pub open_host_ports: BTreeSet<(Protocol, u16)>,
 }
 
-impl NodeSide {
-    /// The host's own address towards containers: what `host-gateway` stands for.
+impl NodeNetConfig {
+    /// Returns the host's address as seen from containers, which `host-gateway` resolves to.
     pub fn host_v4(&self) -> Ipv4Addr {
-        self.pair()[0]
+        self.host_and_router()[0]
     }
 
     pub(super) fn node_net(&self, pools: &[IpNet]) -> NodeNet {
-        let [host, router] = self.pair();
+        let [host, router] = self.host_and_router();
         let v6 = pools.iter().find_map(|pool| match pool {
             IpNet::V6(pool) => Some(pool.network()),
             IpNet::V4(_) => None,
         });
-        let pools_and_steps = pools.iter().map(prefix).chain([self.steps()]);
+        let pools_and_steps = pools.iter().map(to_prefix).chain([self.build_subnet()]);
         NodeNet {
             pools: pools_and_steps.collect(),
             host: Addresses {
@@ -52,29 +53,29 @@ impl NodeSide {
         }
     }
 
-    /// Where the steps of builds have their addresses, which no other node needs to know: link-local ones as well.
-    pub(super) fn steps(&self) -> Prefix {
+    /// Returns the link-local subnet for build steps. Other nodes do not need to know it.
+    pub(super) fn build_subnet(&self) -> Prefix {
         let [first, second, ..] = self.seed().to_be_bytes();
-        let own = self.pair()[0].octets()[2];
+        let host_octet = self.host_and_router()[0].octets()[2];
         let free = (0..=u8::MAX).map(|further| second.wrapping_add(further));
-        let mut free = free.filter(|third| !TAKEN.contains(third) && *third != own);
+        let mut free = free.filter(|third| !RESERVED_OCTETS.contains(third) && *third != host_octet);
         let address = Ipv4Addr::new(169, 254, free.next().unwrap_or_default(), first);
         Prefix::containing(address.into(), STEPS_PREFIX)
     }
 
-    fn pair(&self) -> [Ipv4Addr; 2] {
+    fn host_and_router(&self) -> [Ipv4Addr; 2] {
         let [.., third, fourth] = self.seed().to_be_bytes();
-        let third = if TAKEN.contains(&third) {
+        let third = if RESERVED_OCTETS.contains(&third) {
             third ^ 0x42
         } else {
             third
         };
-        // An even number and the next one, neither 0 nor 255.
+        // An even number and its successor, avoiding 0 and 255.
         let even = (fourth & 0xfe).clamp(2, 252);
         [even, even + 1].map(|last| Ipv4Addr::new(169, 254, third, last))
     }
 
-    /// The first /64 of the pool is the nodes' own.
+    /// Returns an address in the pool's first /64, which is reserved for nodes.
     fn in_first_subnet(&self, pool: Ipv6Addr, last: u128) -> Ipv6Addr {
         Ipv6Addr::from_bits(pool.to_bits() | u128::from(self.seed()) << 16 | last)
     }
@@ -85,13 +86,13 @@ impl NodeSide {
     }
 }
 
-/// The same range in the overlay's words.
-pub(super) fn prefix(range: &IpNet) -> Prefix {
+/// Converts a range to the overlay's prefix type.
+pub(super) fn to_prefix(range: &IpNet) -> Prefix {
     Prefix::containing(range.network(), range.prefix_len())
 }
 
-/// And back.
-pub(super) fn range(prefix: Prefix) -> Option<IpNet> {
+/// Converts an overlay prefix to a range.
+pub(super) fn to_range(prefix: Prefix) -> Option<IpNet> {
     let address: IpAddr = prefix.address();
     IpNet::new(address, prefix.length()).ok()
 }
@@ -100,15 +101,15 @@ pub(super) fn range(prefix: Prefix) -> Option<IpNet> {
 mod tests {
     use super::*;
 
-    fn side(tag: &str) -> NodeSide {
-        NodeSide {
+    fn side(tag: &str) -> NodeNetConfig {
+        NodeNetConfig {
             tag: tag.parse().unwrap(),
             open_host_ports: BTreeSet::new(),
         }
     }
 
     #[test]
-    fn two_shoals_do_not_meet_and_nobody_takes_what_others_use() {
+    fn addresses_differ_by_tag_and_avoid_reserved_ranges() {
         let pools = [
             "10.128.0.0/12".parse().unwrap(),
             "fd12:3456:789a::/48".parse().unwrap(),
@@ -123,16 +124,19 @@ mod tests {
         assert_eq!(net.pools.len(), 3);
         assert_eq!(net.pools[2].to_string(), "169.254.173.0/27");
         assert_ne!(side("0badcaf0").host_v4(), net.host.v4.unwrap());
-        for third in TAKEN {
+        for third in RESERVED_OCTETS {
             for fourth in [0, 1, 254, 255_u32] {
                 let tag = format!("{:08x}", u32::from(third) << 8 | fourth);
                 let [_, _, found, last] = side(&tag).host_v4().octets();
-                assert!(!TAKEN.contains(&found) && (2..=252).contains(&last), "{tag}");
-                let IpAddr::V4(steps) = side(&tag).steps().address() else {
+                assert!(
+                    !RESERVED_OCTETS.contains(&found) && (2..=252).contains(&last),
+                    "{tag}"
+                );
+                let IpAddr::V4(steps) = side(&tag).build_subnet().address() else {
                     panic!("{tag}")
                 };
                 assert!(
-                    !TAKEN.contains(&steps.octets()[2]) && steps.octets()[2] != found,
+                    !RESERVED_OCTETS.contains(&steps.octets()[2]) && steps.octets()[2] != found,
                     "{tag}"
                 );
             }
@@ -147,8 +151,8 @@ mod tests {
     }
 
     #[test]
-    fn ranges_go_there_and_back() {
+    fn range_round_trips() {
         let given: IpNet = "10.128.4.0/22".parse().unwrap();
-        assert_eq!(range(prefix(&given)), Some(given));
+        assert_eq!(to_range(to_prefix(&given)), Some(given));
     }
 }

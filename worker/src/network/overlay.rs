@@ -1,6 +1,6 @@
-//! What the worker needs of the overlay, so that it can be tested on a fake one.
+//! The worker's interface to the overlay network, as a trait so that tests can use a fake.
 //!
-//! `Net` is the real one. Every act may be repeated.
+//! `Net` is the real implementation. Every operation is idempotent.
 
 use futures::future::BoxFuture;
 use shoal_overlay_net::desired::{Endpoint, EndpointId, Tables};
@@ -12,21 +12,21 @@ use tokio::sync::watch;
 
 /// The node's network.
 pub trait Overlay: Send + Sync + 'static {
-    /// Puts tables in force.
+    /// Applies network tables.
     fn apply(&self, tables: Arc<Tables>) -> BoxFuture<'_, Result<(), ApplyError>>;
-    /// Gives a container its links and names.
+    /// Creates a container's links and DNS names.
     fn attach(&self, endpoint: Endpoint) -> BoxFuture<'_, Result<(), AttachError>>;
-    /// Forgets a container that has ended.
+    /// Removes the endpoint of an exited container.
     fn detach(&self, id: EndpointId) -> BoxFuture<'_, Result<(), KernelError>>;
-    /// Waits until no other node gives new connections to these addresses, but not for long.
+    /// Waits, with a short timeout, until no other node sends new connections to these addresses.
     fn leave(&self, addresses: Vec<IpAddr>) -> BoxFuture<'_, ()>;
-    /// Compares what should be with what is there and with what becomes of packets.
+    /// Compares the desired state with the kernel's state and with actual packet handling.
     fn verify(&self) -> BoxFuture<'_, Result<Findings, KernelError>>;
-    /// Has it use another key soon; returns that.
+    /// Starts a key rotation and returns the next key.
     fn change_key(&self) -> BoxFuture<'_, Result<PublicKey, KernelError>>;
-    /// Why a request is not done yet.
+    /// Returns the reason why a request has not completed yet.
     fn delay(&self) -> String;
-    /// How it is, and every change of that.
+    /// Subscribes to the network's status.
     fn status(&self) -> watch::Receiver<NetStatus>;
 }
 

@@ -1,8 +1,8 @@
-//! What the node's network and its host say of themselves, for the managers, for tasks and for people.
+//! Reports the status of the node's network and host to the managers, to tasks and to users.
 //!
-//! Changes pass at a bounded rate: every change of the description is an entry in the managers' store.
+//! Updates are rate-limited, because every change of the node's description becomes a Raft entry.
 
-use super::node_side::range;
+use super::node_side::to_range;
 use super::translation::protocol;
 use crate::assignment::AssignedTask;
 use shoal_agent_runtime::{HostProblem, Runtime};
@@ -17,34 +17,36 @@ use std::net::IpAddr;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// A description is sent up at most so often.
-const PACE: Duration = Duration::from_secs(2);
-/// The host's problems and devices are looked for so often: drivers are installed rarely, and it costs nothing.
-const HOST_AGAIN: Duration = Duration::from_secs(60);
-/// Routes that are told: a host with more is a router of the internet, and its widest ones say the most.
-const MOST_ROUTES: usize = 1000;
-/// Bytes of a device's name that managers take.
+/// Minimum interval between description updates.
+const MIN_UPDATE_INTERVAL: Duration = Duration::from_secs(2);
+/// Interval between checks of the host's problems and devices. Drivers are installed rarely, and the check is
+/// cheap.
+const HOST_POLL_INTERVAL: Duration = Duration::from_secs(60);
+/// Maximum number of routes reported. A host with more is an Internet router, and its widest routes are the
+/// most informative.
+const MAX_ROUTES: usize = 1000;
+/// Maximum length in bytes of a device name that the managers accept.
 const MAX_DEVICE_NAME: usize = 255;
-/// Problems that are told; a person works on the first. Their texts are bounded where they are made.
-const MOST_PROBLEMS: usize = 32;
+/// Maximum number of problems reported. The length of each is bounded where it is created.
+const MAX_PROBLEMS: usize = 32;
 
-/// Published ports of this node that others hold, and who.
+/// Published ports on this node that other processes hold, with a description of each conflict.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct PortsTaken(BTreeMap<PortKey, String>);
+pub(crate) struct PortConflicts(BTreeMap<PortKey, String>);
 
-impl PortsTaken {
+impl PortConflicts {
     #[cfg(test)]
-    pub(crate) fn of_tcp(port: u16, who: &str) -> Self {
+    pub(crate) fn tcp(port: u16, reason: &str) -> Self {
         let key = PortKey {
             protocol: shoal_overlay_net::desired::Protocol::Tcp,
             address: None,
             port,
         };
-        Self(BTreeMap::from([(key, who.to_owned())]))
+        Self(BTreeMap::from([(key, reason.to_owned())]))
     }
 
-    /// The sentence about the first port of a task that could not be had.
-    pub(crate) fn of(&self, task: &AssignedTask) -> Option<String> {
+    /// Returns a message about the task's first port that could not be published.
+    pub(crate) fn message_for(&self, task: &AssignedTask) -> Option<String> {
         if self.0.is_empty() || !super::has_links(task) {
             return None;
         }
@@ -54,34 +56,34 @@ impl PortsTaken {
                 address: port.host_ip,
                 port: port.published,
             };
-            self.0.get(&key).map(|why| unpublished(why))
+            self.0.get(&key).map(|reason| unpublished(reason))
         })
     }
 }
 
-/// Why not names the port.
-fn unpublished(why: &str) -> String {
-    format!("a port is not published on this node: {why}")
+/// Formats a port conflict. `reason` names the port.
+fn unpublished(reason: &str) -> String {
+    format!("a port is not published on this node: {reason}")
 }
 
-/// What the host is found to have and to lack.
+/// The host's problems and devices.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct HostState {
     pub(crate) problems: Vec<NodeProblem>,
-    /// Its CDI devices.
+    /// The host's CDI devices.
     pub(crate) devices: Vec<String>,
 }
 
-/// Keeps the state of the host up to date. Nothing but its disk tells of it, so it is looked for now and then.
+/// Keeps the host state up to date. Only disk problems are signalled, so the rest is polled.
 pub(crate) async fn watch_host(
     runtime: Runtime,
     mut disk: watch::Receiver<Option<NodeProblem>>,
-    told: watch::Sender<HostState>,
+    current: watch::Sender<HostState>,
 ) {
-    let mut again = tokio::time::interval(HOST_AGAIN);
+    let mut poll = tokio::time::interval(HOST_POLL_INTERVAL);
     loop {
         tokio::select! {
-            _ = again.tick() => {}
+            _ = poll.tick() => {}
             Ok(()) = disk.changed() => {}
         }
         let mut problems = host_problems(&runtime).await;
@@ -90,18 +92,18 @@ pub(crate) async fn watch_host(
             problems,
             devices: cdi_devices(&runtime).await,
         };
-        told.send_if_modified(|told| replace(told, state));
+        current.send_if_modified(|current| replace(current, state));
     }
 }
 
-/// The devices of the host's CDI files that managers take: names by the specification, and a bounded number of them.
+/// Returns the host's CDI devices that the managers accept: valid names only, up to `MAX_DEVICES`.
 pub(crate) async fn cdi_devices(runtime: &Runtime) -> Vec<String> {
     let names = runtime.cdi_devices().await.into_iter();
     let valid = names.filter(|name| is_device_name(name) && name.len() <= MAX_DEVICE_NAME);
     valid.take(MAX_DEVICES).collect()
 }
 
-/// What about the host takes away from what containers should have.
+/// Returns the host problems that affect containers.
 pub(crate) async fn host_problems(runtime: &Runtime) -> Vec<NodeProblem> {
     let problems = runtime.problems().await.into_iter();
     let problems = problems.map(|HostProblem { description, remedy }| NodeProblem {
@@ -111,39 +113,39 @@ pub(crate) async fn host_problems(runtime: &Runtime) -> Vec<NodeProblem> {
     problems.collect()
 }
 
-/// Keeps the description and the list of taken ports as the network's status, the host's problems and the volumes say;
-/// ends with the network.
-pub(crate) async fn keep_described(
+/// Updates the node description and the port conflicts from the network status and the host state. Returns
+/// when the network closes.
+pub(crate) async fn update_description(
     mut status: watch::Receiver<NetStatus>,
     mut host: watch::Receiver<HostState>,
     description: watch::Sender<NodeDescription>,
-    ports: watch::Sender<PortsTaken>,
+    ports: watch::Sender<PortConflicts>,
 ) {
     loop {
         let HostState {
-            problems: of_host,
+            problems: host_problems,
             devices,
         } = host.borrow_and_update().clone();
-        let (routes, problems, taken, (end, paths)) = {
+        let (routes, problems, taken, (encryption_state, paths)) = {
             let now = status.borrow_and_update();
-            let problems = of_host.into_iter().chain(problems(&now));
+            let problems = host_problems.into_iter().chain(problems(&now));
             (
                 routes(&now.routes),
-                problems.take(MOST_PROBLEMS).collect(),
-                PortsTaken(now.ports_taken.clone()),
-                (encryption(&now), paths(&now)),
+                problems.take(MAX_PROBLEMS).collect(),
+                PortConflicts(now.ports_taken.clone()),
+                (encryption(&now), path_faults(&now)),
             )
         };
-        ports.send_if_modified(|told| replace(told, taken));
-        let told = description.send_if_modified(|description| {
+        ports.send_if_modified(|current| replace(current, taken));
+        let current = description.send_if_modified(|description| {
             replace(&mut description.routes, routes)
                 | replace(&mut description.problems, problems)
                 | replace(&mut description.devices, devices)
-                | replace(&mut description.encryption, end)
+                | replace(&mut description.encryption, encryption_state)
                 | replace(&mut description.paths, paths)
         });
-        if told {
-            pass_ports(&mut status, &ports).await;
+        if current {
+            throttle(&mut status, &ports).await;
         }
         tokio::select! {
             changed = status.changed() => if changed.is_err() {
@@ -154,7 +156,7 @@ pub(crate) async fn keep_described(
     }
 }
 
-/// How the node takes part in encrypted networks.
+/// Returns the node's keys and WireGuard implementation for encrypted networks.
 pub(crate) fn encryption(status: &NetStatus) -> Option<NodeEncryption> {
     status.mesh.as_ref().map(|mesh| NodeEncryption {
         key: PublicKey(mesh.key.0),
@@ -163,8 +165,8 @@ pub(crate) fn encryption(status: &NetStatus) -> Option<NodeEncryption> {
     })
 }
 
-/// Other nodes to which packets do not get through as they should. The worst is told where there are several ways.
-fn paths(status: &NetStatus) -> BTreeMap<IpAddr, PathFault> {
+/// Returns the faulty paths to other nodes. If a node has several faults, the worst is reported.
+fn path_faults(status: &NetStatus) -> BTreeMap<IpAddr, PathFault> {
     let defective = status.degraded.iter().map(|(node, defect)| {
         let fault = match defect {
             Defect::Lossy => PathFault::Lossy,
@@ -178,17 +180,17 @@ fn paths(status: &NetStatus) -> BTreeMap<IpAddr, PathFault> {
         .map(|node| (node.ip(), PathFault::Blocked));
     let mut paths = BTreeMap::new();
     for (node, fault) in blocked.chain(defective) {
-        let told = paths.entry(node).or_insert(fault);
-        *told = fault.min(*told);
+        let current = paths.entry(node).or_insert(fault);
+        *current = fault.min(*current);
     }
     paths.into_iter().take(MAX_PATHS).collect()
 }
 
-/// For a while, only what concerns tasks is passed on.
-async fn pass_ports(status: &mut watch::Receiver<NetStatus>, ports: &watch::Sender<PortsTaken>) {
-    let over = tokio::time::sleep(PACE);
+/// Waits for `MIN_UPDATE_INTERVAL`, forwarding only port conflicts, which affect tasks.
+async fn throttle(status: &mut watch::Receiver<NetStatus>, ports: &watch::Sender<PortConflicts>) {
+    let over = tokio::time::sleep(MIN_UPDATE_INTERVAL);
     tokio::pin!(over);
-    let mut behind = false;
+    let mut missed_change = false;
     loop {
         tokio::select! {
             () = &mut over => break,
@@ -196,35 +198,35 @@ async fn pass_ports(status: &mut watch::Receiver<NetStatus>, ports: &watch::Send
                 if changed.is_err() {
                     return;
                 }
-                behind = true;
-                let taken = PortsTaken(status.borrow_and_update().ports_taken.clone());
-                ports.send_if_modified(|told| replace(told, taken));
+                missed_change = true;
+                let taken = PortConflicts(status.borrow_and_update().ports_taken.clone());
+                ports.send_if_modified(|current| replace(current, taken));
             }
         }
     }
-    if behind {
+    if missed_change {
         status.mark_changed();
     }
 }
 
-fn replace<T: PartialEq>(told: &mut T, now: T) -> bool {
-    let changed = *told != now;
+fn replace<T: PartialEq>(current: &mut T, now: T) -> bool {
+    let changed = *current != now;
     if changed {
-        *told = now;
+        *current = now;
     }
     changed
 }
 
-/// The widest first, each once.
+/// Returns the distinct routes, widest first.
 fn routes(routes: &[HostRoute]) -> Vec<ipnet::IpNet> {
     let ranges: BTreeSet<_> = routes
         .iter()
-        .filter_map(|route| range(route.prefix))
+        .filter_map(|route| to_range(route.prefix))
         .map(|range| (range.prefix_len(), range))
         .collect();
     ranges
         .into_iter()
-        .take(MOST_ROUTES)
+        .take(MAX_ROUTES)
         .map(|(_, range)| range)
         .collect()
 }
@@ -234,17 +236,17 @@ fn problems(status: &NetStatus) -> Vec<NodeProblem> {
         what: problem.description.clone(),
         remedy: problem.remedy.clone(),
     });
-    all.take(MOST_PROBLEMS).collect()
+    all.take(MAX_PROBLEMS).collect()
 }
 
-/// For people who ask this node: one line each, the host's first.
-pub(crate) fn notes(host: &[NodeProblem], status: &NetStatus) -> Vec<String> {
-    let of_network = problems(status);
-    let problems = host.iter().chain(&of_network);
+/// Returns the warnings for `info`, one line each, host problems first.
+pub(crate) fn warning_lines(host: &[NodeProblem], status: &NetStatus) -> Vec<String> {
+    let network_problems = problems(status);
+    let problems = host.iter().chain(&network_problems);
     let problems = problems.map(|problem| format!("{}; try: {}", problem.what, problem.remedy));
-    let ports = status.ports_taken.values().map(|why| unpublished(why));
+    let ports = status.ports_taken.values().map(|reason| unpublished(reason));
     let lost = status.lost.iter();
-    let lost = lost.map(|(id, why)| format!("the container {id} is not in its networks: {why}"));
+    let lost = lost.map(|(id, reason)| format!("the container {id} is not in its networks: {reason}"));
     problems.chain(ports).chain(lost).collect()
 }
 
@@ -270,7 +272,7 @@ mod tests {
         }
     }
 
-    /// As the network says it when its process is down.
+    /// Sets the status that the network reports when `shoal-net` is down.
     fn down(status: &mut NetStatus) {
         let why = "no such file".to_owned();
         status.problems.push(Problem {
@@ -288,12 +290,12 @@ mod tests {
     }
 
     #[test]
-    fn problems_come_with_what_would_help() {
+    fn warnings_include_remedies() {
         let mut status = status();
         down(&mut status);
-        status.ports_taken = PortsTaken::of_tcp(80, "80/tcp is taken by nginx").0;
+        status.ports_taken = PortConflicts::tcp(80, "80/tcp is taken by nginx").0;
         assert_eq!(
-            notes(&[unconfined()], &status),
+            warning_lines(&[unconfined()], &status),
             [
                 "containers run without a profile; try: install apparmor",
                 "a firewall drops; try: nft insert",
@@ -306,8 +308,8 @@ mod tests {
     }
 
     #[test]
-    fn a_taken_port_is_said_of_the_tasks_that_publish_it() {
-        let taken = PortsTaken::of_tcp(8080, "8080/tcp is taken by nginx");
+    fn reports_port_conflict_to_publishing_tasks() {
+        let taken = PortConflicts::tcp(8080, "8080/tcp is taken by nginx");
         let with = |published, mode, host_ip| {
             let mut task = linked(1);
             task.ports = vec![PublishedPort {
@@ -318,7 +320,7 @@ mod tests {
                 mode,
                 host_ip,
             }];
-            taken.of(&task)
+            taken.message_for(&task)
         };
         let sentence = "a port is not published on this node: 8080/tcp is taken by nginx";
         assert_eq!(with(8080, PortMode::Ingress, None).as_deref(), Some(sentence));
@@ -328,22 +330,22 @@ mod tests {
     }
 
     #[tokio::test(flavor = "current_thread")]
-    async fn what_changes_is_told_and_taken_ports_at_once() {
-        let (network, told) = watch::channel(status());
+    async fn throttles_description_but_not_port_conflicts() {
+        let (network, current) = watch::channel(status());
         let (description, mut described) = watch::channel(NodeDescription::default());
-        let (ports, mut taken) = watch::channel(PortsTaken::default());
-        let (host, of_host) = watch::channel(HostState::default());
-        let keeping = tokio::spawn(keep_described(told, of_host, description, ports));
+        let (ports, mut taken) = watch::channel(PortConflicts::default());
+        let (host, host_problems) = watch::channel(HostState::default());
+        let updater = tokio::spawn(update_description(current, host_problems, description, ports));
         described.changed().await.unwrap();
         assert_eq!(described.borrow_and_update().routes.len(), 2);
         network.send_modify(|status| {
             down(status);
-            status.ports_taken = PortsTaken::of_tcp(80, "nginx").0;
+            status.ports_taken = PortConflicts::tcp(80, "nginx").0;
         });
         taken.changed().await.unwrap();
         assert!(
             !described.has_changed().unwrap(),
-            "not so soon after the one before"
+            "the description is rate-limited"
         );
         described.changed().await.unwrap();
         assert_eq!(described.borrow_and_update().problems.len(), 2);
@@ -356,6 +358,6 @@ mod tests {
         let problems = described.borrow().problems.clone();
         assert_eq!((problems.len(), &problems[0]), (3, &unconfined()));
         drop(network);
-        keeping.await.unwrap();
+        updater.await.unwrap();
     }
 }

@@ -1,19 +1,18 @@
-//! From the cluster's network tables to the overlay's: groups of backends under names, and published ports.
+//! Translates the cluster's network tables into the overlay's: named groups of backends, and published ports.
 //!
-//! Pure. Keeps both sides and builds anew only the services that a change touches: a task that comes or goes costs its
-//! own service, whatever else there is. What is known here of this node's tasks before the managers know it is laid
-//! over what they said.
+//! Pure and incremental: only the services that a change affects are rebuilt. Local knowledge about this
+//! node's tasks, which the managers do not have yet, overrides their tables.
 
 mod build;
 mod hosts;
 mod others;
 mod wires;
 
-use super::node_side::{NodeSide, prefix};
-use super::steps;
+use super::build_network;
+use super::node_side::{NodeNetConfig, to_prefix};
 use crate::assignment::Position;
 pub(super) use build::protocol;
-use build::{Made, Member, build, place_of_stack};
+use build::{Member, ServiceEntries, build, stack_scope};
 use hosts::{NamedTask, Phase};
 use ipnet::IpNet;
 use shoal_core::dispatcher::{
@@ -28,60 +27,61 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
-/// What is known here of a task of this node, whatever the tables say.
+/// The locally known state of a task on this node, which overrides the tables.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Standing {
-    /// It is about to be stopped: no new connections.
+pub(crate) enum LocalState {
+    /// The task is about to be stopped and gets no new connections.
     Draining,
-    /// It has ended.
+    /// The task has exited.
     Gone,
-    /// It was restarted in place and is not healthy yet: it has its names, and gets no connections through its service.
+    /// The task was restarted in place and is not healthy yet. It keeps its names but gets no connections
+    /// through its service.
     Restarted,
 }
 
 #[derive(Debug, Default)]
-struct Owned {
+struct ServiceKeys {
     groups: Vec<GroupId>,
     ports: Vec<PortKey>,
 }
 
-/// See the module.
+/// The cluster's network tables and their translation for the overlay.
 #[derive(Debug)]
 pub(crate) struct Translation {
     node: NodeId,
-    side: NodeSide,
-    known: NetworkTables,
+    side: NodeNetConfig,
+    source: NetworkTables,
     /// The endpoints of each service.
     members: BTreeMap<ServiceId, BTreeSet<TaskId>>,
     /// The tasks of each service that have names.
     named: BTreeMap<ServiceId, BTreeSet<TaskId>>,
-    own: BTreeMap<TaskId, Standing>,
+    local_states: BTreeMap<TaskId, LocalState>,
     /// The keys that each service has in the overlay's tables.
-    owned: BTreeMap<ServiceId, Owned>,
+    service_keys: BTreeMap<ServiceId, ServiceKeys>,
     port_owners: BTreeMap<PortKey, ServiceId>,
     tables: Tables,
-    /// The revision at which the managers last changed something in them.
+    /// The revision of the managers' last change to the tables.
     changed: Revision,
     /// The position of the managers' tables.
     at: Position,
-    /// The overlay's revisions only grow, but positions go back when the managers are restored from a backup. So each restore
-    /// raises what is added to a position's epoch to make its revision.
+    /// Added to a position's epoch to form its revision. Overlay revisions must only grow, but positions go
+    /// back when the managers are restored from a backup, so each restore raises the offset.
     epoch_offset: u64,
 }
 
 impl Translation {
-    pub(crate) fn new(node: NodeId, side: NodeSide, known: &NetworkTables, at: Position) -> Self {
+    pub(crate) fn new(node: NodeId, side: NodeNetConfig, source: &NetworkTables, at: Position) -> Self {
         let mut translation = Self {
             node,
-            known: NetworkTables::default(),
+            source: NetworkTables::default(),
             members: BTreeMap::new(),
             named: BTreeMap::new(),
-            own: BTreeMap::new(),
-            owned: BTreeMap::new(),
+            local_states: BTreeMap::new(),
+            service_keys: BTreeMap::new(),
             port_owners: BTreeMap::new(),
             tables: Tables {
                 node: side.node_net(&[]),
-                networks: steps::network(side.steps())
+                networks: build_network::network(side.build_subnet())
                     .into_iter()
                     .map(|(id, network)| (id, Arc::new(network)))
                     .collect(),
@@ -92,15 +92,16 @@ impl Translation {
             epoch_offset: 0,
             side,
         };
-        translation.update(at, &whole(known));
+        translation.update(at, &full_diff(source));
         translation
     }
 
-    pub(crate) fn known(&self) -> &NetworkTables {
-        &self.known
+    pub(crate) fn source(&self) -> &NetworkTables {
+        &self.source
     }
 
-    /// Up to where the tables are in force if the kernel has those of this revision: later ones may have changed nothing.
+    /// Returns the applied position, given the revision in the kernel. Later positions that changed nothing
+    /// count as applied.
     pub(crate) fn position(&self, in_kernel: Revision) -> Position {
         if in_kernel >= self.changed {
             return self.at;
@@ -112,12 +113,12 @@ impl Translation {
         })
     }
 
-    /// What the overlay shall have; what did not change is shared with what was given before.
+    /// Returns the overlay's tables. Unchanged entries are shared with earlier results.
     pub(crate) fn tables(&self) -> Arc<Tables> {
         Arc::new(self.tables.clone())
     }
 
-    /// The managers said something new. False where the overlay's tables stay as they are.
+    /// Applies an update from the managers. Returns whether the overlay's tables may have changed.
     pub(crate) fn update(&mut self, at: Position, diff: &TablesDiff) -> bool {
         if at < std::mem::replace(&mut self.at, at) {
             self.epoch_offset = self.tables.revision.epoch + 1;
@@ -136,9 +137,9 @@ impl Translation {
         }
         let mut touched = self.touched_by(diff);
         touched.extend(self.index_names(diff));
-        others::leave(&mut self.tables.others, &self.known, diff);
-        self.known.apply(diff);
-        others::come(&mut self.tables.others, &self.node, &self.known, diff);
+        others::remove_changed(&mut self.tables.others, &self.source, diff);
+        self.source.apply(diff);
+        others::add_changed(&mut self.tables.others, &self.node, &self.source, diff);
         for (task, endpoint) in &diff.endpoints {
             if let Some(endpoint) = endpoint {
                 self.members
@@ -152,25 +153,25 @@ impl Translation {
             self.tables.node = self.node_net();
         }
         for id in diff.networks.keys() {
-            self.network(id);
+            self.update_network(id);
         }
         self.rebuild(touched);
         true
     }
 
-    /// Something is known here of a task of this node; `None`: only what the managers say. False where the overlay's
-    /// tables stay as they are.
-    pub(crate) fn stand(&mut self, task: &TaskId, standing: Option<Standing>) -> bool {
-        let before = match standing {
-            Some(standing) => self.own.insert(task.clone(), standing),
-            None => self.own.remove(task),
+    /// Sets or clears the local state of a task on this node. Returns whether the overlay's tables may have
+    /// changed.
+    pub(crate) fn set_local_state(&mut self, task: &TaskId, local_state: Option<LocalState>) -> bool {
+        let before = match local_state {
+            Some(local_state) => self.local_states.insert(task.clone(), local_state),
+            None => self.local_states.remove(task),
         };
-        let endpoint = self.known.endpoints.get(task).map(|endpoint| &endpoint.service);
+        let endpoint = self.source.endpoints.get(task).map(|endpoint| &endpoint.service);
         let service = endpoint
-            .or_else(|| Some(&names_of(&self.known, task)?.service))
+            .or_else(|| Some(&names_of(&self.source, task)?.service))
             .cloned();
         match service {
-            Some(service) if before != standing => {
+            Some(service) if before != local_state => {
                 self.rebuild([service].into());
                 true
             }
@@ -178,24 +179,27 @@ impl Translation {
         }
     }
 
-    /// Returns the tasks of this node that serve now and will not after a change, with their addresses.
+    /// Returns the local tasks that serve now but will not after `diff`, with their addresses.
     pub(crate) fn leaving(&self, diff: &TablesDiff) -> BTreeMap<TaskId, Vec<IpAddr>> {
         let changed = diff.endpoints.iter();
         let ends = changed.filter(|(_, new)| new.as_ref().is_none_or(|new| new.draining));
-        let running = ends.filter(|(task, _)| self.standing(task) != Some(Standing::Gone));
-        let known = running.filter_map(|(task, _)| self.known.endpoints.get_key_value(task));
+        let running = ends.filter(|(task, _)| self.local_state(task) != Some(LocalState::Gone));
+        let known = running.filter_map(|(task, _)| self.source.endpoints.get_key_value(task));
         let serving = known.filter(|(_, endpoint)| endpoint.node == self.node && !endpoint.draining);
         let with_addresses = serving.map(|(task, endpoint)| {
-            let places = endpoint.attachments.iter();
+            let attachments = endpoint.attachments.iter();
             (
                 task.clone(),
-                places.flat_map(|place| place.addresses.iter()).collect(),
+                attachments
+                    .flat_map(|attachment| attachment.addresses.iter())
+                    .collect(),
             )
         });
         with_addresses.collect()
     }
 
-    /// Returns the scopes of host names that a service's containers search after their networks, their stack's first.
+    /// Returns the host name scopes that a service's containers search after their networks, starting with
+    /// their stack's.
     pub(crate) fn last_names(
         &self,
         service: &ServiceId,
@@ -207,39 +211,39 @@ impl Translation {
         all.filter_map(hosts::scope).collect()
     }
 
-    /// Where the containers of a service look up names before they do so in their networks.
+    /// Returns the scopes that a service's containers search before their networks.
     pub(crate) fn first_names(
         &self,
         service: &ServiceId,
         attachments: &[model::Attachment],
     ) -> Vec<NetworkId> {
         let stack = self
-            .known
+            .source
             .services
             .get(service)
             .and_then(|service| service.stack.as_ref());
-        let places = attachments
+        let scopes = attachments
             .iter()
-            .filter_map(|attachment| place_of_stack(stack?, &attachment.network));
-        places.collect()
+            .filter_map(|attachment| stack_scope(stack?, &attachment.network));
+        scopes.collect()
     }
 
-    /// The link of this host that a network's members are on, if they are on one.
+    /// Returns the macvlan or ipvlan configuration of a network on this host, if it has one.
     pub(crate) fn wire(&self, network: &model::NetworkId) -> Result<Option<Subinterface>, model::WireError> {
-        let described = self.known.networks.get(network);
+        let described = self.source.networks.get(network);
         let described = described.and_then(|network| network.wire.as_ref());
         described.map_or(Ok(None), |described| wires::wire(&self.node, described))
     }
 
-    pub(crate) fn standing(&self, task: &TaskId) -> Option<Standing> {
-        self.own.get(task).copied()
+    pub(crate) fn local_state(&self, task: &TaskId) -> Option<LocalState> {
+        self.local_states.get(task).copied()
     }
 
-    /// Updates `named` for a change that is not applied yet, and returns the services whose names it changes.
+    /// Updates `named` for a change that is not applied yet, and returns the services whose names it affects.
     fn index_names(&mut self, diff: &TablesDiff) -> BTreeSet<ServiceId> {
         let mut touched = BTreeSet::new();
         for (task, place) in &diff.places {
-            if let Some(old) = names_of(&self.known, task) {
+            if let Some(old) = names_of(&self.source, task) {
                 touched.insert(old.service.clone());
                 let tasks = self.named.entry(old.service.clone()).or_default();
                 tasks.remove(task);
@@ -258,11 +262,12 @@ impl Translation {
         touched
     }
 
-    /// Services whose groups or ports a change may change; endpoints leave their services' lists.
+    /// Returns the services whose groups or ports `diff` may affect, and removes its endpoints from
+    /// `members`.
     fn touched_by(&mut self, diff: &TablesDiff) -> BTreeSet<ServiceId> {
         let mut touched: BTreeSet<ServiceId> = diff.services.keys().cloned().collect();
         for task in diff.endpoints.keys() {
-            let Some(old) = self.known.endpoints.get(task) else {
+            let Some(old) = self.source.endpoints.get(task) else {
                 continue;
             };
             touched.insert(old.service.clone());
@@ -273,19 +278,23 @@ impl Translation {
                 }
             }
         }
-        let in_them = |service: &TableService| {
+        let uses_changed_network = |service: &TableService| {
             let mut networks = diff.networks.keys();
             networks.any(|id| service.networks.contains_key(id))
         };
         if !diff.networks.is_empty() {
-            let users = self.known.services.iter().filter(|(_, service)| in_them(service));
+            let users = self
+                .source
+                .services
+                .iter()
+                .filter(|(_, service)| uses_changed_network(service));
             touched.extend(users.map(|(id, _)| id.clone()));
         }
         if !diff.nodes.is_empty() {
             let names_an_address =
                 |service: &TableService| service.ports.iter().any(|port| port.host_ip.is_some());
             let services = self
-                .known
+                .source
                 .services
                 .iter()
                 .filter(|(_, service)| names_an_address(service));
@@ -294,16 +303,17 @@ impl Translation {
         touched
     }
 
-    /// A subnet that a user asked for may lie outside of the pools: its members need the same way out and the host
-    /// the same way in. The node's own addresses are from the pools alone.
+    /// Returns the node's network settings. User-specified subnets outside the pools are added, since they
+    /// need the same egress and routes from the host. The node's own addresses come from the pools only.
     fn node_net(&self) -> NodeNet {
-        let pools = &self.known.pools;
+        let pools = &self.source.pools;
         let mut node = self.side.node_net(pools);
-        let ranges = self.known.networks.values().flat_map(ranges);
+        let ranges = self.source.networks.values().flat_map(ranges);
         let outside = ranges.filter(|range| !pools.iter().any(|pool| pool.contains(range)));
-        node.pools.extend(outside.map(|range| prefix(&range)));
-        // A service without networks is known only where it has a task, and its ports are those of the host's network.
-        let services = self.known.services.values();
+        node.pools.extend(outside.map(|range| to_prefix(&range)));
+        // A service without networks is listed only on nodes where it has a task, and its ports are on the
+        // host's network.
+        let services = self.source.services.values();
         let on_host = services.filter(|service| service.networks.is_empty());
         let ports = on_host.flat_map(|service| &service.ports);
         node.open_host_ports
@@ -311,91 +321,98 @@ impl Translation {
         node
     }
 
-    fn network(&mut self, id: &model::NetworkId) {
-        let Ok(theirs) = id.as_str().parse::<NetworkId>() else {
+    fn update_network(&mut self, id: &model::NetworkId) {
+        let Ok(overlay_id) = id.as_str().parse::<NetworkId>() else {
             return;
         };
-        match self.known.networks.get(id) {
-            Some(network) => keep(&mut self.tables.networks, theirs, translated(network)),
-            None => drop(self.tables.networks.remove(&theirs)),
+        match self.source.networks.get(id) {
+            Some(network) => {
+                insert_if_changed(&mut self.tables.networks, overlay_id, translate_network(network))
+            }
+            None => drop(self.tables.networks.remove(&overlay_id)),
         }
     }
 
-    /// All that is old goes before anything new comes: a port may pass from one service to another.
+    /// Rebuilds these services. All old entries are removed before any new one is added, because a port may
+    /// move between services.
     fn rebuild(&mut self, touched: BTreeSet<ServiceId>) {
-        let made: Vec<(ServiceId, Made)> = touched
+        let entries: Vec<(ServiceId, ServiceEntries)> = touched
             .into_iter()
             .map(|id| {
-                let made = self.make(&id);
-                (id, made)
+                let entries = self.build_service(&id);
+                (id, entries)
             })
             .collect();
-        for (id, new) in &made {
+        for (id, new) in &entries {
             self.clear(id, new);
         }
-        for (id, new) in made {
+        for (id, new) in entries {
             self.put(id, new);
         }
     }
 
-    fn make(&self, id: &ServiceId) -> Made {
-        let Some(service) = self.known.services.get(id) else {
-            return Made::default();
+    fn build_service(&self, id: &ServiceId) -> ServiceEntries {
+        let Some(service) = self.source.services.get(id) else {
+            return ServiceEntries::default();
         };
         let tasks = self.members.get(id).into_iter().flatten();
         let members: Vec<Member<'_>> = tasks.filter_map(|task| self.member(task)).collect();
         let named = self.named.get(id).into_iter().flatten();
         let named: Vec<NamedTask<'_>> = named.filter_map(|task| self.named_task(task)).collect();
-        let mut made = build(id, service, &self.known.networks, &members, &named);
+        let mut entries = build(id, service, &self.source.networks, &members, &named);
         let ingress = service
             .ports
             .iter()
             .filter(|port| port.mode == model::PortMode::Ingress);
         for address in ingress.filter_map(|port| port.host_ip) {
-            // That node publishes the port, and leads to the tasks here as well.
-            if self.is_another_nodes(address) {
-                made.ports.retain(|key, _| key.address != Some(address));
+            // That node publishes the port and also forwards to the tasks here.
+            if self.is_other_node(address) {
+                entries.ports.retain(|key, _| key.address != Some(address));
             }
         }
-        made
+        entries
     }
 
-    fn is_another_nodes(&self, address: IpAddr) -> bool {
+    fn is_other_node(&self, address: IpAddr) -> bool {
         self.tables.others.nodes.contains_key(&address)
     }
 
     fn member(&self, task: &TaskId) -> Option<Member<'_>> {
-        let endpoint: &TableEndpoint = self.known.endpoints.get(task)?;
+        let endpoint: &TableEndpoint = self.source.endpoints.get(task)?;
         let here = endpoint.node == self.node;
-        let standing = self.own.get(task).filter(|_| here);
-        let draining = match standing {
-            Some(Standing::Gone | Standing::Restarted) => return None,
-            Some(Standing::Draining) => true,
+        let local_state = self.local_states.get(task).filter(|_| here);
+        let draining = match local_state {
+            Some(LocalState::Gone | LocalState::Restarted) => return None,
+            Some(LocalState::Draining) => true,
             None => endpoint.draining,
         };
         Some(Member {
             endpoint,
-            here,
+            is_local: here,
             draining,
         })
     }
 
     fn named_task(&self, task: &TaskId) -> Option<NamedTask<'_>> {
-        let place = self.known.places.get(task)?;
+        let place = self.source.places.get(task)?;
         let names = place.names.as_ref()?;
         let here = place.node == self.node;
-        let phase = match self.standing(task).filter(|_| here) {
-            Some(Standing::Gone) => return None,
-            Some(Standing::Draining) => Phase::Stopping,
+        let phase = match self.local_state(task).filter(|_| here) {
+            Some(LocalState::Gone) => return None,
+            Some(LocalState::Draining) => Phase::Stopping,
             _ if names.stopping => Phase::Stopping,
-            None if self.known.endpoints.contains_key(task) => Phase::Serving,
-            None | Some(Standing::Restarted) => Phase::Starting,
+            None if self.source.endpoints.contains_key(task) => Phase::Serving,
+            None | Some(LocalState::Restarted) => Phase::Starting,
         };
-        Some(NamedTask { names, here, phase })
+        Some(NamedTask {
+            names,
+            is_local: here,
+            phase,
+        })
     }
 
-    fn clear(&mut self, id: &ServiceId, new: &Made) {
-        let Some(old) = self.owned.remove(id) else {
+    fn clear(&mut self, id: &ServiceId, new: &ServiceEntries) {
+        let Some(old) = self.service_keys.remove(id) else {
             return;
         };
         for group in old.groups.iter().filter(|group| !new.groups.contains_key(*group)) {
@@ -409,21 +426,21 @@ impl Translation {
         }
     }
 
-    fn put(&mut self, id: ServiceId, new: Made) {
-        if new == Made::default() {
+    fn put(&mut self, id: ServiceId, new: ServiceEntries) {
+        if new == ServiceEntries::default() {
             return;
         }
-        let mut owned = Owned::default();
-        for (group, made) in new.groups {
-            owned.groups.push(group.clone());
-            keep(&mut self.tables.groups, group, made);
+        let mut service_keys = ServiceKeys::default();
+        for (group, entries) in new.groups {
+            service_keys.groups.push(group.clone());
+            insert_if_changed(&mut self.tables.groups, group, entries);
         }
-        for (port, made) in new.ports {
-            owned.ports.push(port);
+        for (port, entries) in new.ports {
+            service_keys.ports.push(port);
             self.port_owners.insert(port, id.clone());
-            keep(&mut self.tables.ports, port, made);
+            insert_if_changed(&mut self.tables.ports, port, entries);
         }
-        self.owned.insert(id, owned);
+        self.service_keys.insert(id, service_keys);
     }
 }
 
@@ -431,11 +448,11 @@ fn names_of<'a>(tables: &'a NetworkTables, task: &TaskId) -> Option<&'a TableNam
     tables.places.get(task)?.names.as_ref()
 }
 
-/// Puts a value; an equal one stays, so that it is found unchanged by its pointer.
-fn keep<K: Ord, V: PartialEq>(map: &mut BTreeMap<K, Arc<V>>, key: K, value: V) {
+/// Inserts a value unless an equal one is present, so that unchanged entries stay pointer-equal.
+fn insert_if_changed<K: Ord, V: PartialEq>(map: &mut BTreeMap<K, Arc<V>>, key: K, value: V) {
     match map.entry(key) {
-        Entry::Occupied(there) if **there.get() == value => {}
-        Entry::Occupied(mut there) => drop(there.insert(Arc::new(value))),
+        Entry::Occupied(occupied) if **occupied.get() == value => {}
+        Entry::Occupied(mut occupied) => drop(occupied.insert(Arc::new(value))),
         Entry::Vacant(free) => drop(free.insert(Arc::new(value))),
     }
 }
@@ -446,9 +463,9 @@ fn ranges(network: &TableNetwork) -> impl Iterator<Item = IpNet> {
     first.chain(network.more.iter().copied())
 }
 
-fn translated(network: &TableNetwork) -> Network {
+fn translate_network(network: &TableNetwork) -> Network {
     Network {
-        subnets: ranges(network).map(|range| prefix(&range)).collect(),
+        subnets: ranges(network).map(|range| to_prefix(&range)).collect(),
         internal: network.internal,
         icc: !network.ingress,
         local: network.local,
@@ -456,9 +473,9 @@ fn translated(network: &TableNetwork) -> Network {
     }
 }
 
-/// What makes the held tables into those of a full message, which has everything.
+/// Returns the diff that turns the `held` tables into those of a full update.
 pub(crate) fn difference(held: &NetworkTables, full: &TablesDiff) -> TablesDiff {
-    // A message that does not have the pools has nothing to say of them.
+    // An update without pools leaves them unchanged.
     let changed = |pools: &Vec<_>| *pools != held.pools || full.data_path_port != held.data_path_port;
     let pools = full.pools.clone().filter(changed);
     TablesDiff {
@@ -476,8 +493,8 @@ fn changes<K: Ord + Clone, V: Clone + PartialEq>(
     held: &BTreeMap<K, V>,
     full: &BTreeMap<K, Option<V>>,
 ) -> BTreeMap<K, Option<V>> {
-    let there = |key: &K| full.get(key).and_then(Option::as_ref);
-    let gone = held.keys().filter(|key| there(key).is_none());
+    let lookup = |key: &K| full.get(key).and_then(Option::as_ref);
+    let gone = held.keys().filter(|key| lookup(key).is_none());
     let new = full
         .iter()
         .filter(|(key, value)| value.is_some() && value.as_ref() != held.get(*key));
@@ -486,8 +503,8 @@ fn changes<K: Ord + Clone, V: Clone + PartialEq>(
         .collect()
 }
 
-/// Tables as the message that has all of them.
-pub(crate) fn whole(tables: &NetworkTables) -> TablesDiff {
+/// Converts tables into a full update.
+pub(crate) fn full_diff(tables: &NetworkTables) -> TablesDiff {
     fn all<K: Ord + Clone, V: Clone>(map: &BTreeMap<K, V>) -> BTreeMap<K, Option<V>> {
         map.iter()
             .map(|(key, value)| (key.clone(), Some(value.clone())))

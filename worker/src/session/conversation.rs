@@ -1,15 +1,15 @@
-//! One session from its hello to its end.
+//! A single session, from the hello to its end.
 //!
-//! Parts of a large change are collected before they are applied; while one is being written to disk no
-//! further one is read, so that a slow disk holds back the manager and not the heartbeats.
+//! The parts of a large update are collected before it is applied. No further message is read while an update
+//! is being written to disk, so a slow disk applies backpressure to the manager without delaying heartbeats.
 
-use super::{Leaving, Resume, SessionParts};
-use crate::assignment::{Position, UpdateRefusal};
+use super::{LeaveState, ResumePoint, SessionContext};
+use crate::assignment::{Position, UpdateError};
 use crate::clock;
+use crate::convert;
 use crate::crash;
 use crate::membership::Membership;
-use crate::supervisor::{Message, Refused};
-use crate::wire;
+use crate::supervisor::{ApplyUpdateError, SupervisorMessage};
 use shoal_api::convert::{AssignmentsJoiner, details_of};
 use shoal_api::limits::{API_VERSION, MAX_MESSAGE_BYTES};
 use shoal_api::v1::{self, session_down::Down, session_up::Up};
@@ -23,29 +23,29 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 use tonic::transport::Channel;
 
-/// Messages that may wait to be sent: heartbeats and one report message are all there ever is.
+/// Capacity of the send queue, which only ever holds heartbeats and one report message.
 const UP_QUEUE: usize = 16;
-/// A manager that does not welcome in this time is not serving.
+/// A manager that sends no welcome within this time is considered not to be serving.
 const WELCOME_TIMEOUT: Duration = Duration::from_secs(5);
-/// Bounds on what a manager may ask of a worker's clock.
-const SHORTEST_PERIOD: Duration = Duration::from_millis(100);
-const LONGEST_PERIOD: Duration = Duration::from_secs(60);
-/// Reports that were not answered in this time are said again: a manager that lost its leadership, or had
-/// too many to keep, answers them never. Much longer than an entry takes to become durable.
-const REPORT_AGAIN: Duration = Duration::from_secs(2);
-/// A full disk is asked again after this.
-const DISK_PAUSE: Duration = Duration::from_secs(2);
+/// Bounds on the heartbeat period that a manager may request.
+const MIN_HEARTBEAT_PERIOD: Duration = Duration::from_millis(100);
+const MAX_HEARTBEAT_PERIOD: Duration = Duration::from_secs(60);
+/// Unacknowledged reports are resent after this time. A manager that lost leadership or was overloaded never
+/// acknowledges them. Much longer than a commit takes.
+const REPORT_ACK_TIMEOUT: Duration = Duration::from_secs(2);
+/// Delay before requesting the assignments again after a disk error.
+const DISK_RETRY_DELAY: Duration = Duration::from_secs(2);
 
-/// How a session ended.
+/// The reason why a session ended.
 #[derive(Debug)]
-pub(super) enum Fate {
+pub(super) enum SessionOutcome {
     Broken(String),
     Ended(String),
     Removed(String),
 }
 
-/// Says once that this daemon has started; where that fails, the next session tries again.
-async fn tell_start(
+/// Notifies the managers once that this daemon has started. On failure, the next session retries.
+async fn report_start(
     mut containers: v1::containers_client::ContainersClient<Channel>,
     is_known: Arc<AtomicBool>,
 ) {
@@ -54,63 +54,67 @@ async fn tell_start(
     }
     match containers.resume_containers(v1::ResumeContainersRequest {}).await {
         Ok(_) => {}
-        // A manager of an older version.
+        // Older managers do not implement the call.
         Err(status) if status.code() == tonic::Code::Unimplemented => {}
         Err(status) => {
             tracing::debug!(
                 reason = status.message(),
-                "the managers do not know yet that this node has started"
+                "cannot report this node's start to the managers"
             );
             is_known.store(false, Ordering::Relaxed);
         }
     }
 }
 
-type Applying = oneshot::Receiver<Result<(), Refused>>;
+type Applying = oneshot::Receiver<Result<(), ApplyUpdateError>>;
 
-/// The report message under way.
-struct Said {
+/// The report message that awaits acknowledgement.
+struct InFlightReports {
     sequence: u64,
     tasks: Vec<TaskId>,
-    again_at: Instant,
+    resend_at: Instant,
 }
 
-pub(super) struct Conversation<'a> {
-    parts: &'a SessionParts,
+pub(super) struct Session<'a> {
+    context: &'a SessionContext,
     address: String,
     up: mpsc::Sender<v1::SessionUp>,
     down: Streaming<v1::SessionDown>,
     heartbeat: Interval,
     /// This node's address when the session was opened.
-    own_address: String,
+    local_address: String,
     /// Identifies the last assignments that were received.
-    received: Resume,
-    /// The kernel's tables are of a history that the cluster does not have.
+    received: ResumePoint,
+    /// Whether the kernel's tables come from a history that the cluster no longer has.
     has_foreign_tables: bool,
-    said: Option<Said>,
+    in_flight: Option<InFlightReports>,
     sequence: u64,
     joiner: AssignmentsJoiner,
     applying: Option<Applying>,
-    /// When and why everything is to be asked for again.
+    /// When and why to request the full assignment set.
     resync: Option<(Instant, String)>,
 }
 
-impl<'a> Conversation<'a> {
-    pub(super) async fn open(parts: &'a SessionParts, channel: Channel, address: &str) -> Result<Self, Fate> {
+impl<'a> Session<'a> {
+    pub(super) async fn open(
+        context: &'a SessionContext,
+        channel: Channel,
+        address: &str,
+    ) -> Result<Self, SessionOutcome> {
         let containers = v1::containers_client::ContainersClient::new(channel.clone());
         let mut client = v1::dispatcher_client::DispatcherClient::new(channel)
             .max_decoding_message_size(MAX_MESSAGE_BYTES)
             .max_encoding_message_size(MAX_MESSAGE_BYTES);
         let (up, queue) = mpsc::channel(UP_QUEUE);
-        let description = parts.description.borrow().clone();
-        let own_address = description.address.clone();
-        let resume = *parts.resume.borrow();
-        let membership = parts.membership.borrow().position();
+        let description = context.description.borrow().clone();
+        let local_address = description.address.clone();
+        let resume = *context.resume.borrow();
+        let membership = context.membership.borrow().position();
         let hello = v1::Hello {
             api_version: API_VERSION,
             description: Some(description.into()),
-            held: Some(position_to_wire(held(parts).await)),
-            // A manager of an earlier release names no history, and would not notice another one.
+            held: Some(position_to_wire(current_position(context).await)),
+            // Managers of earlier releases send no history ID, and would not notice a different history.
             resume_version: if resume.history == 0 { 0 } else { resume.version },
             history: resume.history,
             membership: membership.map(position_to_wire),
@@ -123,31 +127,39 @@ impl<'a> Conversation<'a> {
         });
         let (down, first) = match opened.await {
             Ok(Ok(opened)) => opened,
-            Ok(Err(status)) => return Err(refused(&status)),
-            Err(_) => return Err(Fate::Broken("the manager did not answer in time".to_owned())),
+            Ok(Err(status)) => return Err(outcome_from_status(&status)),
+            Err(_) => {
+                return Err(SessionOutcome::Broken(
+                    "the manager did not answer in time".to_owned(),
+                ));
+            }
         };
         let welcome = match first.and_then(|first| first.down) {
             Some(Down::Welcome(welcome)) => welcome,
-            Some(Down::End(end)) => return Err(ended(end)),
-            Some(_) | None => return Err(Fate::Broken("the manager did not welcome this node".to_owned())),
+            Some(Down::End(end)) => return Err(outcome_from_end(end)),
+            Some(_) | None => {
+                return Err(SessionOutcome::Broken(
+                    "the manager did not send a welcome message".to_owned(),
+                ));
+            }
         };
         if welcome.history_changed {
-            start_over(parts).await?;
+            reset_positions(context).await?;
         }
-        tokio::spawn(tell_start(containers, Arc::clone(&parts.start_is_known)));
+        tokio::spawn(report_start(containers, Arc::clone(&context.start_reported)));
         Ok(Self {
-            parts,
+            context,
             address: address.to_owned(),
             up,
             down,
             heartbeat: interval(period(welcome.heartbeat_period_ns)),
-            own_address,
-            received: Resume {
+            local_address,
+            received: ResumePoint {
                 version: welcome.model_version,
                 history: 0,
             },
             has_foreign_tables: welcome.history_changed,
-            said: None,
+            in_flight: None,
             sequence: 0,
             joiner: AssignmentsJoiner::default(),
             applying: None,
@@ -155,208 +167,211 @@ impl<'a> Conversation<'a> {
         })
     }
 
-    /// Runs the session until it ends, or until `manager_lost` returns.
-    pub(super) async fn run(&mut self, manager_lost: impl Future<Output = ()>) -> Fate {
-        let fate = tokio::select! {
-            fate = self.talk() => fate,
-            () = manager_lost => Fate::Broken("the manager's machine is unreachable".to_owned()),
+    /// Runs the session until it ends or `manager_lost` completes.
+    pub(super) async fn run(&mut self, manager_lost: impl Future<Output = ()>) -> SessionOutcome {
+        let outcome = tokio::select! {
+            outcome = self.event_loop() => outcome,
+            () = manager_lost => SessionOutcome::Broken("the manager's machine is unreachable".to_owned()),
         };
-        self.unsay();
-        fate
+        self.requeue_in_flight();
+        outcome
     }
 
-    fn unsay(&mut self) {
-        if let Some(said) = self.said.take() {
-            self.parts.board.unsay(said.tasks);
+    fn requeue_in_flight(&mut self) {
+        if let Some(reports) = self.in_flight.take() {
+            self.context.board.requeue(reports.tasks);
         }
     }
 
-    async fn talk(&mut self) -> Fate {
-        let mut description = self.parts.description.clone();
-        let mut leaving = self.parts.leaving.clone();
+    async fn event_loop(&mut self) -> SessionOutcome {
+        let mut description = self.context.description.clone();
+        let mut leaving = self.context.leaving.clone();
         loop {
-            let stays = *leaving.borrow_and_update() == Leaving::No;
+            let stays = *leaving.borrow_and_update() == LeaveState::No;
             let step = tokio::select! {
                 message = self.down.message(), if self.applying.is_none() => match message {
-                    Ok(Some(message)) => self.hear(message).await,
-                    Ok(None) => Err(Fate::Broken("the manager closed the session".to_owned())),
-                    Err(status) => Err(Fate::Broken(status.message().to_owned())),
+                    Ok(Some(message)) => self.handle_message(message).await,
+                    Ok(None) => Err(SessionOutcome::Broken("the manager closed the session".to_owned())),
+                    Err(status) => Err(SessionOutcome::Broken(status.message().to_owned())),
                 },
-                applied = applied(&mut self.applying) => self.applied(applied),
-                () = clock::sleep_until(self.resync.as_ref().map(|(at, _)| *at)) => self.ask_again().await,
-                _ = self.heartbeat.tick() => self.beat().await,
-                () = self.parts.board.news(), if stays && self.said.is_none() => self.report().await,
-                () = clock::sleep_until(self.said.as_ref().map(|said| said.again_at)) => {
-                    self.unsay();
+                applied = wait_applied(&mut self.applying) => self.handle_applied(applied),
+                () = clock::sleep_until(self.resync.as_ref().map(|(at, _)| *at)) => self.request_resync().await,
+                _ = self.heartbeat.tick() => self.send_heartbeat().await,
+                () = self.context.board.changed(), if stays && self.in_flight.is_none() => self.send_reports().await,
+                () = clock::sleep_until(self.in_flight.as_ref().map(|reports| reports.resend_at)) => {
+                    self.requeue_in_flight();
                     Ok(())
                 }
                 Ok(()) = leaving.changed() => {
-                    let goes = *leaving.borrow() == Leaving::Goodbye;
-                    // The manager then ends the session.
-                    if goes { self.tell(Up::Goodbye(v1::Goodbye {})).await } else { Ok(()) }
+                    let goes = *leaving.borrow() == LeaveState::Goodbye;
+                    // The manager responds by ending the session.
+                    if goes { self.send_up(Up::Goodbye(v1::Goodbye {})).await } else { Ok(()) }
                 }
                 Ok(()) = description.changed() => {
                     let now = description.borrow_and_update().clone();
-                    if now.address != self.own_address {
-                        // The connection may use the old address, and would stay silent until its keep-alive fails.
-                        return Fate::Broken("this node has a new address".to_owned());
+                    if now.address != self.local_address {
+                        // The connection may use the old address, and would hang until its keep-alive fails.
+                        return SessionOutcome::Broken("this node has a new address".to_owned());
                     }
-                    self.tell(Up::Description(now.into())).await
+                    self.send_up(Up::Description(now.into())).await
                 }
             };
-            if let Err(fate) = step {
-                return fate;
+            if let Err(outcome) = step {
+                return outcome;
             }
         }
     }
 
-    async fn tell(&self, up: Up) -> Result<(), Fate> {
+    async fn send_up(&self, up: Up) -> Result<(), SessionOutcome> {
         send(&self.up, up).await
     }
 
-    async fn beat(&self) -> Result<(), Fate> {
+    async fn send_heartbeat(&self) -> Result<(), SessionOutcome> {
         let in_force = match self.has_foreign_tables {
             true => Position::default(),
-            false => (self.parts.in_force)(),
+            false => (self.context.applied_position)(),
         };
         let in_force = Some(position_to_wire(in_force));
-        self.tell(Up::Heartbeat(v1::Heartbeat { in_force })).await
+        self.send_up(Up::Heartbeat(v1::Heartbeat { in_force })).await
     }
 
-    async fn report(&mut self) -> Result<(), Fate> {
-        let batch = self.parts.board.take_unheard();
+    async fn send_reports(&mut self) -> Result<(), SessionOutcome> {
+        let batch = self.context.board.take_unsent();
         if batch.is_empty() {
             return Ok(());
         }
         self.sequence += 1;
         let reports = batch
             .iter()
-            .map(|(_, posted)| wire::report(posted).into())
+            .map(|(_, posted)| convert::report(posted).into())
             .collect();
-        self.said = Some(Said {
+        self.in_flight = Some(InFlightReports {
             sequence: self.sequence,
             tasks: batch.into_iter().map(|(id, _)| id).collect(),
-            again_at: Instant::now() + REPORT_AGAIN,
+            resend_at: Instant::now() + REPORT_ACK_TIMEOUT,
         });
         let message = v1::Reports {
             sequence: self.sequence,
             reports,
         };
-        self.tell(Up::Reports(message)).await?;
+        self.send_up(Up::Reports(message)).await?;
         crash::reached("worker.report.3-said");
         Ok(())
     }
 
-    async fn hear(&mut self, message: v1::SessionDown) -> Result<(), Fate> {
+    async fn handle_message(&mut self, message: v1::SessionDown) -> Result<(), SessionOutcome> {
         match message.down {
-            // Nobody carries them out any more.
-            Some(Down::Assignments(_)) if *self.parts.leaving.borrow() != Leaving::No => Ok(()),
-            Some(Down::Assignments(part)) => self.assignments(part).await,
+            // A leaving node ignores assignments.
+            Some(Down::Assignments(_)) if *self.context.leaving.borrow() != LeaveState::No => Ok(()),
+            Some(Down::Assignments(part)) => self.handle_assignments(part).await,
             Some(Down::ReportsTaken(taken)) => {
                 if self
-                    .said
+                    .in_flight
                     .as_ref()
-                    .is_some_and(|said| said.sequence <= taken.sequence)
+                    .is_some_and(|reports| reports.sequence <= taken.sequence)
                 {
-                    self.said = None;
+                    self.in_flight = None;
                     crash::reached("worker.report.4-taken");
-                    // More may have come while they were under way.
-                    return self.report().await;
+                    // More reports may have been posted in the meantime.
+                    return self.send_reports().await;
                 }
                 Ok(())
             }
             Some(Down::Stream(request)) => {
-                self.parts.streams.serve(request, &self.address);
+                self.context.streams.serve(request, &self.address);
                 Ok(())
             }
-            Some(Down::Membership(said)) => {
-                self.member(said);
+            Some(Down::Membership(reports)) => {
+                self.update_membership(reports);
                 Ok(())
             }
             Some(Down::HeartbeatPeriod(change)) => {
                 self.heartbeat = interval(period(change.period_ns));
                 Ok(())
             }
-            Some(Down::End(end)) => Err(ended(end)),
-            // A second welcome, or a kind of message that this version does not know: neither is an order.
+            Some(Down::End(end)) => Err(outcome_from_end(end)),
+            // Ignore a second welcome, and message types that this version does not know.
             Some(Down::Welcome(_)) | None => Ok(()),
         }
     }
 
-    fn member(&self, said: v1::Membership) {
-        match Membership::try_from(said) {
-            Ok(said) => {
-                self.parts
+    fn update_membership(&self, membership: v1::Membership) {
+        match Membership::try_from(membership) {
+            Ok(membership) => {
+                self.context
                     .membership
-                    .send_if_modified(|known| known.replace(said));
+                    .send_if_modified(|known| known.replace(membership));
             }
-            Err(error) => tracing::warn!(%error, "what the manager says of this node cannot be understood"),
+            Err(error) => tracing::warn!(%error, "the manager sent a malformed membership"),
         }
     }
 
-    async fn assignments(&mut self, part: v1::Assignments) -> Result<(), Fate> {
+    async fn handle_assignments(&mut self, part: v1::Assignments) -> Result<(), SessionOutcome> {
         self.received.history = part.history;
         let whole = match self.joiner.take(part) {
             Ok(Some(whole)) => whole,
             Ok(None) => return Ok(()),
-            Err(malformed) => return Err(Fate::Broken(format!("assignments: {malformed}"))),
+            Err(malformed) => return Err(SessionOutcome::Broken(format!("assignments: {malformed}"))),
         };
-        // Until it is known to be in force.
-        self.parts.resume.send_replace(Resume::default());
-        let (answer, applying) = oneshot::channel();
-        let message = Message::Update(Box::new(wire::update(whole)), answer);
-        let sent = self.parts.supervisor.send(message).await;
-        sent.or(Err(Fate::Broken("the worker is stopping".to_owned())))?;
+        // Request a full set on reconnect until this update is known to be applied.
+        self.context.resume.send_replace(ResumePoint::default());
+        let (reply, applying) = oneshot::channel();
+        let message = SupervisorMessage::Update(Box::new(convert::update(whole)), reply);
+        let sent = self.context.supervisor.send(message).await;
+        sent.or(Err(SessionOutcome::Broken("the worker is stopping".to_owned())))?;
         self.applying = Some(applying);
         Ok(())
     }
 
-    fn applied(&mut self, result: Result<(), Refused>) -> Result<(), Fate> {
+    fn handle_applied(&mut self, result: Result<(), ApplyUpdateError>) -> Result<(), SessionOutcome> {
         let now = Instant::now();
         self.resync = match result {
             Ok(()) => {
-                self.parts.resume.send_replace(self.received);
+                self.context.resume.send_replace(self.received);
                 self.has_foreign_tables = false;
                 None
             }
-            Err(Refused::Order(refusal @ UpdateRefusal::Older { .. })) => {
-                // This manager lags behind the one before: another one, or the same a moment later.
-                return Err(Fate::Broken(refusal.to_string()));
+            Err(ApplyUpdateError::Order(refusal @ UpdateError::Older { .. })) => {
+                // This manager lags behind the previous one. Reconnect to another, or to the same one later.
+                return Err(SessionOutcome::Broken(refusal.to_string()));
             }
-            Err(Refused::Order(refusal @ UpdateRefusal::Gap { .. })) => Some((now, refusal.to_string())),
-            Err(refused @ Refused::Disk(_)) => {
-                tracing::warn!(reason = %refused, "new tasks wait until the disk takes them");
-                Some((now + DISK_PAUSE, refused.to_string()))
+            Err(ApplyUpdateError::Order(refusal @ UpdateError::Gap { .. })) => {
+                Some((now, refusal.to_string()))
+            }
+            Err(refused @ ApplyUpdateError::Disk(_)) => {
+                tracing::warn!(reason = %refused, "cannot store new assignments; retrying");
+                Some((now + DISK_RETRY_DELAY, refused.to_string()))
             }
         };
         Ok(())
     }
 
-    async fn ask_again(&mut self) -> Result<(), Fate> {
+    async fn request_resync(&mut self) -> Result<(), SessionOutcome> {
         match self.resync.take() {
-            Some((_, reason)) => self.tell(Up::Resync(v1::ResyncAssignments { reason })).await,
+            Some((_, reason)) => self.send_up(Up::Resync(v1::ResyncAssignments { reason })).await,
             None => Ok(()),
         }
     }
 }
 
-/// Forgets every position, so that the restored cluster's state is accepted even if it is older. Tasks run on until it arrives.
-async fn start_over(parts: &SessionParts) -> Result<(), Fate> {
+/// Forgets all positions, so that the restored cluster's state is accepted even if it is older. Tasks keep
+/// running until it arrives.
+async fn reset_positions(context: &SessionContext) -> Result<(), SessionOutcome> {
     tracing::warn!("the managers were restored from an older copy: this node resynchronises fully");
-    parts.resume.send_replace(Resume::default());
-    parts.membership.send_replace(Membership::Unknown);
-    let sent = parts.supervisor.send(Message::ForgetPosition).await;
-    sent.or(Err(Fate::Broken("the worker is stopping".to_owned())))
+    context.resume.send_replace(ResumePoint::default());
+    context.membership.send_replace(Membership::Unknown);
+    let sent = context.supervisor.send(SupervisorMessage::ForgetPosition).await;
+    sent.or(Err(SessionOutcome::Broken("the worker is stopping".to_owned())))
 }
 
-/// The answer to the update that is being applied; never, if there is none.
-async fn applied(applying: &mut Option<Applying>) -> Result<(), Refused> {
-    let Some(answer) = applying else {
+/// Waits for the result of the update being applied. Never returns if there is none.
+async fn wait_applied(applying: &mut Option<Applying>) -> Result<(), ApplyUpdateError> {
+    let Some(reply) = applying else {
         return std::future::pending().await;
     };
-    let result = answer.await;
+    let result = reply.await;
     *applying = None;
-    result.unwrap_or_else(|_| Err(Refused::Disk("the worker is stopping".to_owned())))
+    result.unwrap_or_else(|_| Err(ApplyUpdateError::Disk("the worker is stopping".to_owned())))
 }
 
 fn position_to_wire(position: Position) -> v1::Position {
@@ -366,38 +381,41 @@ fn position_to_wire(position: Position) -> v1::Position {
     }
 }
 
-async fn held(parts: &SessionParts) -> Position {
-    let (answer, position) = oneshot::channel();
-    match parts.supervisor.send(Message::Position(answer)).await {
+async fn current_position(context: &SessionContext) -> Position {
+    let (reply, position) = oneshot::channel();
+    match context.supervisor.send(SupervisorMessage::Position(reply)).await {
         Ok(()) => position.await.unwrap_or_default(),
         Err(_) => Position::default(),
     }
 }
 
-async fn send(up: &mpsc::Sender<v1::SessionUp>, message: Up) -> Result<(), Fate> {
+async fn send(up: &mpsc::Sender<v1::SessionUp>, message: Up) -> Result<(), SessionOutcome> {
     let sent = up.send(v1::SessionUp { up: Some(message) }).await;
-    sent.or(Err(Fate::Broken("the manager takes nothing any more".to_owned())))
+    sent.or(Err(SessionOutcome::Broken(
+        "the manager closed the session's input".to_owned(),
+    )))
 }
 
-/// Every node of the cluster may open a session: one that may not is none of them.
-fn refused(status: &tonic::Status) -> Fate {
+/// Converts a rejected session. Every member may open a session, so `Forbidden` means that this node was
+/// removed.
+fn outcome_from_status(status: &tonic::Status) -> SessionOutcome {
     let details = details_of(status);
     match details.code() {
-        v1::ErrorCode::Forbidden => Fate::Removed(details.message),
-        _ => Fate::Broken(details.message),
+        v1::ErrorCode::Forbidden => SessionOutcome::Removed(details.message),
+        _ => SessionOutcome::Broken(details.message),
     }
 }
 
-fn ended(end: v1::SessionEnd) -> Fate {
+fn outcome_from_end(end: v1::SessionEnd) -> SessionOutcome {
     if end.reconnect {
-        Fate::Ended(end.reason)
+        SessionOutcome::Ended(end.reason)
     } else {
-        Fate::Removed(end.reason)
+        SessionOutcome::Removed(end.reason)
     }
 }
 
 fn period(nanos: u64) -> Duration {
-    Duration::from_nanos(nanos).clamp(SHORTEST_PERIOD, LONGEST_PERIOD)
+    Duration::from_nanos(nanos).clamp(MIN_HEARTBEAT_PERIOD, MAX_HEARTBEAT_PERIOD)
 }
 
 fn interval(period: Duration) -> Interval {

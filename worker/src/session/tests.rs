@@ -1,10 +1,10 @@
-//! The session against a manager of a few lines, over a plain connection.
+//! Tests of the session against a minimal fake manager, without TLS.
 
 use super::*;
-use crate::assignment::{AssignmentSet, AssignmentUpdate, Position, UpdateRefusal};
-use crate::board::Posted;
+use crate::assignment::{AssignmentSet, AssignmentUpdate, Position, UpdateError};
+use crate::board::PostedReport;
 use crate::name::container_of;
-use crate::supervisor::Refused;
+use crate::supervisor::ApplyUpdateError;
 use crate::task::{Origin, Report};
 use crate::testing::assigned;
 use futures::future::BoxFuture;
@@ -17,18 +17,18 @@ use tokio_stream::wrappers::{ReceiverStream, TcpListenerStream};
 use tonic::transport::{Endpoint, Server};
 use tonic::{Request, Response, Status, Streaming};
 
-/// One accepted session, in the test's hands.
-struct Held {
+/// The manager's side of an accepted session.
+struct ManagerSide {
     up: Streaming<v1::SessionUp>,
     down: mpsc::Sender<Result<v1::SessionDown, Status>>,
 }
 
-struct Fake {
-    sessions: mpsc::Sender<Held>,
+struct FakeManager {
+    sessions: mpsc::Sender<ManagerSide>,
 }
 
 #[tonic::async_trait]
-impl v1::dispatcher_server::Dispatcher for Fake {
+impl v1::dispatcher_server::Dispatcher for FakeManager {
     type SessionStream = ReceiverStream<Result<v1::SessionDown, Status>>;
 
     async fn session(
@@ -37,14 +37,14 @@ impl v1::dispatcher_server::Dispatcher for Fake {
     ) -> Result<Response<Self::SessionStream>, Status> {
         let (down, stream) = mpsc::channel(16);
         let up = request.into_inner();
-        self.sessions.send(Held { up, down }).await.unwrap();
+        self.sessions.send(ManagerSide { up, down }).await.unwrap();
         Ok(Response::new(ReceiverStream::new(stream)))
     }
 }
 
-struct Plain(SocketAddr);
+struct PlainDial(SocketAddr);
 
-impl Dial for Plain {
+impl Dial for PlainDial {
     fn dial(&self) -> BoxFuture<'_, Result<Connection, CallError>> {
         self.dial_back(self.0.to_string())
     }
@@ -69,18 +69,19 @@ impl ServeStreams for NoStreams {
 }
 
 struct Rig {
-    sessions: mpsc::Receiver<Held>,
+    sessions: mpsc::Receiver<ManagerSide>,
     board: Arc<Board>,
-    link: watch::Receiver<Link>,
+    link: watch::Receiver<Connectivity>,
     updates: mpsc::Receiver<AssignmentUpdate>,
 }
 
-/// A session against the fake manager, and a supervisor that keeps the set and tells what it took.
+/// Starts a session against the fake manager, with a supervisor that keeps the assignment set and forwards
+/// each update to the test.
 async fn rig() -> Rig {
     let (sessions, accepted) = mpsc::channel(4);
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
-    let service = v1::dispatcher_server::DispatcherServer::new(Fake { sessions });
+    let service = v1::dispatcher_server::DispatcherServer::new(FakeManager { sessions });
     let serving = Server::builder()
         .add_service(service)
         .serve_with_incoming(TcpListenerStream::new(listener));
@@ -91,30 +92,33 @@ async fn rig() -> Rig {
         let mut set = AssignmentSet::default();
         while let Some(message) = messages.recv().await {
             match message {
-                Message::Position(answer) => drop(answer.send(set.at)),
-                Message::ForgetPosition => set.at = Position::default(),
-                Message::Update(update, answer) => {
-                    let taken = set.apply((*update).clone()).map(drop).map_err(Refused::Order);
+                SupervisorMessage::Position(reply) => drop(reply.send(set.at)),
+                SupervisorMessage::ForgetPosition => set.at = Position::default(),
+                SupervisorMessage::Update(update, reply) => {
+                    let taken = set
+                        .apply((*update).clone())
+                        .map(drop)
+                        .map_err(ApplyUpdateError::Order);
                     seen.send(*update).await.unwrap();
-                    drop(answer.send(taken));
+                    drop(reply.send(taken));
                 }
             }
         }
     });
     let board = Arc::new(Board::default());
-    let (link, linked) = watch::channel(Link::Lost);
+    let (link, linked) = watch::channel(Connectivity::Lost);
     let (_, description) = watch::channel(NodeDescription::default());
-    let parts = SessionParts {
-        dial: Arc::new(Plain(address)),
+    let parts = SessionContext {
+        dial: Arc::new(PlainDial(address)),
         board: Arc::clone(&board),
         supervisor,
         streams: Arc::new(NoStreams),
         description,
-        in_force: Arc::new(Position::default),
+        applied_position: Arc::new(Position::default),
         contact: watch::Sender::new(Contact::Lost(String::new())),
         membership: watch::Sender::default(),
         leaving: watch::Sender::default().subscribe(),
-        start_is_known: Arc::default(),
+        start_reported: Arc::default(),
         resume: watch::Sender::default(),
     };
     tokio::spawn(keep_open(parts, link));
@@ -127,28 +131,29 @@ async fn rig() -> Rig {
 }
 
 impl Rig {
-    async fn accept(&mut self) -> (Held, v1::Hello) {
+    async fn accept(&mut self) -> (ManagerSide, v1::Hello) {
         self.welcome(false).await
     }
 
-    async fn welcome(&mut self, history_changed: bool) -> (Held, v1::Hello) {
-        let mut held = within(self.sessions.recv()).await.unwrap();
-        let Up::Hello(hello) = held.next().await else {
+    async fn welcome(&mut self, history_changed: bool) -> (ManagerSide, v1::Hello) {
+        let mut manager = within(self.sessions.recv()).await.unwrap();
+        let Up::Hello(hello) = manager.next().await else {
             panic!("a session begins with its hello");
         };
-        held.tell(Down::Welcome(v1::Welcome {
-            heartbeat_period_ns: 100_000_000,
-            model_version: 7,
-            history_changed,
-            ..v1::Welcome::default()
-        }))
-        .await;
-        (held, hello)
+        manager
+            .send(Down::Welcome(v1::Welcome {
+                heartbeat_period_ns: 100_000_000,
+                model_version: 7,
+                history_changed,
+                ..v1::Welcome::default()
+            }))
+            .await;
+        (manager, hello)
     }
 }
 
-impl Held {
-    async fn tell(&self, down: Down) {
+impl ManagerSide {
+    async fn send(&self, down: Down) {
         self.down
             .send(Ok(v1::SessionDown { down: Some(down) }))
             .await
@@ -159,8 +164,8 @@ impl Held {
         within(self.up.message()).await.unwrap().unwrap().up.unwrap()
     }
 
-    /// The next message that is no heartbeat.
-    async fn word(&mut self) -> Up {
+    /// Returns the next message that is not a heartbeat.
+    async fn next_non_heartbeat(&mut self) -> Up {
         loop {
             match self.next().await {
                 Up::Heartbeat(_) => {}
@@ -170,9 +175,9 @@ impl Held {
     }
 
     async fn reports(&mut self) -> v1::Reports {
-        match self.word().await {
+        match self.next_non_heartbeat().await {
             Up::Reports(reports) => reports,
-            other => panic!("expected reports, heard {other:?}"),
+            other => panic!("expected reports, found {other:?}"),
         }
     }
 }
@@ -199,7 +204,7 @@ fn part(prev: Option<u64>, index: u64, removed: &[&str], last: bool) -> Down {
 
 fn post(board: &Board, number: u32, state: TaskState) {
     let task = assigned(number);
-    board.post(Posted {
+    board.post(PostedReport {
         container: container_of(&task.id, 0).unwrap(),
         report: Report {
             state,
@@ -212,55 +217,52 @@ fn post(board: &Board, number: u32, state: TaskState) {
 }
 
 #[tokio::test]
-async fn parts_are_joined_and_a_gap_asks_for_everything() {
+async fn joins_parts_and_resyncs_after_gap() {
     let mut rig = rig().await;
-    let (mut held, hello) = rig.accept().await;
+    let (mut manager, hello) = rig.accept().await;
     assert_eq!(hello.held, Some(v1::Position { epoch: 0, index: 0 }));
-    within(rig.link.wait_for(|link| *link == Link::Session))
+    within(rig.link.wait_for(|link| *link == Connectivity::Session))
         .await
         .unwrap();
-    held.tell(part(None, 5, &[], true)).await;
+    manager.send(part(None, 5, &[], true)).await;
     assert!(matches!(
         within(rig.updates.recv()).await,
         Some(AssignmentUpdate::Full { .. })
     ));
     let (one, two) = (assigned(1).id, assigned(2).id);
-    held.tell(part(Some(5), 7, &[one.as_str()], false)).await;
-    held.tell(part(Some(5), 7, &[two.as_str()], true)).await;
+    manager.send(part(Some(5), 7, &[one.as_str()], false)).await;
+    manager.send(part(Some(5), 7, &[two.as_str()], true)).await;
     let Some(AssignmentUpdate::Diff { at, removed, .. }) = within(rig.updates.recv()).await else {
         panic!("expected a diff");
     };
     assert_eq!((at, removed), (Position { epoch: 1, index: 7 }, vec![one, two]));
-    held.tell(part(Some(6), 9, &[], true)).await;
-    let gap = UpdateRefusal::Gap {
+    manager.send(part(Some(6), 9, &[], true)).await;
+    let gap = UpdateError::Gap {
         held: Position { epoch: 1, index: 7 },
         prev: Position { epoch: 1, index: 6 },
     };
-    match held.word().await {
+    match manager.next_non_heartbeat().await {
         Up::Resync(resync) => assert_eq!(resync.reason, gap.to_string()),
-        other => panic!("expected a resync, heard {other:?}"),
+        other => panic!("expected a resync, found {other:?}"),
     }
-    // An older position ends the session, and the next one says what is held.
-    held.tell(part(None, 3, &[], true)).await;
+    // An older position ends the session. The next hello carries the current position.
+    manager.send(part(None, 3, &[], true)).await;
     let (_held, hello) = rig.accept().await;
     assert_eq!(hello.held, Some(v1::Position { epoch: 1, index: 7 }));
-    assert_eq!(
-        hello.resume_version, 0,
-        "after a refused update everything is needed"
-    );
+    assert_eq!(hello.resume_version, 0, "a rejected update requires the full set");
 }
 
 #[tokio::test]
-async fn only_the_first_session_asks_for_everything() {
+async fn only_first_session_requests_full_set() {
     let mut rig = rig().await;
-    let (held, hello) = rig.accept().await;
+    let (manager, hello) = rig.accept().await;
     assert_eq!(hello.resume_version, 0);
-    held.tell(part(None, 5, &[], true)).await;
+    manager.send(part(None, 5, &[], true)).await;
     let end = v1::SessionEnd {
         reason: "the manager stops".to_owned(),
         reconnect: true,
     };
-    held.tell(Down::End(end)).await;
+    manager.send(Down::End(end)).await;
     let (_held, hello) = rig.accept().await;
     assert_eq!((hello.held.unwrap().index, hello.resume_version), (5, 7));
     assert_eq!(hello.history, 105);
@@ -269,51 +271,57 @@ async fn only_the_first_session_asks_for_everything() {
 #[tokio::test]
 async fn a_restored_cluster_replaces_newer_assignments() {
     let mut rig = rig().await;
-    let (held, _) = rig.accept().await;
-    held.tell(part(None, 9, &[], true)).await;
-    drop(held);
-    let (held, hello) = rig.welcome(true).await;
+    let (manager, _) = rig.accept().await;
+    manager.send(part(None, 9, &[], true)).await;
+    drop(manager);
+    let (manager, hello) = rig.welcome(true).await;
     assert_eq!(hello.held.unwrap().index, 9);
-    held.tell(part(None, 4, &[], true)).await;
-    drop(held);
+    manager.send(part(None, 4, &[], true)).await;
+    drop(manager);
     let (_held, hello) = rig.accept().await;
     assert_eq!((hello.held.unwrap().index, hello.history), (4, 104));
 }
 
 #[tokio::test]
-async fn reports_that_nobody_answers_are_said_again_in_the_same_session() {
+async fn resends_unacknowledged_reports() {
     let mut rig = rig().await;
-    let (mut held, _) = rig.accept().await;
+    let (mut manager, _) = rig.accept().await;
     post(&rig.board, 1, TaskState::Preparing);
-    let first = held.reports().await;
+    let first = manager.reports().await;
     post(&rig.board, 2, TaskState::Preparing);
-    let again = held.reports().await;
+    let again = manager.reports().await;
     assert!(again.sequence > first.sequence);
-    assert_eq!(again.reports.len(), 2, "with what has come meanwhile");
-    // A late answer to the first is none to the second.
-    held.tell(Down::ReportsTaken(v1::ReportsTaken {
-        sequence: first.sequence,
-    }))
-    .await;
-    assert_eq!(held.reports().await.reports.len(), 2);
+    assert_eq!(
+        again.reports.len(),
+        2,
+        "includes the report posted in the meantime"
+    );
+    // A late acknowledgement of the first message does not cover the second.
+    manager
+        .send(Down::ReportsTaken(v1::ReportsTaken {
+            sequence: first.sequence,
+        }))
+        .await;
+    assert_eq!(manager.reports().await.reports.len(), 2);
 }
 
 #[tokio::test]
-async fn reports_are_folded_and_said_again_when_a_session_breaks() {
+async fn merges_reports_and_resends_after_reconnect() {
     let mut rig = rig().await;
-    let (mut held, _) = rig.accept().await;
+    let (mut manager, _) = rig.accept().await;
     post(&rig.board, 1, TaskState::Preparing);
-    let first = held.reports().await;
+    let first = manager.reports().await;
     assert_eq!(first.reports.len(), 1);
-    // While the first is under way: only the latest of each task is said.
+    // While the first message is in flight, only each task's latest report is kept.
     post(&rig.board, 1, TaskState::Starting);
     post(&rig.board, 1, TaskState::Running);
     post(&rig.board, 2, TaskState::Preparing);
-    held.tell(Down::ReportsTaken(v1::ReportsTaken {
-        sequence: first.sequence,
-    }))
-    .await;
-    let second = held.reports().await;
+    manager
+        .send(Down::ReportsTaken(v1::ReportsTaken {
+            sequence: first.sequence,
+        }))
+        .await;
+    let second = manager.reports().await;
     let states: Vec<_> = second
         .reports
         .iter()
@@ -321,25 +329,29 @@ async fn reports_are_folded_and_said_again_when_a_session_breaks() {
         .collect();
     assert_eq!(states.len(), 2);
     assert!(states.contains(&v1::TaskState::Running));
-    drop(held);
-    let (mut held, _) = rig.accept().await;
+    drop(manager);
+    let (mut manager, _) = rig.accept().await;
     assert_eq!(
-        held.reports().await.reports.len(),
+        manager.reports().await.reports.len(),
         2,
-        "nobody said that they were durable"
+        "the reports were never acknowledged"
     );
 }
 
 #[tokio::test]
-async fn past_its_time_without_a_manager_the_node_counts_as_cut_off() {
-    let (link, mut linked) = watch::channel(Link::Lost);
+async fn node_is_cut_off_after_deadline() {
+    let (link, mut linked) = watch::channel(Connectivity::Lost);
     let forever = with_cut_off(&link, Instant::now(), std::future::pending::<()>());
     tokio::select! {
         () = forever => {}
-        changed = within(linked.wait_for(|link| *link == Link::CutOff)) => drop(changed.unwrap()),
+        changed = within(linked.wait_for(|link| *link == Connectivity::CutOff)) => drop(changed.unwrap()),
     }
-    link.send_replace(Link::Session);
+    link.send_replace(Connectivity::Session);
     let short = with_cut_off(&link, Instant::now(), async { 7 });
     assert_eq!(within(short).await, 7);
-    assert_eq!(*link.borrow(), Link::Session, "in session nothing is due");
+    assert_eq!(
+        *link.borrow(),
+        Connectivity::Session,
+        "the deadline does not apply during a session"
+    );
 }

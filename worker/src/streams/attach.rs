@@ -1,12 +1,12 @@
-//! The streams of a task's own program, joined to the manager's.
+//! Attaches a client to the stdio of a task's main process.
 //!
-//! The client is there before a task that waits for one is started, its terminal has its size by then, and it hears
-//! how the program ended after everything that it wrote. When the client goes, the program goes on.
+//! For a task that waits for a client, the client is attached and the terminal is sized before the start. The
+//! exit status is sent after all output. The process keeps running if the client disconnects.
 
-use super::exec::{RUNTIME_FAILED, exited, send_chunk, terminal_size};
-use super::{Attached, Gone, Incoming, TaskStreams};
-use crate::board::Posted;
-use crate::keeper::chain;
+use super::exec::{RUNTIME_FAILED, send_chunk, send_exit, terminal_size};
+use super::{Disconnected, Incoming, OpenStream, TaskStreams};
+use crate::board::PostedReport;
+use crate::task_runner::error_chain;
 use futures::StreamExt;
 use shoal_agent_runtime::{
     AttachControl, AttachError, AttachSession, AttachSpec, AttachStream, ContainerId, ExecStdin, Runtime,
@@ -19,18 +19,18 @@ use tokio::sync::mpsc;
 impl TaskStreams {
     pub(super) async fn attach_to(
         &self,
-        attached: &mut Attached,
+        stream: &mut OpenStream,
         request: v1::AttachStreamRequest,
-    ) -> Result<(), Gone> {
+    ) -> Result<(), Disconnected> {
         let Some(posted) = self.posted(&request.task) else {
             let message = format!("task {} is not on this node any more", request.task);
             let hint = "shoal service ps shows where the service's tasks are";
-            return attached.fail(message, hint).await;
+            return stream.fail(message, hint).await;
         };
         let options = request.options.unwrap_or_default();
         let session = match self.session(&posted, &options).await {
             Ok(session) => session,
-            Err(error) => return refuse(attached, &request.task, &error).await,
+            Err(error) => return send_error(stream, &request.task, &error).await,
         };
         let AttachSession {
             stdin,
@@ -41,11 +41,11 @@ impl TaskStreams {
             task: request.task,
             pid: 0,
         };
-        attached.send(Up::ExecStarted(started)).await?;
+        stream.send(Up::ExecStarted(started)).await?;
         if let Some(clients) = &self.clients {
-            clients.came(&posted.task.id);
+            clients.mark_attached(&posted.task.id);
         }
-        let Attached { up, down } = attached;
+        let OpenStream { up, down } = stream;
         let input = Input {
             runtime: &self.runtime,
             container: &posted.container,
@@ -53,14 +53,14 @@ impl TaskStreams {
             control,
         };
         tokio::select! {
-            () = input.pump_down(down) => Err(Gone),
+            () = input.pump_down(down) => Err(Disconnected),
             sent = self.pump_up(up, output, &posted) => sent,
         }
     }
 
     async fn session(
         &self,
-        posted: &Posted,
+        posted: &PostedReport,
         options: &v1::AttachOptions,
     ) -> Result<AttachSession, AttachError> {
         let spec = AttachSpec {
@@ -78,30 +78,31 @@ impl TaskStreams {
         &self,
         up: &mpsc::Sender<v1::StreamUp>,
         mut output: AttachStream,
-        posted: &Posted,
-    ) -> Result<(), Gone> {
+        posted: &PostedReport,
+    ) -> Result<(), Disconnected> {
         while let Some(Ok(chunk)) = output.next().await {
             send_chunk(up, chunk).await?;
         }
-        let (code, message) = self.end_of(posted).await;
-        exited(up, code, &message).await
+        let (code, message) = self.exit_status(posted).await;
+        send_exit(up, code, &message).await
     }
 
-    /// How the program ended. Its container may be removed by then, but not before the board says it.
-    async fn end_of(&self, posted: &Posted) -> (i32, String) {
+    /// Returns the process's exit code and any error message. The container may already be removed, but only
+    /// after its exit was posted on the board.
+    async fn exit_status(&self, posted: &PostedReport) -> (i32, String) {
         let error = match self.runtime.wait(&posted.container).await {
             Ok(exit) => return (exit.code, String::new()),
-            Err(error) => chain(&error),
+            Err(error) => error_chain(&error),
         };
-        let said = self.board.get(&posted.task.id).map(|posted| posted.report);
-        match said.and_then(|report| report.exit_code) {
+        let report = self.board.get(&posted.task.id).map(|posted| posted.report);
+        match report.and_then(|report| report.exit_code) {
             Some(code) => (code, String::new()),
             None => (RUNTIME_FAILED, error),
         }
     }
 }
 
-/// Where what comes from the client goes.
+/// The destination of the client's input.
 struct Input<'a> {
     runtime: &'a Runtime,
     container: &'a ContainerId,
@@ -110,7 +111,7 @@ struct Input<'a> {
 }
 
 impl Input<'_> {
-    /// Returns when the client has gone.
+    /// Forwards input until the client disconnects.
     async fn pump_down(mut self, down: &mut Incoming) {
         while let Ok(Some(message)) = down.message().await {
             match message.down {
@@ -118,14 +119,14 @@ impl Input<'_> {
                     if let Some(open) = self.stdin.as_mut()
                         && open.write_all(&data).await.is_err()
                     {
-                        // The program closed its input; its output and end are still to come.
+                        // The process closed its stdin. Its output and exit status are still to come.
                         self.stdin = None;
                     }
                 }
                 Some(Down::StdinClose(_)) => self.close_stdin().await,
                 Some(Down::Resize(size)) => {
                     if let Err(error) = self.control.resize(terminal_size(size)) {
-                        tracing::debug!(error = %chain(&error), "a terminal was not resized");
+                        tracing::debug!(error = %error_chain(&error), "cannot resize the terminal");
                     }
                 }
                 Some(Down::Signal(number)) => self.signal(number).await,
@@ -140,7 +141,7 @@ impl Input<'_> {
             return;
         }
         if let Err(error) = self.runtime.close_stdin(self.container).await {
-            tracing::debug!(error = %chain(&error), "a program's input was not closed");
+            tracing::debug!(error = %error_chain(&error), "cannot close the container's stdin");
         }
     }
 
@@ -150,24 +151,24 @@ impl Input<'_> {
                 .runtime
                 .kill(self.container, signal)
                 .await
-                .map_err(|error| chain(&error)),
+                .map_err(|error| error_chain(&error)),
             Err(error) => Err(error.to_string()),
         };
         if let Err(reason) = sent {
-            tracing::debug!(reason, "a signal did not reach a program");
+            tracing::debug!(reason, "cannot signal the container");
         }
     }
 }
 
-async fn refuse(attached: &Attached, task: &str, error: &AttachError) -> Result<(), Gone> {
+async fn send_error(stream: &OpenStream, task: &str, error: &AttachError) -> Result<(), Disconnected> {
     let hint = match error {
         AttachError::NotFound(_) => "shoal service ps shows which tasks run",
-        AttachError::NotRunning(_) => "shoal logs shows what it wrote",
-        AttachError::NoStdin(_) => "leave -i away, or make the service with an open standard input",
-        AttachError::OldShim(_) => "shoal service update --force makes the service's containers anew",
-        AttachError::Shim { .. } => "`shoal service ps` shows the task, the daemon's log says more",
+        AttachError::NotRunning(_) => "shoal logs shows its output",
+        AttachError::NoStdin(_) => "omit -i, or create the service with an open standard input",
+        AttachError::OldShim(_) => "shoal service update --force recreates the service's containers",
+        AttachError::Shim { .. } => "see `shoal service ps` for the task, and the daemon's log for details",
     };
-    attached
-        .fail(format!("attaching to task {task}: {}", chain(error)), hint)
+    stream
+        .fail(format!("attaching to task {task}: {}", error_chain(error)), hint)
         .await
 }

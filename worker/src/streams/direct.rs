@@ -1,9 +1,9 @@
-//! Logs, commands and programs of this node's tasks for a client of the node's own services.
+//! Logs, exec and attach for clients of the node's local service.
 //!
-//! No manager is involved, so they work on a worker's socket. The client's messages are translated to those of a manager's
-//! stream, and served by the same code. Dropping the output ends what runs behind it.
+//! No manager is involved, so these work on a worker's socket. The client's messages are translated into
+//! those of a manager's stream and served by the same code. Dropping the output cancels the operation.
 
-use super::{Attached, Gone, Incoming, TaskStreams};
+use super::{Disconnected, Incoming, OpenStream, TaskStreams};
 use futures::{StreamExt, future::ready, stream::BoxStream};
 use shoal_api::convert::{Details, status};
 use shoal_api::limits::STREAM_CHUNKS;
@@ -37,22 +37,23 @@ impl TaskStreams {
             }
             _ => return Err(invalid("expected ExecStart or AttachStart as the first message")),
         };
-        let (mut attached, down, output) = connect();
-        let client = attached.up.clone();
+        let (mut stream, down, output) = connect();
+        let client = stream.up.clone();
         tokio::spawn(async move {
             tokio::select! {
-                () = pass_input(input, &down) => {}
+                () = forward_input(input, &down) => {}
                 () = down.closed() => {}
                 () = client.closed() => {}
             }
         });
         tokio::spawn(async move {
             log_end(match program {
-                Program::New(request) => self.exec(&mut attached, request).await,
-                Program::Running(request) => self.attach_to(&mut attached, request).await,
+                Program::New(request) => self.exec(&mut stream, request).await,
+                Program::Running(request) => self.attach_to(&mut stream, request).await,
             });
         });
-        // A detached command outlives its answer, so the exit ends the output, and not the queue's end.
+        // A detached command outlives its response, so end the output at the exit message rather than when
+        // the queue closes.
         let responses = futures::stream::unfold(Some(output), |output| async move {
             let mut output = output?;
             let response = exec_response(output.recv().await?.up);
@@ -68,18 +69,18 @@ impl TaskStreams {
     pub(crate) fn logs_directly(self, request: v1::LogsRequest) -> Result<LogOutput, Status> {
         let Some(Of::Task(task)) = request.of else {
             return Err(invalid(
-                "expected a task's id: only managers know the logs of services",
+                "expected a task's id: service logs are only available from managers",
             ));
         };
         let request = v1::LogStreamRequest {
             task: task.clone(),
             options: request.options,
         };
-        let (mut attached, down, output) = connect();
+        let (mut stream, down, output) = connect();
         tokio::spawn(async move {
-            let client = attached.up.clone();
+            let client = stream.up.clone();
             tokio::select! {
-                served = self.logs(&mut attached, request) => log_end(served),
+                served = self.logs(&mut stream, request) => log_end(served),
                 () = client.closed() => {}
             }
             drop(down);
@@ -101,20 +102,22 @@ impl TaskStreams {
     }
 }
 
-/// A stream, with the other ends of its input and output. It takes a closed input for a client that has gone.
+/// Creates an in-process stream and returns it with the other ends of its input and output. A closed input
+/// counts as a disconnect.
 fn connect() -> (
-    Attached,
+    OpenStream,
     mpsc::Sender<v1::StreamDown>,
     mpsc::Receiver<v1::StreamUp>,
 ) {
     let (up, output) = mpsc::channel(STREAM_CHUNKS);
     let (input, down) = mpsc::channel(STREAM_CHUNKS);
     let down = Incoming::Direct(down);
-    (Attached { up, down }, input, output)
+    (OpenStream { up, down }, input, output)
 }
 
-/// Returns if the client's connection breaks. A client that merely ends its input still listens.
-async fn pass_input(mut input: Streaming<v1::ExecRequest>, to: &mpsc::Sender<v1::StreamDown>) {
+/// Forwards the client's input until its connection breaks. A client that only closes its input still
+/// receives output.
+async fn forward_input(mut input: Streaming<v1::ExecRequest>, to: &mpsc::Sender<v1::StreamDown>) {
     while let Ok(message) = input.message().await {
         let has_ended = message.is_none();
         let down = match message.map(|message| message.request) {
@@ -152,8 +155,8 @@ fn invalid(message: &str) -> Status {
     status(Details::of(ErrorCode::Invalid, message))
 }
 
-fn log_end(served: Result<(), Gone>) {
+fn log_end(served: Result<(), Disconnected>) {
     if served.is_err() {
-        tracing::debug!("a stream's reader has gone");
+        tracing::debug!("the stream's reader disconnected");
     }
 }

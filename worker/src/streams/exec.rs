@@ -1,11 +1,11 @@
-//! A command in a task's container, its streams joined to the manager's.
+//! Runs a command in a task's container and connects its stdio to a stream.
 //!
-//! Down and up are pumped side by side: a command that does not read its input still gets its output out.
-//! When the client goes, the session is dropped, which ends the command, unless it was started detached.
+//! Input and output are forwarded concurrently, so a command that does not read its input can still write. If
+//! the client disconnects, the exec session is dropped, which kills the command unless it is detached.
 
-use super::{Attached, Gone, Incoming, TaskStreams};
+use super::{Disconnected, Incoming, OpenStream, TaskStreams};
 use crate::clock;
-use crate::keeper::chain;
+use crate::task_runner::error_chain;
 use futures::StreamExt;
 use shoal_agent_runtime::{
     ExecControl, ExecError, ExecExit, ExecOutput, ExecSpec, ExecStdin, ExecStream, Signal, TerminalSize,
@@ -16,10 +16,11 @@ use std::time::{Duration, Instant};
 use tokio::io::AsyncWriteExt;
 use tokio::sync::mpsc;
 
-/// What a container's runtime answers where the command is not to blame, as Docker.
+/// Exit code for a failure of the runtime rather than the command, as in Docker.
 pub(super) const RUNTIME_FAILED: i32 = 126;
-/// A command's children may keep its output open after its end: what comes so late is still sent, as in Docker.
-const LAST_WORDS: Duration = Duration::from_secs(2);
+/// How long to keep forwarding output after the command exits, as in Docker. Its children may hold the output
+/// open.
+const OUTPUT_DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 const DEFAULT_SIZE: TerminalSize = TerminalSize {
     columns: 80,
     rows: 24,
@@ -28,12 +29,12 @@ const DEFAULT_SIZE: TerminalSize = TerminalSize {
 impl TaskStreams {
     pub(super) async fn exec(
         &self,
-        attached: &mut Attached,
+        stream: &mut OpenStream,
         request: v1::ExecStreamRequest,
-    ) -> Result<(), Gone> {
+    ) -> Result<(), Disconnected> {
         let Some(posted) = self.posted(&request.task) else {
             let message = format!("task {} is not on this node any more", request.task);
-            return attached
+            return stream
                 .fail(message, "shoal service ps shows where the service's tasks are")
                 .await;
         };
@@ -42,48 +43,49 @@ impl TaskStreams {
         let spec = spec(options);
         let session = match self.runtime.exec(&posted.container, spec).await {
             Ok(session) => session,
-            Err(error) => return refuse(attached, &request.task, &error).await,
+            Err(error) => return send_error(stream, &request.task, &error).await,
         };
         let started = v1::ExecStarted {
             task: request.task,
             pid: 0,
         };
-        attached.send(Up::ExecStarted(started)).await?;
+        stream.send(Up::ExecStarted(started)).await?;
         if detach {
-            exited(&attached.up, 0, "").await?;
-            // Kept until the command ends, since dropping the session would end it; the stream's place stays taken.
+            send_exit(&stream.up, 0, "").await?;
+            // Hold the session until the command exits, since dropping it would kill the command. The
+            // stream's permit stays in use.
             let (_stdin, _control) = (session.stdin, session.control);
-            throw_away(session.output, session.exit).await;
+            discard_output(session.output, session.exit).await;
             return Ok(());
         }
-        let Attached { up, down } = attached;
+        let OpenStream { up, down } = stream;
         tokio::select! {
-            () = pump_down(down, session.stdin, session.control) => Err(Gone),
+            () = pump_down(down, session.stdin, session.control) => Err(Disconnected),
             sent = pump_up(up, session.output, session.exit) => sent,
         }
     }
 }
 
-async fn refuse(attached: &Attached, task: &str, error: &ExecError) -> Result<(), Gone> {
+async fn send_error(stream: &OpenStream, task: &str, error: &ExecError) -> Result<(), Disconnected> {
     match error {
-        ExecError::Command { message, exit_code } => exited(&attached.up, *exit_code, message).await,
+        ExecError::Command { message, exit_code } => send_exit(&stream.up, *exit_code, message).await,
         ExecError::NotFound(_) | ExecError::NotRunning(_) => {
             let message = format!("task {task} is not running");
-            attached
+            stream
                 .fail(message, "shoal service ps shows which tasks run")
                 .await
         }
         ExecError::Paused(_) => {
-            let message = format!("task {task} is paused: no program can begin in it");
-            attached.fail(message, "`shoal unpause` lets it go on").await
+            let message = format!("task {task} is paused: cannot run a command in it");
+            stream.fail(message, "run `shoal unpause` first").await
         }
-        // What was asked for cannot be had: as Docker answers for an unknown user.
-        ExecError::Spec { .. } => exited(&attached.up, RUNTIME_FAILED, &chain(error)).await,
+        // An invalid exec spec gets the exit code that Docker uses for an unknown user.
+        ExecError::Spec { .. } => send_exit(&stream.up, RUNTIME_FAILED, &error_chain(error)).await,
         ExecError::Spawn { .. } | ExecError::Shim { .. } => {
-            attached
+            stream
                 .fail(
-                    chain(error),
-                    "`shoal service ps` shows the task, the daemon's log says more",
+                    error_chain(error),
+                    "see `shoal service ps` for the task, and the daemon's log for details",
                 )
                 .await
         }
@@ -110,7 +112,7 @@ pub(super) fn terminal_size(size: v1::TerminalSize) -> TerminalSize {
     }
 }
 
-/// Returns when the client has gone.
+/// Forwards input until the client disconnects.
 async fn pump_down(down: &mut Incoming, stdin: Option<ExecStdin>, control: ExecControl) {
     let mut stdin = stdin;
     while let Ok(Some(message)) = down.message().await {
@@ -119,14 +121,14 @@ async fn pump_down(down: &mut Incoming, stdin: Option<ExecStdin>, control: ExecC
                 if let Some(open) = stdin.as_mut()
                     && open.write_all(&data).await.is_err()
                 {
-                    // The command closed its input; its output and end are still to come.
+                    // The command closed its stdin. Its output and exit status are still to come.
                     stdin = None;
                 }
             }
             Some(Down::StdinClose(_)) => stdin = None,
             Some(Down::Resize(size)) => {
                 if let Err(error) = control.resize(terminal_size(size)) {
-                    tracing::debug!(error = %chain(&error), "a terminal was not resized");
+                    tracing::debug!(error = %error_chain(&error), "cannot resize the terminal");
                 }
             }
             Some(Down::Signal(number)) => signal(&control, number).await,
@@ -138,11 +140,11 @@ async fn pump_down(down: &mut Incoming, stdin: Option<ExecStdin>, control: ExecC
 
 async fn signal(control: &ExecControl, number: i32) {
     let sent = match Signal::try_from(number) {
-        Ok(signal) => control.signal(signal).await.map_err(|error| chain(&error)),
+        Ok(signal) => control.signal(signal).await.map_err(|error| error_chain(&error)),
         Err(error) => Err(error.to_string()),
     };
     if let Err(reason) = sent {
-        tracing::debug!(reason, "a signal did not reach a command");
+        tracing::debug!(reason, "cannot signal the command");
     }
 }
 
@@ -150,9 +152,9 @@ async fn pump_up(
     up: &mpsc::Sender<v1::StreamUp>,
     mut output: ExecStream,
     mut exit: ExecExit,
-) -> Result<(), Gone> {
+) -> Result<(), Disconnected> {
     let mut code = None;
-    let mut last_words = None;
+    let mut drain_deadline = None;
     loop {
         tokio::select! {
             biased;
@@ -162,9 +164,9 @@ async fn pump_up(
             },
             ended = exit.wait(), if code.is_none() => {
                 code = Some(ended);
-                last_words = Some(Instant::now() + LAST_WORDS);
+                drain_deadline = Some(Instant::now() + OUTPUT_DRAIN_TIMEOUT);
             }
-            () = clock::sleep_until(last_words) => break,
+            () = clock::sleep_until(drain_deadline) => break,
         }
     }
     let ended = match code {
@@ -172,20 +174,23 @@ async fn pump_up(
         None => exit.wait().await,
     };
     match ended {
-        Ok(code) => exited(up, code, "").await,
-        Err(error) => exited(up, RUNTIME_FAILED, &chain(&error)).await,
+        Ok(code) => send_exit(up, code, "").await,
+        Err(error) => send_exit(up, RUNTIME_FAILED, &error_chain(&error)).await,
     }
 }
 
-/// A pipe that nobody reads would hold the command up.
-async fn throw_away(mut output: ExecStream, mut exit: ExecExit) {
+/// Discards the output until the command exits. An unread pipe would block it.
+async fn discard_output(mut output: ExecStream, mut exit: ExecExit) {
     while let Some(Ok(_)) = output.next().await {}
     if let Err(error) = exit.wait().await {
-        tracing::debug!(error = %chain(&error), "a detached command was lost");
+        tracing::debug!(error = %error_chain(&error), "a detached command was lost");
     }
 }
 
-pub(super) async fn send_chunk(up: &mpsc::Sender<v1::StreamUp>, chunk: ExecOutput) -> Result<(), Gone> {
+pub(super) async fn send_chunk(
+    up: &mpsc::Sender<v1::StreamUp>,
+    chunk: ExecOutput,
+) -> Result<(), Disconnected> {
     let (bytes, wrap): (_, fn(Vec<u8>) -> Up) = match chunk {
         ExecOutput::Stdout(bytes) => (bytes, Up::Stdout),
         ExecOutput::Stderr(bytes) => (bytes, Up::Stderr),
@@ -194,12 +199,16 @@ pub(super) async fn send_chunk(up: &mpsc::Sender<v1::StreamUp>, chunk: ExecOutpu
         let message = v1::StreamUp {
             up: Some(wrap(part.to_vec())),
         };
-        up.send(message).await.or(Err(Gone))?;
+        up.send(message).await.or(Err(Disconnected))?;
     }
     Ok(())
 }
 
-pub(super) async fn exited(up: &mpsc::Sender<v1::StreamUp>, code: i32, message: &str) -> Result<(), Gone> {
+pub(super) async fn send_exit(
+    up: &mpsc::Sender<v1::StreamUp>,
+    code: i32,
+    message: &str,
+) -> Result<(), Disconnected> {
     let exit = v1::ExecExit {
         code,
         message: message.to_owned(),
@@ -207,5 +216,5 @@ pub(super) async fn exited(up: &mpsc::Sender<v1::StreamUp>, code: i32, message: 
     let message = v1::StreamUp {
         up: Some(Up::ExecExit(exit)),
     };
-    up.send(message).await.or(Err(Gone))
+    up.send(message).await.or(Err(Disconnected))
 }

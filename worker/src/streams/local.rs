@@ -1,9 +1,10 @@
-//! The node's own services (images, volumes, containers) for whoever asks a manager about this node.
+//! Tunnels the node's local service (images, volumes, containers) to a manager, for clients that address this
+//! node through it.
 //!
-//! The stream's input and output carry the bytes of one HTTP/2 connection, on which the manager is the client.
+//! The stream carries the bytes of one HTTP/2 connection, on which the manager is the client.
 
-use super::{Attached, Gone, Incoming, Streams};
-use crate::keeper::chain;
+use super::{Disconnected, Incoming, OpenStream, Streams};
+use crate::task_runner::error_chain;
 use futures::{StreamExt, stream};
 use shoal_api::limits::{CHUNK_BYTES, MAX_MESSAGE_BYTES};
 use shoal_api::v1::{self, local_server::LocalServer, stream_down::Down, stream_up::Up};
@@ -13,47 +14,50 @@ use tokio::sync::mpsc;
 use tonic::transport::Server;
 
 impl Streams {
-    pub(super) async fn local(&self, attached: &mut Attached) -> Result<(), Gone> {
+    pub(super) async fn local(&self, attached: &mut OpenStream) -> Result<(), Disconnected> {
         let (ours, theirs) = tokio::io::duplex(CHUNK_BYTES);
         let service = LocalServer::new(self.local.clone())
             .max_decoding_message_size(MAX_MESSAGE_BYTES)
             .max_encoding_message_size(MAX_MESSAGE_BYTES);
-        // A server whose connections have all come does not wait for their end.
+        // Keep the stream of connections open: once it ends, the server returns without waiting for them.
         let connections = stream::iter([Ok::<_, io::Error>(theirs)]).chain(stream::pending());
         let serving = Server::builder()
             .add_service(service)
             .serve_with_incoming(connections);
         let (from_service, to_service) = tokio::io::split(ours);
-        let Attached { up, down } = attached;
+        let OpenStream { up, down } = attached;
         tokio::select! {
             served = serving => {
                 if let Err(error) = served {
-                    tracing::debug!(error = %chain(&error), "a manager cannot be served on a stream");
+                    tracing::debug!(error = %error_chain(&error), "cannot serve a manager over a stream");
                 }
                 Ok(())
             }
-            sent = carry_up(from_service, up) => sent,
-            () = carry_down(down, to_service) => Err(Gone),
-            // A manager caches this stream, which would keep the network of a node that has left alive.
-            () = self.local.worker_ended() => Err(Gone),
+            sent = forward_up(from_service, up) => sent,
+            () = forward_down(down, to_service) => Err(Disconnected),
+            // Managers cache this stream, which would keep the network of a node that has left alive.
+            () = self.local.worker_stopped() => Err(Disconnected),
         }
     }
 }
 
-async fn carry_up(mut from: ReadHalf<DuplexStream>, up: &mpsc::Sender<v1::StreamUp>) -> Result<(), Gone> {
+async fn forward_up(
+    mut from: ReadHalf<DuplexStream>,
+    up: &mpsc::Sender<v1::StreamUp>,
+) -> Result<(), Disconnected> {
     let mut buffer = vec![0; CHUNK_BYTES];
     while let Ok(length @ 1..) = from.read(&mut buffer).await {
         let bytes = buffer.get(..length).unwrap_or_default().to_vec();
         let message = v1::StreamUp {
             up: Some(Up::Stdout(bytes)),
         };
-        up.send(message).await.or(Err(Gone))?;
+        up.send(message).await.or(Err(Disconnected))?;
     }
     Ok(())
 }
 
-/// Returns when the manager has gone, or the service.
-async fn carry_down(down: &mut Incoming, mut to: WriteHalf<DuplexStream>) {
+/// Forwards input until the manager or the service closes the connection.
+async fn forward_down(down: &mut Incoming, mut to: WriteHalf<DuplexStream>) {
     while let Ok(Some(message)) = down.message().await {
         match message.down {
             Some(Down::Stdin(bytes)) if to.write_all(&bytes).await.is_ok() => {}
@@ -67,13 +71,13 @@ async fn carry_down(down: &mut Incoming, mut to: WriteHalf<DuplexStream>) {
 mod tests {
     use super::*;
 
-    // The bytes of a connection in both directions at once, more than either side holds.
+    // Sends more data in both directions at once than either side buffers.
     #[tokio::test]
-    async fn a_connection_passes_through_whole() {
+    async fn forwards_all_bytes() {
         let (ours, mut theirs) = tokio::io::duplex(CHUNK_BYTES);
         let (from_service, to_service) = tokio::io::split(ours);
         let (up, mut sent) = mpsc::channel(1);
-        let carried = tokio::spawn(async move { carry_up(from_service, &up).await.is_ok() });
+        let forwarding = tokio::spawn(async move { forward_up(from_service, &up).await.is_ok() });
         let text = vec![7; 5 * CHUNK_BYTES];
         let written = text.clone();
         let writing = tokio::spawn(async move {
@@ -88,7 +92,7 @@ mod tests {
             }
         }
         assert!(got == text, "{} bytes of {}", got.len(), text.len());
-        assert!(carried.await.unwrap());
+        assert!(forwarding.await.unwrap());
         writing.await.unwrap();
         drop(to_service);
     }

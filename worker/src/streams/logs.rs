@@ -1,10 +1,10 @@
-//! A task's log, sent up in batches of what is ready.
+//! Streams a task's log, batching the records that are ready.
 //!
-//! Called by `streams` for one request; never reads ahead of a slow follower.
+//! It never reads ahead of a slow client.
 
-use super::{Attached, Gone, TaskStreams};
+use super::{Disconnected, OpenStream, TaskStreams};
 use crate::clock;
-use crate::keeper::chain;
+use crate::task_runner::error_chain;
 use futures::{FutureExt, Stream, StreamExt};
 use shoal_agent_runtime::{LogError, LogFilter, LogQuery, LogRecord, LogStream};
 use shoal_api::limits::CHUNK_BYTES;
@@ -16,30 +16,30 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 impl TaskStreams {
     pub(super) async fn logs(
         &self,
-        attached: &mut Attached,
+        stream: &mut OpenStream,
         request: v1::LogStreamRequest,
-    ) -> Result<(), Gone> {
+    ) -> Result<(), Disconnected> {
         let options = request.options.unwrap_or_default();
-        let Some(container) = self.log_of(&request.task) else {
-            let message = format!("{:?} is no task's id", request.task);
-            return attached.fail(message, "").await;
+        let Some(container) = self.log_container(&request.task) else {
+            let message = format!("{:?} is not a task id", request.task);
+            return stream.fail(message, "").await;
         };
         let filter = match filter(&options) {
             Ok(filter) => filter,
-            Err(error) => return attached.fail(error.to_string(), "").await,
+            Err(error) => return stream.fail(error.to_string(), "").await,
         };
         let query = LogQuery {
             container,
             tail: options.tail,
-            since: options.since.map(moment),
+            since: options.since.map(to_system_time),
             follow: options.follow,
             filter,
         };
         match self.runtime.logs(query).await {
-            Ok(records) => send_all(attached, records).await,
-            // A task that never came to write has an empty log.
+            Ok(records) => send_all(stream, records).await,
+            // A task that never produced output has an empty log.
             Err(LogError::NotFound(_)) if self.posted(&request.task).is_some() => Ok(()),
-            Err(error) => attached.fail(chain(&error), "").await,
+            Err(error) => stream.fail(error_chain(&error), "").await,
         }
     }
 }
@@ -47,7 +47,7 @@ impl TaskStreams {
 fn filter(options: &v1::LogOptions) -> Result<LogFilter, PatternError> {
     Ok(LogFilter {
         pattern: options.grep.as_deref().map(log_pattern).transpose()?,
-        until: options.until.map(moment),
+        until: options.until.map(to_system_time),
         stream: match (options.stdout, options.stderr) {
             (true, false) => Some(LogStream::Stdout),
             (false, true) => Some(LogStream::Stderr),
@@ -57,15 +57,15 @@ fn filter(options: &v1::LogOptions) -> Result<LogFilter, PatternError> {
 }
 
 async fn send_all(
-    attached: &mut Attached,
+    stream: &mut OpenStream,
     records: impl Stream<Item = Result<LogRecord, LogError>>,
-) -> Result<(), Gone> {
-    // Asked again after its end, which a plain stream need not bear.
+) -> Result<(), Disconnected> {
+    // Fused, because the loop may poll it after it has ended.
     let mut records = pin!(records.fuse());
     loop {
         let next = tokio::select! {
             next = records.next() => next,
-            gone = cancelled(attached) => return Err(gone),
+            disconnected = cancelled(stream) => return Err(disconnected),
         };
         let Some(first) = next else {
             return Ok(());
@@ -77,8 +77,8 @@ async fn send_all(
                 Ok(record) => batch.push(record),
                 Err(LogError::Lost) => tracing::debug!("a log was rotated away while it was read"),
                 Err(error) => {
-                    attached.send(Up::LogLines(batch.take())).await?;
-                    return attached.fail(chain(&error), "").await;
+                    stream.send(Up::LogLines(batch.take())).await?;
+                    return stream.fail(error_chain(&error), "").await;
                 }
             }
             next = match batch.is_full() {
@@ -87,20 +87,20 @@ async fn send_all(
             };
         }
         if !batch.lines.is_empty() {
-            attached.send(Up::LogLines(batch.take())).await?;
+            stream.send(Up::LogLines(batch.take())).await?;
         }
     }
 }
 
-/// Returns when the reader has gone or says so.
-async fn cancelled(attached: &mut Attached) -> Gone {
+/// Waits until the client disconnects or cancels.
+async fn cancelled(stream: &mut OpenStream) -> Disconnected {
     loop {
-        match attached.down.message().await {
+        match stream.down.message().await {
             Ok(Some(v1::StreamDown {
                 down: Some(Down::Cancel(_)),
             }))
             | Ok(None)
-            | Err(_) => return Gone,
+            | Err(_) => return Disconnected,
             Ok(Some(_)) => {}
         }
     }
@@ -120,7 +120,7 @@ impl Batch {
         };
         self.bytes += record.text.len();
         self.lines.push(v1::LogLine {
-            wall: clock::wall_of(record.time).0,
+            wall: clock::to_wall(record.time).0,
             stdio: stdio.into(),
             data: record.text.into(),
         });
@@ -138,6 +138,6 @@ impl Batch {
     }
 }
 
-fn moment(wall: i64) -> SystemTime {
+fn to_system_time(wall: i64) -> SystemTime {
     UNIX_EPOCH + Duration::from_nanos(u64::try_from(wall).unwrap_or(0))
 }

@@ -1,16 +1,16 @@
-//! The supervisor on a fake runtime: the shell's promises, without a container.
+//! Tests of the supervisor and task runners with a fake runtime.
 
-mod leftovers;
+mod cleanup;
 
 use super::*;
 use crate::assignment::AssignedTask;
-use crate::health::{HealthPlan, Probe};
-use crate::hooks::HookEnd;
+use crate::health::{HealthPlan, ProbeResult};
+use crate::hooks::HookResult;
 use crate::name::container_of;
-use crate::payloads::NotGathered;
+use crate::payloads::PayloadError;
 use crate::task::{Failure, ImageFacts, StartedFacts};
-use crate::testing::network::{NET, Sketch, node, task};
-use crate::testing::overlay::{FakeOverlay, hub_without};
+use crate::testing::network::{NET, TablesBuilder, node, task};
+use crate::testing::overlay::{FakeOverlay, hub_with_failing};
 use crate::testing::{assigned, linked};
 use shoal_agent_runtime::image::Progress;
 use shoal_agent_runtime::{Exit, ExitReason, Signal};
@@ -22,12 +22,12 @@ use std::sync::Mutex;
 use std::time::{Instant, SystemTime};
 use tokio::sync::Notify;
 
-/// When every program here ends.
+/// The exit time of every fake container.
 const ENDED_AT: SystemTime = SystemTime::UNIX_EPOCH;
 
-/// A runtime that only remembers; images by name say how it misbehaves.
+/// A runtime that records calls. Special image names make it misbehave.
 #[derive(Debug, Default)]
-struct Fake {
+struct FakeRuntime {
     state: Mutex<FakeState>,
     overlay: Arc<FakeOverlay>,
     changed: Notify,
@@ -48,11 +48,11 @@ struct FakeState {
     forgotten: BTreeSet<TaskId>,
 }
 
-/// What was in force when a stop signal was sent.
+/// A signalled container, and the number of backends at that moment.
 type Killed = (ContainerId, usize);
 
-impl Fake {
-    /// How many addresses get new connections.
+impl FakeRuntime {
+    /// Returns the number of addresses that get new connections.
     fn backends(&self) -> usize {
         let seen = self.overlay.seen();
         let tables = seen.tables.last().unwrap();
@@ -69,7 +69,7 @@ impl Fake {
     }
 }
 
-impl TaskRuntime for Fake {
+impl TaskRuntime for FakeRuntime {
     async fn has_image(&self, task: &AssignedTask) -> bool {
         !["missing", "slow", "panics"].contains(&task.spec.container.image.as_str())
     }
@@ -85,13 +85,13 @@ impl TaskRuntime for Fake {
         Ok(())
     }
 
-    async fn gather_payloads(&self, id: &ContainerId, _: &AssignedTask) -> Result<(), NotGathered> {
+    async fn prepare_payloads(&self, id: &ContainerId, _: &AssignedTask) -> Result<(), PayloadError> {
         let mut state = self.state.lock().unwrap();
         if state.has_contents {
             state.gathered.insert(id.clone());
             return Ok(());
         }
-        Err(NotGathered::NotYet("no manager answers".to_owned()))
+        Err(PayloadError::Transient("no manager answers".to_owned()))
     }
     fn forget_payloads(&self, task: &TaskId) {
         self.state.lock().unwrap().forgotten.insert(task.clone());
@@ -141,18 +141,18 @@ impl TaskRuntime for Fake {
             changed.await;
         }
     }
-    async fn probe(&self, _: &ContainerId, _: &HealthPlan) -> Probe {
-        Probe {
-            began: Instant::now(),
+    async fn probe(&self, _: &ContainerId, _: &HealthPlan) -> ProbeResult {
+        ProbeResult {
+            started_at: Instant::now(),
             exit_code: Some(0),
             output: String::new(),
         }
     }
-    async fn hook(&self, id: &ContainerId, hook: &Hook) -> HookEnd {
-        let word = hook.command.join(" ");
-        let fails = word == "fails";
-        self.state.lock().unwrap().hooked.push((id.clone(), word));
-        HookEnd {
+    async fn hook(&self, id: &ContainerId, hook: &Hook) -> HookResult {
+        let command = hook.command.join(" ");
+        let fails = command == "fails";
+        self.state.lock().unwrap().hooked.push((id.clone(), command));
+        HookResult {
             exit_code: Some(if fails { 3 } else { 0 }),
             output: if fails { "no".to_owned() } else { String::new() },
         }
@@ -162,14 +162,14 @@ impl TaskRuntime for Fake {
         self.state.lock().unwrap().removed.insert(id.clone());
         Ok(())
     }
-    async fn list(&self) -> Result<Vec<(ContainerId, Found)>, Failure> {
+    async fn list(&self) -> Result<Vec<(ContainerId, ExistingContainer)>, Failure> {
         let state = self.state.lock().unwrap();
         let running = state.running.iter().map(|(id, started)| {
             let facts = StartedFacts {
                 pid: 1,
                 started: *started,
             };
-            (id.clone(), Found::Running(facts))
+            (id.clone(), ExistingContainer::Running(facts))
         });
         let ended = state.ended.iter().map(|(id, code)| {
             let exit = Exit {
@@ -179,7 +179,7 @@ impl TaskRuntime for Fake {
                 reason: ExitReason::Exited,
                 at: ENDED_AT,
             };
-            (id.clone(), Found::Exited(exit))
+            (id.clone(), ExistingContainer::Exited(exit))
         });
         let there = running.chain(ended).filter(|(id, _)| !state.removed.contains(id));
         Ok(there.collect())
@@ -197,36 +197,36 @@ impl TaskRuntime for Fake {
 }
 
 struct Rig {
-    fake: Arc<Fake>,
+    fake: Arc<FakeRuntime>,
     board: Arc<Board>,
-    messages: mpsc::Sender<Message>,
-    link: watch::Sender<Link>,
+    messages: mpsc::Sender<SupervisorMessage>,
+    link: watch::Sender<Connectivity>,
     running: tokio::task::JoinHandle<()>,
     at: u64,
-    ports: watch::Sender<PortsTaken>,
-    clients: Arc<Clients>,
+    ports: watch::Sender<PortConflicts>,
+    clients: Arc<AttachedClients>,
 }
 
 impl Rig {
-    async fn start(dir: &std::path::Path, fake: Arc<Fake>, boot: &str) -> Self {
-        let (disk, kept) = open(dir);
+    async fn start(dir: &std::path::Path, fake: Arc<FakeRuntime>, boot: &str) -> Self {
+        let (disk, stored) = open(dir);
         let found = fake.list().await.unwrap();
-        let (link, watched) = watch::channel(Link::Session);
+        let (link, watched) = watch::channel(Connectivity::Session);
         let board = Arc::new(Board::default());
-        let at = kept.set.at.index;
-        let network = Arc::new(hub_without(&fake.overlay, &kept.tables, kept.failing()).await);
-        let (ports, told) = watch::channel(PortsTaken::default());
-        let clients = Arc::new(Clients::default());
-        let supervisor = Supervisor::new(Parts {
+        let at = stored.set.at.index;
+        let network = Arc::new(hub_with_failing(&fake.overlay, &stored.tables, stored.failing()).await);
+        let (ports, ports_rx) = watch::channel(PortConflicts::default());
+        let clients = Arc::new(AttachedClients::default());
+        let supervisor = Supervisor::new(SupervisorConfig {
             runtime: Arc::clone(&fake),
             board: Arc::clone(&board),
             disk,
-            kept,
+            stored,
             found,
             boot: boot.to_owned(),
             link: watched,
             network,
-            ports: told,
+            ports: ports_rx,
             clients: Arc::clone(&clients),
             pauses: Arc::default(),
         });
@@ -244,7 +244,7 @@ impl Rig {
         }
     }
 
-    async fn stop(self) -> Arc<Fake> {
+    async fn stop(self) -> Arc<FakeRuntime> {
         drop(self.messages);
         self.running.await.unwrap();
         self.fake
@@ -260,13 +260,13 @@ impl Rig {
             epoch: 1,
             index: self.at,
         };
-        let (answer, taken) = oneshot::channel();
+        let (reply, result) = oneshot::channel();
         let update = AssignmentUpdate::Full { at, tasks, tables };
         self.messages
-            .send(Message::Update(Box::new(update), answer))
+            .send(SupervisorMessage::Update(Box::new(update), reply))
             .await
             .unwrap();
-        taken.await.unwrap().unwrap();
+        result.await.unwrap().unwrap();
     }
 
     async fn until(&self, what: &str, done: impl Fn(&Board, &FakeState) -> bool) {
@@ -330,7 +330,7 @@ async fn tasks_run_stop_and_are_forgotten() {
 }
 
 #[tokio::test]
-async fn a_task_waits_for_its_secrets_until_a_manager_gives_them() {
+async fn task_waits_for_secrets() {
     let dir = tempfile::tempdir().unwrap();
     let mut rig = Rig::start(dir.path(), Arc::default(), "a").await;
     let mut task = assigned(1);
@@ -343,20 +343,20 @@ async fn a_task_waits_for_its_secrets_until_a_manager_gives_them() {
         mode: 0o400,
     }];
     rig.send(vec![task.clone()]).await;
-    let sentence = "waiting for its secrets and configs: no manager answers";
-    rig.until("the reason is said", |board, _| {
+    let message = "waiting for its secrets and configs: no manager answers";
+    rig.until("the reason is reported", |board, _| {
         board
             .get(&task.id)
-            .is_some_and(|posted| posted.report.message == sentence)
+            .is_some_and(|posted| posted.report.message == message)
     })
     .await;
     rig.fake.state.lock().unwrap().has_contents = true;
     rig.until_state(1, TaskState::Running).await;
     let forgotten = |state: &FakeState| state.forgotten.contains(&task.id);
     assert!(!forgotten(&rig.fake.state.lock().unwrap()));
-    // In session its end is final: the managers make a new task.
+    // During a session the exit is final, because the managers create a new task.
     rig.fake.exit(&container(1), 1);
-    rig.until("its contents are let go of", |_, state| forgotten(state))
+    rig.until("the payloads are released", |_, state| forgotten(state))
         .await;
     assert!(rig.fake.state.lock().unwrap().gathered.contains(&container(1)));
 }
@@ -376,7 +376,7 @@ async fn a_panic_fails_its_own_task_only() {
 }
 
 #[tokio::test]
-async fn a_restarted_worker_takes_its_tasks_up_and_starts_none_again() {
+async fn restarted_worker_adopts_running_tasks() {
     let dir = tempfile::tempdir().unwrap();
     let mut rig = Rig::start(dir.path(), Arc::default(), "a").await;
     rig.send(vec![assigned(1), assigned(2), assigned(3)]).await;
@@ -401,7 +401,7 @@ async fn a_restarted_worker_takes_its_tasks_up_and_starts_none_again() {
 }
 
 #[tokio::test]
-async fn what_ended_without_a_daemon_says_when_it_ended() {
+async fn exit_during_downtime_keeps_its_time() {
     let dir = tempfile::tempdir().unwrap();
     let mut rig = Rig::start(dir.path(), Arc::default(), "a").await;
     rig.send(vec![assigned(1), assigned(2)]).await;
@@ -416,12 +416,12 @@ async fn what_ended_without_a_daemon_says_when_it_ended() {
         rig.until_state(number, TaskState::Failed).await;
         let posted = rig.board.get(&assigned(number).id).unwrap();
         assert_eq!(posted.report.exit_code, Some(code));
-        assert_eq!(posted.wall, clock::wall_of(ENDED_AT), "task {number}");
+        assert_eq!(posted.wall, clock::to_wall(ENDED_AT), "task {number}");
     }
 }
 
 #[tokio::test]
-async fn after_a_reboot_what_ran_is_lost_and_what_ended_stays_ended() {
+async fn reboot_fails_running_tasks_and_keeps_finished_ones() {
     let dir = tempfile::tempdir().unwrap();
     let mut rig = Rig::start(dir.path(), Arc::default(), "a").await;
     rig.send(vec![assigned(1), assigned(2)]).await;
@@ -442,7 +442,7 @@ async fn after_a_reboot_what_ran_is_lost_and_what_ended_stays_ended() {
     assert_eq!(rig.fake.state.lock().unwrap().starts, 0);
     assert_eq!([created(&rig, 1), created(&rig, 2)], before);
     let lost = rig.board.get(&task(1)).unwrap();
-    assert_eq!(lost.report.exit_code, None, "nobody saw its end");
+    assert_eq!(lost.report.exit_code, None, "the exit was not observed");
 }
 
 #[tokio::test]
@@ -460,10 +460,10 @@ async fn booted_without_a_manager_a_task_waits_for_its_dependency() {
     rig.stop().await;
     let rig = Rig::start(dir.path(), Arc::default(), "b").await;
     // The supervisor has not run yet, so it starts without a session, as a daemon does.
-    rig.link.send(Link::Lost).unwrap();
+    rig.link.send(Connectivity::Lost).unwrap();
     rig.until_state(1, TaskState::Failed).await;
     rig.until_state(2, TaskState::Failed).await;
-    rig.link.send(Link::CutOff).unwrap();
+    rig.link.send(Connectivity::CutOff).unwrap();
     rig.until_state(2, TaskState::Running).await;
     let (db, app) = (rig.board.get(&task(1)).unwrap(), rig.board.get(&task(2)).unwrap());
     assert_eq!(db.report.state, TaskState::Running);
@@ -471,14 +471,14 @@ async fn booted_without_a_manager_a_task_waits_for_its_dependency() {
 }
 
 #[tokio::test]
-async fn cut_off_it_restarts_by_itself() {
+async fn restarts_in_place_when_cut_off() {
     let dir = tempfile::tempdir().unwrap();
     let mut rig = Rig::start(dir.path(), Arc::default(), "a").await;
     let mut task = assigned(1);
     task.spec.restart.delay = Some(Duration::ZERO);
     rig.send(vec![task]).await;
     rig.until_state(1, TaskState::Running).await;
-    rig.link.send(Link::CutOff).unwrap();
+    rig.link.send(Connectivity::CutOff).unwrap();
     let again = |board: &Board| {
         board
             .get(&assigned(1).id)
@@ -490,9 +490,9 @@ async fn cut_off_it_restarts_by_itself() {
 }
 
 #[tokio::test]
-async fn orphans_are_swept_once_the_whole_set_is_known() {
+async fn removes_orphans_after_full_set() {
     let dir = tempfile::tempdir().unwrap();
-    let fake = Arc::new(Fake::default());
+    let fake = Arc::new(FakeRuntime::default());
     fake.start(&container(7)).await.unwrap();
     let mut rig = Rig::start(dir.path(), fake, "a").await;
     assert_eq!(rig.fake.state.lock().unwrap().running.len(), 1);
@@ -504,14 +504,14 @@ async fn orphans_are_swept_once_the_whole_set_is_known() {
 }
 
 #[tokio::test]
-async fn tables_are_in_force_before_a_task_that_left_them_is_stopped() {
+async fn applies_tables_before_stopping_task() {
     let dir = tempfile::tempdir().unwrap();
     let mut rig = Rig::start(dir.path(), Arc::default(), "a").await;
-    let mut sketch = Sketch::new();
+    let mut sketch = TablesBuilder::new();
     sketch.service(1, "web", &[NET], &[]);
     sketch.endpoint(1, 1, Slot::Replica(1), node(1), false);
     sketch.endpoint(2, 1, Slot::Replica(2), node(1), false);
-    let all = |sketch: &Sketch| crate::network::whole(&sketch.tables());
+    let all = |sketch: &TablesBuilder| crate::network::full_diff(&sketch.tables());
     rig.send_with(vec![linked(1), linked(2)], all(&sketch)).await;
     rig.until_state(1, TaskState::Running).await;
     rig.until_state(2, TaskState::Running).await;
@@ -524,7 +524,7 @@ async fn tables_are_in_force_before_a_task_that_left_them_is_stopped() {
         .await;
     rig.until_state(1, TaskState::Shutdown).await;
     assert_eq!(rig.fake.state.lock().unwrap().killed, [(container(1), 2)]);
-    // The other one ends by itself: nobody waits for the managers.
+    // The other task exits on its own and is removed from the tables without the managers.
     rig.fake.exit(&container(2), 1);
     rig.until_state(2, TaskState::Failed).await;
     rig.until("both are removed", |_, state| state.removed.len() == 2)
@@ -534,18 +534,18 @@ async fn tables_are_in_force_before_a_task_that_left_them_is_stopped() {
 }
 
 #[tokio::test]
-async fn an_unhealthy_one_gets_no_connections_after_a_restart_and_is_stopped() {
+async fn resumes_stop_of_unhealthy_task_after_restart() {
     let dir = tempfile::tempdir().unwrap();
     let mut rig = Rig::start(dir.path(), Arc::default(), "a").await;
-    let mut sketch = Sketch::new();
+    let mut sketch = TablesBuilder::new();
     sketch.service(1, "web", &[NET], &[]);
     sketch.endpoint(1, 1, Slot::Replica(1), node(1), false);
-    let all = crate::network::whole(&sketch.tables());
+    let all = crate::network::full_diff(&sketch.tables());
     rig.send_with(vec![linked(1)], all).await;
     rig.until_state(1, TaskState::Running).await;
     let last = rig.board.get(&task(1)).unwrap().report;
     let fake = rig.stop().await;
-    // As a daemon leaves it that was killed after it had told of the stop, and before that had done anything.
+    // Simulate a daemon that was killed after it stored the stopping report but before it acted on it.
     let (disk, _kept) = open(dir.path());
     let stopping = Report {
         wait: Some(WaitCode::Stopping),
@@ -563,15 +563,15 @@ async fn an_unhealthy_one_gets_no_connections_after_a_restart_and_is_stopped() {
     let seen = rig.fake.overlay.seen();
     let since = seen.tables.iter().skip(before);
     let backends = since.flat_map(|tables| tables.groups.values().map(|group| group.backends.len()));
-    assert_eq!(backends.max(), Some(0), "not for a moment");
+    assert_eq!(backends.max(), Some(0), "the task must never become a backend");
 }
 
 #[tokio::test]
-async fn hooks_are_run_in_their_order_around_the_programs_life() {
+async fn runs_hooks_in_order() {
     let dir = tempfile::tempdir().unwrap();
     let mut rig = Rig::start(dir.path(), Arc::default(), "a").await;
-    let hook = |word: &str| Hook {
-        command: vec![word.to_owned()],
+    let hook = |command: &str| Hook {
+        command: vec![command.to_owned()],
         ..Hook::default()
     };
     let mut hooked = assigned(1);
@@ -585,33 +585,33 @@ async fn hooks_are_run_in_their_order_around_the_programs_life() {
         Some("post_start[2] (fails) exited with code 3: no")
     );
     let state = rig.fake.state.lock().unwrap();
-    let ran: Vec<&str> = state.hooked.iter().map(|(_, word)| word.as_str()).collect();
+    let ran: Vec<&str> = state.hooked.iter().map(|(_, command)| command.as_str()).collect();
     assert_eq!(ran, ["one", "two", "fails", "last"]);
     assert_eq!(state.killed.len(), 1);
 }
 
 #[tokio::test]
-async fn tables_are_there_again_after_a_restart() {
+async fn tables_survive_restart() {
     let dir = tempfile::tempdir().unwrap();
     let mut rig = Rig::start(dir.path(), Arc::default(), "a").await;
-    let mut sketch = Sketch::new();
+    let mut sketch = TablesBuilder::new();
     sketch.service(1, "web", &[NET], &[]);
     for number in 1..=3 {
         sketch.endpoint(number, 1, Slot::Replica(number), node(2), false);
     }
-    let all = |sketch: &Sketch| crate::network::whole(&sketch.tables());
+    let all = |sketch: &TablesBuilder| crate::network::full_diff(&sketch.tables());
     rig.send_with(vec![], all(&sketch)).await;
     sketch.remove_endpoint(2);
     rig.send_with(vec![], all(&sketch)).await;
     rig.stop().await;
-    let (_disk, kept) = open(dir.path());
-    assert_eq!(kept.tables, sketch.tables());
+    let (_disk, stored) = open(dir.path());
+    assert_eq!(stored.tables, sketch.tables());
 }
 
 #[tokio::test]
-async fn a_network_that_is_not_ready_is_waited_for() {
+async fn waits_for_network() {
     let dir = tempfile::tempdir().unwrap();
-    let fake = Arc::new(Fake::default());
+    let fake = Arc::new(FakeRuntime::default());
     fake.overlay.seen().unready = 1;
     let mut rig = Rig::start(dir.path(), fake, "a").await;
     rig.send(vec![linked(1)]).await;
@@ -620,7 +620,7 @@ async fn a_network_that_is_not_ready_is_waited_for() {
 }
 
 #[tokio::test]
-async fn one_that_waits_for_its_client_is_started_once_it_came() {
+async fn task_starts_after_client_attaches() {
     let dir = tempfile::tempdir().unwrap();
     let mut rig = Rig::start(dir.path(), Arc::default(), "a").await;
     let mut waiting = assigned(1);
@@ -628,15 +628,15 @@ async fn one_that_waits_for_its_client_is_started_once_it_came() {
     waiting.spec.container.labels.extend([label]);
     rig.send(vec![waiting, assigned(2)]).await;
     rig.until_state(1, TaskState::Ready).await;
-    rig.clients.came(&task(2));
+    rig.clients.mark_attached(&task(2));
     rig.until_state(2, TaskState::Running).await;
     assert_eq!(rig.fake.state.lock().unwrap().starts, 1);
-    rig.clients.came(&task(1));
+    rig.clients.mark_attached(&task(1));
     rig.until_state(1, TaskState::Running).await;
 }
 
 #[tokio::test]
-async fn who_holds_a_published_port_is_said_of_the_task_until_it_is_had() {
+async fn reports_port_conflict_until_resolved() {
     let dir = tempfile::tempdir().unwrap();
     let mut rig = Rig::start(dir.path(), Arc::default(), "a").await;
     let mut published = linked(1);
@@ -651,9 +651,12 @@ async fn who_holds_a_published_port_is_said_of_the_task_until_it_is_had() {
     rig.send(vec![published]).await;
     rig.until_state(1, TaskState::Running).await;
     let waits = |board: &Board| board.get(&task(1)).and_then(|posted| posted.report.wait);
-    rig.ports.send_replace(PortsTaken::of_tcp(8080, "nginx (pid 3)"));
-    rig.until("it is said", |board, _| waits(board) == Some(WaitCode::PortTaken))
+    rig.ports.send_replace(PortConflicts::tcp(8080, "nginx (pid 3)"));
+    rig.until("the conflict is reported", |board, _| {
+        waits(board) == Some(WaitCode::PortTaken)
+    })
+    .await;
+    rig.ports.send_replace(PortConflicts::default());
+    rig.until("the conflict is cleared", |board, _| waits(board).is_none())
         .await;
-    rig.ports.send_replace(PortsTaken::default());
-    rig.until("it is over", |board, _| waits(board).is_none()).await;
 }

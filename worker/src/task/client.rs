@@ -1,38 +1,38 @@
-//! Tasks that are not started before a client is attached to them, so that it sees their first byte.
+//! Delays a task's start until a client has attached, so that the client sees all output.
 //!
-//! Pure, a part of the task's machine. A client that does not come is waited for only so long.
+//! Part of the task's state machine. The wait has a timeout.
 
-use super::ending::Ending;
+use super::outcome::TaskOutcome;
 use super::{Failure, TaskMachine};
 use crate::assignment::AssignedTask;
 use shoal_core::model::{AWAITS_CLIENT, TaskState};
 use std::time::{Duration, Instant};
 
-/// A client attaches as soon as it hears that the task is ready, which takes milliseconds, and over the worst of links a
-/// few seconds; one that has gone never does.
-const CLIENT_PATIENCE: Duration = Duration::from_secs(10);
+/// How long a ready task waits for its client. Attaching takes milliseconds, or a few seconds over a very bad
+/// connection.
+const CLIENT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Whoever the task waits for before it starts.
+/// The state of a task's wait for a client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Client {
-    /// It waits for nobody, or not any more.
+pub(super) enum ClientWait {
+    /// No client is required, or one has attached.
     NotAwaited,
-    /// From when it is ready.
+    /// A client is required. The wait begins when the task is ready.
     Awaited,
-    /// It is ready.
+    /// The task is ready and waits until this deadline.
     Due { until: Instant },
 }
 
-impl Client {
-    pub(super) fn of(task: &AssignedTask) -> Self {
-        if awaited(task) {
+impl ClientWait {
+    pub(super) fn new(task: &AssignedTask) -> Self {
+        if requires_client(task) {
             Self::Awaited
         } else {
             Self::NotAwaited
         }
     }
 
-    pub(super) fn until(self) -> Option<Instant> {
+    pub(super) fn deadline(self) -> Option<Instant> {
         match self {
             Self::Due { until } => Some(until),
             Self::NotAwaited | Self::Awaited => None,
@@ -40,33 +40,33 @@ impl Client {
     }
 }
 
-/// Is the task's program not to start before a client is attached?
-pub(crate) fn awaited(task: &AssignedTask) -> bool {
+/// Returns whether the task must not start before a client has attached.
+pub(crate) fn requires_client(task: &AssignedTask) -> bool {
     task.spec.container.labels.contains_key(AWAITS_CLIENT)
 }
 
 impl TaskMachine {
-    /// Is there somebody to be waited for before it starts? Ends the task where that has lasted too long.
+    /// Returns whether the start must wait for a client. Rejects the task if the wait has timed out.
     pub(super) fn awaits_client(&mut self, now: Instant) -> bool {
         match self.client {
-            Client::NotAwaited => return false,
-            Client::Awaited => {
-                self.client = Client::Due {
-                    until: now + CLIENT_PATIENCE,
+            ClientWait::NotAwaited => return false,
+            ClientWait::Awaited => {
+                self.client = ClientWait::Due {
+                    until: now + CLIENT_TIMEOUT,
                 };
-                self.tell(TaskState::Ready, "waiting for its client to attach", None);
+                self.set_status(TaskState::Ready, "waiting for its client to attach", None);
             }
-            Client::Due { until } if until <= now => {
-                let failure = Failure::new(format!("no client attached to it within {CLIENT_PATIENCE:?}"));
-                self.end(Ending::rejected(&failure), now);
+            ClientWait::Due { until } if until <= now => {
+                let failure = Failure::new(format!("no client attached to it within {CLIENT_TIMEOUT:?}"));
+                self.end(TaskOutcome::rejected(&failure), now);
             }
-            Client::Due { .. } => {}
+            ClientWait::Due { .. } => {}
         }
         true
     }
 
-    pub(super) fn client_came(&mut self, now: Instant) {
-        self.client = Client::NotAwaited;
+    pub(super) fn client_attached(&mut self, now: Instant) {
+        self.client = ClientWait::NotAwaited;
         if self.phase == super::Phase::Ready {
             self.leave_ready(now);
         }

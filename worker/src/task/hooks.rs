@@ -1,17 +1,17 @@
-//! The service's lifecycle hooks: when its commands are run in the container, and what a failing one means.
+//! Lifecycle hooks in the task's state machine: when they run and what a failure means.
 //!
-//! Pure, a part of the task's machine. `post_start` hooks run once the program has started; until all have succeeded the
-//! task is starting, and a failing one stops and fails it. `pre_stop` hooks run before the stop signal, for whatever reason
-//! the node stops a program that runs, and within the same grace period; a failing one is told and nothing more.
+//! `post_start` hooks run once the process has started. The task is `starting` until all succeed, and a
+//! failure stops and fails it. `pre_stop` hooks run before the stop signal whenever the node stops a running
+//! process, within the same grace period. Their failure is only reported.
 //!
-//! A hook ends with the daemon that runs it. The next daemon runs the hooks of that kind anew, from the first one and with
-//! the whole grace period; those that had all been run are not repeated.
+//! A hook dies with the daemon that runs it. The next daemon reruns all hooks of that kind with a full grace
+//! period, unless all of them had completed.
 
 use super::{Failure, HooksRun, Output, Phase, Step, TaskMachine};
 use shoal_core::model::{Hook, TaskState, WaitCode};
 use std::time::Instant;
 
-/// The two kinds of hooks.
+/// The kind of a lifecycle hook.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum HookKind {
     PostStart,
@@ -19,7 +19,7 @@ pub enum HookKind {
 }
 
 impl HookKind {
-    /// The key of the Compose file.
+    /// Returns the key in the Compose file.
     pub fn name(self) -> &'static str {
         match self {
             Self::PostStart => "post_start",
@@ -29,19 +29,19 @@ impl HookKind {
 }
 
 impl TaskMachine {
-    /// The program runs, and what its image says is known.
-    pub(super) fn up_and_known(&mut self, now: Instant) {
+    /// Continues once the process is running and its image facts are known.
+    pub(super) fn after_start(&mut self, now: Instant) {
         let has_hooks = !self.hooks(HookKind::PostStart).is_empty();
         let is_due = has_hooks && !self.was_running && self.report.hooks < HooksRun::PostStart;
         if !is_due || self.failing.is_some() {
-            return self.judge(now);
+            return self.start_health_checks(now);
         }
-        if self.stop_wanted() {
-            self.tell(TaskState::Starting, "stopping", Some(WaitCode::Stopping));
+        if self.should_stop() {
+            self.set_status(TaskState::Starting, "stopping", Some(WaitCode::Stopping));
             return self.stop(now);
         }
         self.phase = Phase::PostStart;
-        self.tell(
+        self.set_status(
             TaskState::Starting,
             "running its post_start hooks",
             Some(WaitCode::Hook),
@@ -49,17 +49,17 @@ impl TaskMachine {
         self.out.push(Output::Do(Step::Hooks(HookKind::PostStart)));
     }
 
-    /// All hooks of a kind have succeeded, or one has failed and the rest was not run.
-    pub(super) fn hooked(&mut self, result: Result<(), Failure>, now: Instant) {
+    /// Handles the result of one kind of hooks: all succeeded, or one failed and the rest were skipped.
+    pub(super) fn hooks_finished(&mut self, result: Result<(), Failure>, now: Instant) {
         match self.phase {
             Phase::PostStart => {
                 self.phase = Phase::Up;
                 match result {
                     Ok(()) => {
                         self.report.hooks = HooksRun::PostStart;
-                        // Durable, so that no later daemon runs them again.
+                        // Report durably, so that a later daemon does not run them again.
                         self.post(true);
-                        self.judge(now);
+                        self.start_health_checks(now);
                     }
                     Err(failure) => {
                         self.failing = Some(failure.message);
@@ -92,7 +92,7 @@ impl TaskMachine {
         }
     }
 
-    /// Tells the program to stop, after the hooks that come before that.
+    /// Starts the stop sequence: `pre_stop` hooks first, then the stop signal.
     pub(super) fn begin_stop(&mut self, kill_at: Instant) {
         if self.hooks(HookKind::PreStop).is_empty() || self.report.hooks >= HooksRun::PreStop {
             return self.signal_stop(kill_at);

@@ -1,26 +1,26 @@
-//! What a task's machine is told and what it answers.
+//! The inputs and outputs of the task state machine.
 //!
-//! Closed enums between the machine and its keeper; nothing else passes between them.
+//! These types are the whole interface between the machine and its runner.
 
 use super::hooks::HookKind;
 use super::origin::Origin;
-use crate::health::{HealthPlan, Probe};
+use crate::health::{HealthPlan, ProbeResult};
 use serde::{Deserialize, Serialize};
 use shoal_agent_runtime::{Exit, Signal};
 use shoal_core::model::{DesiredState, HealthCheck, TaskState, WaitCode, WallTime};
 use std::time::{Duration, Instant};
 
-/// Something happened.
+/// An event that the state machine handles.
 #[derive(Debug)]
 pub enum Input {
-    /// The managers want something of it; `hold` is how long it stays at `ready`.
-    Steer {
+    /// A new desired state from the managers. `hold` is how long the task stays in `ready`.
+    SetDesired {
         desired: DesiredState,
         hold: Duration,
     },
-    /// Is the image here?
-    Looked(bool),
-    /// How far the fetch is, where that is worth a word.
+    /// Whether the image is present.
+    ImageChecked(bool),
+    /// A progress message of the fetch.
     Pulling(String),
     Fetched(Result<ImageFacts, Failure>),
     Inspected(ImageFacts),
@@ -28,95 +28,95 @@ pub enum Input {
     Created(Result<(), Failure>),
     Attached(Result<(), AttachFailure>),
     Started(Result<StartedFacts, Failure>),
-    Probed(Probe),
-    /// Its hooks of one kind have been run, or one of them failed.
-    Hooked(Result<(), Failure>),
-    /// It gets no new connections any more.
+    Probed(ProbeResult),
+    /// The hooks of one kind have completed, or one has failed.
+    HooksFinished(Result<(), Failure>),
+    /// The task gets no new connections.
     Withdrawn,
-    /// Its container is in no table of this node any more.
+    /// The container has been removed from this node's network tables.
     Detached,
-    /// Of its published ports, one is held by another process (a sentence), or none any more.
+    /// A message about a published port that another process holds, or `None` if the conflict is over.
     PortTaken(Option<String>),
-    /// Its program ended; `hint` is what the node knows besides (a published port that another holds).
+    /// The process exited. `hint` is extra context, such as a port conflict.
     Ended {
         exit: Exit,
         hint: Option<String>,
     },
     Removed(Result<(), Failure>),
-    Link(Link),
-    /// The code that carried out a step panicked.
+    Connectivity(Connectivity),
+    /// A step panicked.
     Panicked(String),
-    /// A client is attached to its streams.
-    ClientCame,
-    /// Its processes are stopped where they are, or go on.
+    /// A client has attached to the task's streams.
+    ClientAttached,
+    /// The container was paused or unpaused.
     Paused(bool),
-    /// A deadline has come, but a dependency on this node does not run again yet.
+    /// A deadline has passed, but a dependency on this node is not running yet.
     DependenciesPending,
-    /// A deadline has come.
+    /// A deadline has passed.
     Tick,
 }
 
-/// What is to be done.
+/// An action for the task runner.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Output {
-    /// Carry it out and answer with the input of the same name.
+    /// Execute the step and respond with the corresponding input.
     Do(Step),
-    /// Break off the fetch or the hooks that are under way.
+    /// Cancel the running fetch or hooks.
     Cancel,
-    /// Tell the managers; `durable`: have it on disk before anything that follows.
+    /// Send a report to the managers. If `durable`, it must be on disk before the next output is executed.
     Report { report: Report, durable: bool },
 }
 
-/// One idempotent act of the runtime.
+/// An idempotent operation on the runtime or the network.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// Is the image here?
+    /// Check whether the image is present.
     Look,
-    /// Pull the image unless it is here.
+    /// Pull the image unless it is present.
     Fetch,
-    /// What the image says of a container that was found running.
+    /// Read the image facts of an adopted container.
     Inspect,
     Create,
-    /// Give its container links and names in the task's networks.
+    /// Create the container's links and DNS names in the task's networks.
     Attach,
-    /// Are the published ports free?
+    /// Check that the published ports are free.
     CheckPorts,
     Start,
-    /// What was known here of its end before is over: it runs again.
+    /// Return a restarted task to load balancing.
     Admit,
-    /// Wait for its end.
+    /// Wait for the container to exit.
     Watch,
     Probe(HealthPlan),
-    /// Run these hooks in its container.
+    /// Run these hooks in the container.
     Hooks(HookKind),
     Signal(Signal),
-    /// Give its container the limits that it has now.
+    /// Apply the task's current limits to the container.
     Limit,
-    /// Take it out of this node's tables for new connections.
+    /// Stop sending new connections to the task.
     Withdraw,
-    /// Take its container out of this node's tables.
+    /// Remove the container from this node's network tables.
     Detach,
-    /// Kill if need be, take everything away but the log.
+    /// Kill the container if necessary and remove everything but its log.
     Remove,
 }
 
-/// How the node stands to the managers.
+/// The state of the node's connection to the managers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Link {
-    /// In session.
+pub enum Connectivity {
+    /// A session is open.
     Session,
-    /// Not in session, for a short while: they will decide soon.
+    /// The session was lost recently, and the managers are expected back soon.
     Lost,
-    /// Cut off from every manager: the worker decides by the restart policy.
+    /// No manager has been reachable for a while, so the worker applies the restart policy itself.
     CutOff,
 }
 
-/// A step did not work.
+/// The failure of a step.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Failure {
-    /// What was expected, what was found, what to do.
+    /// A message for the user: what was expected, what was found, and what to do.
     pub message: String,
-    /// 126 and 127 where the program cannot be run.
+    /// 126 or 127 if the command cannot be run.
     pub exit_code: Option<i32>,
 }
 
@@ -129,31 +129,31 @@ impl Failure {
     }
 }
 
-/// A container got no links, or no names.
+/// A failure to create a container's links or DNS names.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AttachFailure {
-    /// Nothing is wrong with the task: the node's network is not ready (why), and it is asked again.
+    /// The node's network is not ready, for this reason. The step is retried.
     NotReady(String),
     Refused(Failure),
 }
 
-/// What the machine needs to know of the image.
+/// The image settings that the state machine needs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ImageFacts {
     pub health: Option<HealthCheck>,
-    /// What runs the line of a check; empty for `/bin/sh -c`.
+    /// The shell that runs a health check command. Empty for `/bin/sh -c`.
     pub shell: Vec<String>,
     pub stop_signal: Option<Signal>,
 }
 
-/// A program that runs.
+/// The PID and start time of a running process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StartedFacts {
     pub pid: u32,
     pub started: Instant,
 }
 
-/// The latest that is to be said of a task. Kept on disk too.
+/// The latest status of a task. It is also stored on disk.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Report {
     pub attempt: u32,
@@ -163,18 +163,18 @@ pub struct Report {
     pub exit_code: Option<i32>,
     pub pid: Option<u32>,
     pub wait: Option<WaitCode>,
-    /// When the state was reached, where that is known: what is said later than it happened, after a restart of
-    /// the daemon, says when it happened.
+    /// When the state was reached, if known. It keeps the original time for reports that are sent after a
+    /// daemon restart.
     #[serde(default)]
     pub at: Option<WallTime>,
-    /// When the attempt's container was made, if it was.
+    /// When the attempt's container was created, if it was.
     #[serde(default)]
     pub created: Option<WallTime>,
     #[serde(default)]
     pub hooks: HooksRun,
 }
 
-/// Up to which kind the attempt's hooks have all been run, so that no later daemon runs them again.
+/// The last kind of hooks that has completed in this attempt, so that a later daemon does not rerun them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum HooksRun {
     #[default]
@@ -189,7 +189,7 @@ impl Report {
             Origin::Fresh => (0, HooksRun::default()),
             Origin::Ended(report) => return report.clone(),
             Origin::Lost { attempt } => (*attempt, HooksRun::default()),
-            Origin::Found { attempt, hooks, .. } => (*attempt, *hooks),
+            Origin::Adopted { attempt, hooks, .. } => (*attempt, *hooks),
         };
         Self {
             attempt,

@@ -1,55 +1,60 @@
-//! Where a task stands when this daemon first sees it, or sees it again after a restart.
+//! Determines a task's starting state when the daemon first sees it, or sees it again after a restart.
 //!
-//! Pure: decided from the assignment, the last report on disk, the container that was found, and whether
-//! the machine has booted since the task was taken.
+//! Pure. The inputs are the assignment, the last stored report, the existing container, and whether the host
+//! has rebooted.
 
-use super::io::{HooksRun, Link, Output, Report, StartedFacts, Step};
-use super::{Ending, Failure, Phase, TaskMachine};
+use super::io::{Connectivity, HooksRun, Output, Report, StartedFacts, Step};
+use super::{Failure, Phase, TaskMachine, TaskOutcome};
 use crate::assignment::AssignedTask;
 use shoal_agent_runtime::{Exit, ExitReason};
 use shoal_core::model::{CONTAINER_LOST, DesiredState, TaskState, WaitCode};
 use std::time::Instant;
 
-/// Where a task is taken up.
+/// The state from which a task is started or resumed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Origin {
-    /// Nothing was done yet.
+    /// Nothing has been done yet.
     Fresh,
-    /// It ended; only its report is left.
+    /// The task has ended, and only its report remains.
     Ended(Report),
-    /// It had been begun, and there is no container any more.
+    /// The task had been started, but its container is gone.
     Lost { attempt: u32 },
-    Found {
+    Adopted {
         attempt: u32,
-        /// Was it reported as running?
+        /// Whether the task was reported as running.
         was_running: bool,
-        /// Why it was being stopped, though nobody wants it stopped.
+        /// The failure for which the task was being stopped.
         failing: Option<String>,
         hooks: HooksRun,
-        container: Found,
+        container: ExistingContainer,
     },
 }
 
-/// A container as the runtime listed it.
+/// The state of a container that the runtime listed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Found {
+pub enum ExistingContainer {
     Created,
     Running(StartedFacts),
     Exited(Exit),
 }
 
-/// Why it was being stopped when it was last told of, though nobody wants it stopped: it had failed its check, and is not
-/// to get connections again because the daemon was restarted meanwhile.
-pub fn failing(task: &AssignedTask, last: Option<&Report>) -> Option<String> {
+/// Returns the failure for which a task that should run was being stopped, according to its last report. Such
+/// a task must not get connections again just because the daemon restarted.
+pub fn pending_failure(task: &AssignedTask, last: Option<&Report>) -> Option<String> {
     let last = last.filter(|last| last.wait == Some(WaitCode::Stopping) && !last.state.is_terminal())?;
     (task.desired < DesiredState::Shutdown).then(|| {
-        let why = last.error.clone();
-        why.unwrap_or_else(|| "it was being stopped when the daemon was restarted".to_owned())
+        let reason = last.error.clone();
+        reason.unwrap_or_else(|| "it was being stopped when the daemon was restarted".to_owned())
     })
 }
 
-/// Decides where a task is taken up. `booted`: the machine has started anew since the task was taken.
-pub fn origin(task: &AssignedTask, last: Option<&Report>, found: Option<Found>, booted: bool) -> Origin {
+/// Determines a task's origin. `rebooted` is true if the host has rebooted since the task was assigned.
+pub fn origin(
+    task: &AssignedTask,
+    last: Option<&Report>,
+    found: Option<ExistingContainer>,
+    rebooted: bool,
+) -> Origin {
     if let Some(report) = last.filter(|report| report.state.is_terminal()) {
         return Origin::Ended(report.clone());
     }
@@ -59,13 +64,13 @@ pub fn origin(task: &AssignedTask, last: Option<&Report>, found: Option<Found>, 
     let reported = last.map_or(task.known.state, |report| report.state.max(task.known.state));
     match found {
         // The run directory outlived the reboot that killed the shim.
-        Some(Found::Exited(exit)) if booted && exit.reason == ExitReason::ShimLost => {
+        Some(ExistingContainer::Exited(exit)) if rebooted && exit.reason == ExitReason::ShimLost => {
             Origin::Lost { attempt }
         }
-        Some(container) => Origin::Found {
+        Some(container) => Origin::Adopted {
             attempt,
             was_running: reported >= TaskState::Running,
-            failing: failing(task, last),
+            failing: pending_failure(task, last),
             hooks: last
                 .filter(|last| last.attempt == attempt)
                 .map_or_else(HooksRun::default, |last| last.hooks),
@@ -83,22 +88,23 @@ pub fn origin(task: &AssignedTask, last: Option<&Report>, found: Option<Found>, 
             created: None,
             hooks: HooksRun::default(),
         }),
-        // It may have run: a state that was passed is never reported again within an attempt.
-        None if booted || reported >= TaskState::Starting => Origin::Lost { attempt },
+        // The task may have run, and its state must never go back within an attempt.
+        None if rebooted || reported >= TaskState::Starting => Origin::Lost { attempt },
         None if attempt > 0 => Origin::Lost { attempt },
         None => Origin::Fresh,
     }
 }
 
 impl TaskMachine {
-    pub(super) fn take_up(&mut self, origin: Origin, now: Instant) {
+    pub(super) fn resume(&mut self, origin: Origin, now: Instant) {
         match origin {
             Origin::Fresh => {
-                self.tell(TaskState::Accepted, "accepted", None);
+                self.set_status(TaskState::Accepted, "accepted", None);
                 self.begin(now);
             }
             Origin::Ended(_) => {
-                // Said again: the managers may not have heard it. The container may be left from a crash.
+                // Report again, since the managers may have missed it. A crash may also have left the
+                // container.
                 self.post(false);
                 if self.has_links() {
                     self.detach();
@@ -111,9 +117,9 @@ impl TaskMachine {
                     "{CONTAINER_LOST}: the node was restarted, or its run directory was cleared"
                 ));
                 self.in_place.mark_lost();
-                self.end(Ending::failed(&failure), now);
+                self.end(TaskOutcome::failed(&failure), now);
             }
-            Origin::Found {
+            Origin::Adopted {
                 was_running,
                 failing,
                 container,
@@ -121,23 +127,23 @@ impl TaskMachine {
             } => {
                 self.was_running = was_running;
                 self.failing = failing;
-                self.take_up_container(container, now);
+                self.adopt_container(container, now);
             }
         }
     }
 
-    fn take_up_container(&mut self, container: Found, now: Instant) {
+    fn adopt_container(&mut self, container: ExistingContainer, now: Instant) {
         match container {
-            // Creating again is idempotent and mends what a crash left half made.
-            Found::Created => {
+            // Creation is idempotent and completes what a crash left unfinished.
+            ExistingContainer::Created => {
                 self.failing = None;
                 self.begin(now);
             }
-            Found::Running(facts) => {
+            ExistingContainer::Running(facts) => {
                 self.up(facts);
                 self.out.push(Output::Do(Step::Inspect));
             }
-            Found::Exited(exit) => {
+            ExistingContainer::Exited(exit) => {
                 self.phase = Phase::Up;
                 self.exited(&exit, None, now);
             }
@@ -145,8 +151,8 @@ impl TaskMachine {
     }
 }
 
-/// The link in force before anything is known of the managers.
-impl Default for Link {
+/// The state before the first session.
+impl Default for Connectivity {
     fn default() -> Self {
         Self::Lost
     }

@@ -1,43 +1,44 @@
-//! Restarts in place: what the worker decides alone, and only while it is cut off from every manager.
+//! Restarts in place, which the worker decides on its own only while it is cut off from all managers.
 //!
-//! Pure. In session, or shortly after losing it, an ended task stays ended: the managers make a new one.
-//! What ended while no manager could hear of it may be started again by the service's restart policy once
-//! the node counts as cut off; when a session opens first, the end is final.
+//! Pure. During a session, or shortly after losing it, an ended task stays ended and the managers replace it.
+//! A task that ended without a session may be restarted under its restart policy once the node is cut off. If
+//! a session opens first, the end is final.
 
-use super::io::Link;
+use super::io::Connectivity;
 use shoal_core::model::{RestartCondition, RestartPolicy};
 use shoal_core::restart::{DELAY_CAP, FIRST_DELAY};
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
-/// A program that ran for so long begins with the first delay again.
-const LONG_RUN: Duration = Duration::from_secs(60);
-/// Restarts remembered for the policy's window; a policy that allows more counts as unbounded.
-const REMEMBERED: usize = 1000;
+/// A run at least this long resets the backoff.
+const BACKOFF_RESET_AFTER: Duration = Duration::from_secs(60);
+/// Maximum number of restarts tracked for the policy's window. A policy that allows more is treated as
+/// unlimited.
+const MAX_TRACKED_RESTARTS: usize = 1000;
 /// Interval at which a task checks its dependencies after a reboot. Short compared with a boot.
 const DEPENDENCY_POLL: Duration = Duration::from_millis(250);
 
 #[derive(Debug)]
-pub(super) struct InPlace {
+pub(super) struct InPlaceRestart {
     policy: RestartPolicy,
-    link: Link,
-    /// An end that no manager has heard of, and whether it was a success.
-    unheard: Option<(bool, Instant)>,
+    link: Connectivity,
+    /// An exit that no manager knows of: whether it was a success, and its time.
+    unreported_exit: Option<(bool, Instant)>,
     due: Option<Instant>,
-    done: VecDeque<Instant>,
+    restarts: VecDeque<Instant>,
     streak: u32,
-    /// A reboot ended the last attempt. The next one waits for its dependencies and is not counted.
+    /// Whether a reboot ended the last attempt. The next one waits for its dependencies and is not counted.
     is_lost: bool,
 }
 
-impl InPlace {
-    pub(super) fn new(policy: RestartPolicy, link: Link) -> Self {
+impl InPlaceRestart {
+    pub(super) fn new(policy: RestartPolicy, link: Connectivity) -> Self {
         Self {
             policy,
             link,
-            unheard: None,
+            unreported_exit: None,
             due: None,
-            done: VecDeque::new(),
+            restarts: VecDeque::new(),
             streak: 0,
             is_lost: false,
         }
@@ -63,31 +64,31 @@ impl InPlace {
             .map(|due| if due <= now { now + DEPENDENCY_POLL } else { due });
     }
 
-    pub(super) fn ended(&mut self, by_itself: bool, success: bool, now: Instant) {
-        if !by_itself || self.link == Link::Session {
+    pub(super) fn ended(&mut self, is_unrequested: bool, success: bool, now: Instant) {
+        if !is_unrequested || self.link == Connectivity::Session {
             return self.settle();
         }
-        self.unheard = Some((success, now));
-        self.plan(now);
+        self.unreported_exit = Some((success, now));
+        self.schedule(now);
     }
 
-    pub(super) fn link(&mut self, link: Link, now: Instant) {
+    pub(super) fn set_connectivity(&mut self, link: Connectivity, now: Instant) {
         self.link = link;
         match link {
-            Link::Session => self.settle(),
-            Link::Lost => {}
-            Link::CutOff => self.plan(now),
+            Connectivity::Session => self.settle(),
+            Connectivity::Lost => {}
+            Connectivity::CutOff => self.schedule(now),
         }
     }
 
-    /// The end is final.
+    /// Makes the exit final, cancelling any scheduled restart.
     pub(super) fn settle(&mut self) {
-        self.unheard = None;
+        self.unreported_exit = None;
         self.due = None;
     }
 
     pub(super) fn is_settled(&self) -> bool {
-        self.unheard.is_none() && self.due.is_none()
+        self.unreported_exit.is_none() && self.due.is_none()
     }
 
     pub(super) fn take_due(&mut self, now: Instant) -> bool {
@@ -98,22 +99,22 @@ impl InPlace {
         if std::mem::take(&mut self.is_lost) {
             return true;
         }
-        if self.done.len() == REMEMBERED {
-            self.done.pop_front();
+        if self.restarts.len() == MAX_TRACKED_RESTARTS {
+            self.restarts.pop_front();
         }
-        self.done.push_back(now);
+        self.restarts.push_back(now);
         true
     }
 
-    fn plan(&mut self, now: Instant) {
-        let Some((success, ended)) = self.unheard else {
+    fn schedule(&mut self, now: Instant) {
+        let Some((success, ended)) = self.unreported_exit else {
             return;
         };
-        if self.link == Link::CutOff && self.due.is_none() && self.allowed(success, now) {
+        if self.link == Connectivity::CutOff && self.due.is_none() && self.allowed(success, now) {
             let ran_long = self
-                .done
+                .restarts
                 .back()
-                .is_some_and(|last| ended.saturating_duration_since(*last) >= LONG_RUN);
+                .is_some_and(|last| ended.saturating_duration_since(*last) >= BACKOFF_RESET_AFTER);
             self.streak = if ran_long { 0 } else { self.streak };
             self.due = Some(ended + self.delay());
             self.streak = self.streak.saturating_add(1);
@@ -121,13 +122,13 @@ impl InPlace {
     }
 
     fn allowed(&self, success: bool, now: Instant) -> bool {
-        let wanted = match self.policy.condition {
+        let condition_met = match self.policy.condition {
             RestartCondition::None => false,
             RestartCondition::OnFailure => !success,
             RestartCondition::Any => true,
         };
         let counted = self
-            .done
+            .restarts
             .iter()
             .filter(|at| {
                 self.policy
@@ -135,12 +136,12 @@ impl InPlace {
                     .is_none_or(|window| now.saturating_duration_since(**at) < window)
             })
             .count();
-        let spent = self
+        let is_exhausted = self
             .policy
             .max_attempts
-            .filter(|most| *most > 0)
-            .is_some_and(|most| counted >= usize::try_from(most).unwrap_or(usize::MAX));
-        wanted && !spent
+            .filter(|max| *max > 0)
+            .is_some_and(|max| counted >= usize::try_from(max).unwrap_or(usize::MAX));
+        condition_met && !is_exhausted
     }
 
     fn delay(&self) -> Duration {

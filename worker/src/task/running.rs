@@ -1,16 +1,16 @@
-//! While its program runs: health, and being told to stop.
+//! The state machine while the process runs: health checks and stopping.
 //!
-//! Pure, a part of the task's machine. A task with a check is running once it was healthy; one that becomes
-//! unhealthy is stopped. A container of the node's own only shows how it is, as in Docker.
+//! A task with a health check is `running` once it has been healthy, and is stopped when it becomes
+//! unhealthy. A standalone container only reports its health, as in Docker.
 
-use super::ending::describe_unhealthy;
+use super::outcome::describe_unhealthy;
 use super::{ImageFacts, Output, Phase, StartedFacts, Step, TaskMachine};
-use crate::health::{Health, HealthPlan, Probe, Verdict};
+use crate::health::{Health, HealthPlan, HealthStatus, ProbeResult};
 use shoal_agent_runtime::Signal;
 use shoal_core::model::{TaskState, UNHEALTHY, WaitCode};
 use std::time::{Duration, Instant};
 
-/// Docker's, where the service says nothing.
+/// Docker's default, used if the service specifies none.
 const DEFAULT_GRACE: Duration = Duration::from_secs(10);
 
 impl TaskMachine {
@@ -21,17 +21,17 @@ impl TaskMachine {
         self.out.push(Output::Do(Step::Watch));
     }
 
-    /// Begins to check its health, once it is up and its image is known.
-    pub(super) fn judge(&mut self, now: Instant) {
+    /// Starts health checking, once the process is running and its image facts are known.
+    pub(super) fn start_health_checks(&mut self, now: Instant) {
         let plan = HealthPlan::merge(
             self.task.spec.container.health.as_ref(),
             self.image.health.as_ref(),
             &self.image.shell,
         );
         let verdict = if self.was_running {
-            Verdict::Healthy
+            HealthStatus::Healthy
         } else {
-            Verdict::Starting
+            HealthStatus::Starting
         };
         if self.failing.is_some() {
             let state = match self.was_running {
@@ -39,7 +39,11 @@ impl TaskMachine {
                 false => TaskState::Starting,
             };
             self.report.error.clone_from(&self.failing);
-            self.tell(state, stopping(self.failing.as_deref()), Some(WaitCode::Stopping));
+            self.set_status(
+                state,
+                stopping_message(self.failing.as_deref()),
+                Some(WaitCode::Stopping),
+            );
             return self.fail(now);
         }
         let started = self.started.unwrap_or(now);
@@ -47,17 +51,17 @@ impl TaskMachine {
         if let Some(health) = self.health.as_mut().filter(|_| self.paused) {
             health.pause();
         }
-        self.tell_up();
-        if self.stop_wanted() {
+        self.report_up();
+        if self.should_stop() {
             self.stop(now);
         }
     }
 
-    pub(super) fn tell_up(&mut self) {
+    pub(super) fn report_up(&mut self) {
         match self.health() {
-            // A task with a check is not running until it was healthy once.
-            Some(Verdict::Starting) if !self.was_running && !self.task.own => {
-                self.tell(
+            // A task with a health check is not `running` until it has been healthy once.
+            Some(HealthStatus::Starting) if !self.was_running && !self.task.own => {
+                self.set_status(
                     TaskState::Starting,
                     "waiting for the first healthy check",
                     Some(WaitCode::Unhealthy),
@@ -69,23 +73,23 @@ impl TaskMachine {
                 }
                 self.was_running = true;
                 match self.port_taken.clone() {
-                    Some(sentence) => self.tell(TaskState::Running, &sentence, Some(WaitCode::PortTaken)),
-                    None if self.paused => self.tell(TaskState::Running, "paused", None),
-                    None => self.tell(TaskState::Running, "started", None),
+                    Some(message) => self.set_status(TaskState::Running, &message, Some(WaitCode::PortTaken)),
+                    None if self.paused => self.set_status(TaskState::Running, "paused", None),
+                    None => self.set_status(TaskState::Running, "started", None),
                 }
             }
         }
     }
 
-    pub(super) fn port_taken(&mut self, sentence: Option<String>) {
-        let changed = self.port_taken != sentence;
-        self.port_taken = sentence;
+    pub(super) fn port_taken(&mut self, message: Option<String>) {
+        let changed = self.port_taken != message;
+        self.port_taken = message;
         if changed && self.phase == Phase::Up && self.report.state == TaskState::Running {
-            self.tell_up();
+            self.report_up();
         }
     }
 
-    /// While it is paused nobody asks how it is: it could not answer.
+    /// Suspends or resumes health checks, which a paused container cannot pass.
     pub(super) fn pause(&mut self, paused: bool, now: Instant) {
         if self.paused == paused {
             return;
@@ -97,18 +101,18 @@ impl TaskMachine {
             None => {}
         }
         if self.phase == Phase::Up && self.report.state == TaskState::Running {
-            self.tell_up();
+            self.report_up();
         }
     }
 
     pub(super) fn inspected(&mut self, image: ImageFacts, now: Instant) {
         self.image = image;
         if self.phase == Phase::Up {
-            self.up_and_known(now);
+            self.after_start(now);
         }
     }
 
-    pub(super) fn probed(&mut self, probe: Probe, now: Instant) {
+    pub(super) fn probed(&mut self, probe: ProbeResult, now: Instant) {
         if self.phase != Phase::Up {
             return;
         }
@@ -117,16 +121,16 @@ impl TaskMachine {
         };
         let before = health.verdict();
         let after = health.handle(probe, now);
-        if after == Verdict::Unhealthy && !self.task.own {
+        if after == HealthStatus::Unhealthy && !self.task.own {
             self.failing = Some(describe_unhealthy(health.last_output()));
             return self.fail(now);
         }
         if before != after {
-            self.tell_up();
+            self.report_up();
         }
     }
 
-    /// What has failed gets no new connections from the moment on that this is known.
+    /// Stops a failed task, first taking it out of load balancing.
     pub(super) fn fail(&mut self, now: Instant) {
         if self.has_links() {
             self.phase = Phase::Withdrawing;
@@ -144,14 +148,14 @@ impl TaskMachine {
 
     pub(super) fn stop(&mut self, now: Instant) {
         let grace = self.task.spec.container.stop_grace.unwrap_or(DEFAULT_GRACE);
-        if let Some(why) = self.failing.clone() {
-            // On disk before its signal: after a crash meanwhile it would pass for a healthy one.
-            stopping(Some(&why)).clone_into(&mut self.report.message);
-            self.report.error = Some(why);
+        if let Some(reason) = self.failing.clone() {
+            // Store the failure before signalling. After a crash the task would otherwise look healthy.
+            stopping_message(Some(&reason)).clone_into(&mut self.report.message);
+            self.report.error = Some(reason);
             self.report.wait = Some(WaitCode::Stopping);
             self.post(true);
         } else {
-            self.tell(self.report.state, "stopping", Some(WaitCode::Stopping));
+            self.set_status(self.report.state, "stopping", Some(WaitCode::Stopping));
         }
         self.begin_stop(now + grace);
     }
@@ -165,10 +169,10 @@ impl TaskMachine {
     }
 }
 
-/// What is said of a program that is stopped since it has failed, until it has ended.
-fn stopping(why: Option<&str>) -> &'static str {
-    match why {
-        Some(why) if why.starts_with(UNHEALTHY) => "unhealthy, stopping",
+/// Returns the status message for a failed task that is being stopped.
+fn stopping_message(reason: Option<&str>) -> &'static str {
+    match reason {
+        Some(reason) if reason.starts_with(UNHEALTHY) => "unhealthy, stopping",
         Some(_) | None => "failed, stopping",
     }
 }

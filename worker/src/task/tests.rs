@@ -1,24 +1,24 @@
-//! The machine driven by hand: inputs in, outputs as short words out.
+//! Tests that drive the state machine by hand and compare its outputs as short strings.
 
 mod hooks;
 mod links;
 mod restarts;
 
-use super::leaving::REMOVALS;
+use super::teardown::MAX_REMOVE_ATTEMPTS;
 use super::*;
-use crate::health::Probe;
+use crate::health::ProbeResult;
 use crate::testing::assigned;
 use shoal_agent_runtime::{Exit, ExitReason};
 use shoal_core::model::{AWAITS_CLIENT, Bytes, HealthCheck, HealthTest};
 use std::time::SystemTime;
 
-struct Bench {
+struct Harness {
     machine: TaskMachine,
     now: Instant,
-    said: Vec<String>,
+    outputs: Vec<String>,
 }
 
-fn word(output: &Output) -> String {
+fn summarize(output: &Output) -> String {
     match output {
         Output::Do(Step::Signal(signal)) => format!("signal {signal}"),
         Output::Do(Step::Probe(_)) => "probe".to_owned(),
@@ -36,58 +36,62 @@ fn word(output: &Output) -> String {
     }
 }
 
-impl Bench {
-    fn new(task: AssignedTask, origin: Origin, link: Link) -> Self {
+impl Harness {
+    fn new(task: AssignedTask, origin: Origin, link: Connectivity) -> Self {
         let now = Instant::now();
         let (machine, outputs) = TaskMachine::new(task, origin, link, now);
-        let said = outputs.iter().map(word).collect();
-        Self { machine, now, said }
+        let emitted = outputs.iter().map(summarize).collect();
+        Self {
+            machine,
+            now,
+            outputs: emitted,
+        }
     }
 
     fn fresh(task: AssignedTask) -> Self {
-        Self::new(task, Origin::Fresh, Link::Session)
+        Self::new(task, Origin::Fresh, Connectivity::Session)
     }
 
     fn running(task: AssignedTask) -> Self {
-        let mut bench = Self::fresh(task);
-        bench.run_up();
-        bench
+        let mut harness = Self::fresh(task);
+        harness.run_up();
+        harness
     }
 
     fn run_up(&mut self) {
-        self.give(Input::Fetched(Ok(ImageFacts::default())));
-        self.give(Input::Created(Ok(())));
-        self.give(Input::PortsChecked(Ok(())));
+        self.feed(Input::Fetched(Ok(ImageFacts::default())));
+        self.feed(Input::Created(Ok(())));
+        self.feed(Input::PortsChecked(Ok(())));
         let started = self.now;
-        self.give(Input::Started(Ok(StartedFacts { pid: 7, started })));
-        self.said.clear();
+        self.feed(Input::Started(Ok(StartedFacts { pid: 7, started })));
+        self.outputs.clear();
     }
 
-    fn give(&mut self, input: Input) {
+    fn feed(&mut self, input: Input) {
         let outputs = self.machine.handle(input, self.now);
-        self.said.extend(outputs.iter().map(word));
+        self.outputs.extend(outputs.iter().map(summarize));
     }
 
-    fn steer(&mut self, desired: DesiredState) {
-        self.give(Input::Steer {
+    fn set_desired(&mut self, desired: DesiredState) {
+        self.feed(Input::SetDesired {
             desired,
             hold: Duration::ZERO,
         });
     }
 
-    fn later(&mut self, pause: Duration) {
+    fn advance(&mut self, pause: Duration) {
         self.now += pause;
-        self.give(Input::Tick);
+        self.feed(Input::Tick);
     }
 
     fn end(&mut self, exit: Exit) {
-        self.give(Input::Ended { exit, hint: None });
+        self.feed(Input::Ended { exit, hint: None });
     }
 
     #[track_caller]
-    fn said(&mut self, expect: &str) {
-        assert_eq!(self.said.join(" "), expect);
-        self.said.clear();
+    fn assert_outputs(&mut self, expect: &str) {
+        assert_eq!(self.outputs.join(" "), expect);
+        self.outputs.clear();
     }
 
     fn error(&self) -> &str {
@@ -116,38 +120,38 @@ fn checked(retries: u32) -> AssignedTask {
     task
 }
 
-fn probe(bench: &Bench, code: i32) -> Input {
-    Input::Probed(Probe {
-        began: bench.now,
+fn probe(harness: &Harness, code: i32) -> Input {
+    Input::Probed(ProbeResult {
+        started_at: harness.now,
         exit_code: Some(code),
         output: "curl: refused".to_owned(),
     })
 }
 
 #[test]
-fn the_whole_way_up_and_an_end_by_itself() {
-    let mut bench = Bench::fresh(assigned(1));
-    bench.said("accepted preparing look");
-    bench.give(Input::Looked(true));
-    bench.said("fetch");
-    bench.give(Input::Fetched(Ok(ImageFacts::default())));
-    bench.said("preparing create");
-    bench.give(Input::Created(Ok(())));
-    bench.said("ready checkports");
-    bench.give(Input::PortsChecked(Ok(())));
-    bench.said("starting start");
-    let started = bench.now;
-    bench.give(Input::Started(Ok(StartedFacts { pid: 7, started })));
-    bench.said("watch running");
-    bench.end(exit(0));
-    bench.said("complete! remove");
-    bench.give(Input::Removed(Ok(())));
-    assert!(bench.machine.is_gone());
-    assert_eq!(bench.machine.next_deadline(), None);
+fn starts_and_completes() {
+    let mut harness = Harness::fresh(assigned(1));
+    harness.assert_outputs("accepted preparing look");
+    harness.feed(Input::ImageChecked(true));
+    harness.assert_outputs("fetch");
+    harness.feed(Input::Fetched(Ok(ImageFacts::default())));
+    harness.assert_outputs("preparing create");
+    harness.feed(Input::Created(Ok(())));
+    harness.assert_outputs("ready checkports");
+    harness.feed(Input::PortsChecked(Ok(())));
+    harness.assert_outputs("starting start");
+    let started = harness.now;
+    harness.feed(Input::Started(Ok(StartedFacts { pid: 7, started })));
+    harness.assert_outputs("watch running");
+    harness.end(exit(0));
+    harness.assert_outputs("complete! remove");
+    harness.feed(Input::Removed(Ok(())));
+    assert!(harness.machine.is_gone());
+    assert_eq!(harness.machine.next_deadline(), None);
 }
 
 #[test]
-fn ends_say_why() {
+fn exits_are_described() {
     let mut limited = assigned(1);
     limited.spec.container.limits.memory = Some(Bytes(64 << 20));
     let oom = Exit {
@@ -178,307 +182,307 @@ fn ends_say_why() {
             "its shim was killed, and the container with it (who or what sent SIGKILL to shoal-shim?); before that it had run out of memory: the kernel killed a process of it",
         ),
     ] {
-        let mut bench = Bench::running(limited.clone());
-        bench.end(exit);
-        bench.said("failed! remove");
-        assert_eq!(bench.error(), expect);
+        let mut harness = Harness::running(limited.clone());
+        harness.end(exit);
+        harness.assert_outputs("failed! remove");
+        assert_eq!(harness.error(), expect);
     }
 }
 
 #[test]
-fn a_step_that_fails_names_itself_and_leaves_nothing() {
+fn failed_step_rejects_task_and_removes_container() {
     let failure = || Failure {
         message: "exec /nope: not found".to_owned(),
         exit_code: Some(127),
     };
-    let mut bench = Bench::fresh(assigned(1));
-    bench.said.clear();
-    bench.give(Input::Fetched(Err(failure())));
-    bench.said("rejected! remove");
-    assert_eq!(bench.machine.report().exit_code, Some(127));
+    let mut harness = Harness::fresh(assigned(1));
+    harness.outputs.clear();
+    harness.feed(Input::Fetched(Err(failure())));
+    harness.assert_outputs("rejected! remove");
+    assert_eq!(harness.machine.report().exit_code, Some(127));
 
-    let mut bench = Bench::fresh(assigned(1));
-    bench.give(Input::Fetched(Ok(ImageFacts::default())));
-    bench.said.clear();
-    bench.give(Input::Created(Err(failure())));
-    bench.said("rejected! remove");
+    let mut harness = Harness::fresh(assigned(1));
+    harness.feed(Input::Fetched(Ok(ImageFacts::default())));
+    harness.outputs.clear();
+    harness.feed(Input::Created(Err(failure())));
+    harness.assert_outputs("rejected! remove");
 
-    let mut bench = Bench::fresh(assigned(1));
-    bench.give(Input::Fetched(Ok(ImageFacts::default())));
-    bench.give(Input::Created(Ok(())));
-    bench.said.clear();
-    bench.give(Input::PortsChecked(Err(Failure::new(
+    let mut harness = Harness::fresh(assigned(1));
+    harness.feed(Input::Fetched(Ok(ImageFacts::default())));
+    harness.feed(Input::Created(Ok(())));
+    harness.outputs.clear();
+    harness.feed(Input::PortsChecked(Err(Failure::new(
         "port 80/tcp is in use by nginx (pid 3)",
     ))));
-    bench.said("rejected! remove");
-    assert_eq!(bench.error(), "port 80/tcp is in use by nginx (pid 3)");
+    harness.assert_outputs("rejected! remove");
+    assert_eq!(harness.error(), "port 80/tcp is in use by nginx (pid 3)");
 }
 
 #[test]
-fn only_an_image_that_is_pulled_is_waited_for() {
-    for (here, said, wait) in [
+fn reports_wait_only_while_pulling() {
+    for (here, expected, wait) in [
         (true, "fetch", None),
         (false, "preparing fetch", Some(WaitCode::ImagePull)),
     ] {
-        let mut bench = Bench::fresh(assigned(1));
-        assert_eq!(bench.machine.report().wait, None);
-        bench.said.clear();
-        bench.give(Input::Looked(here));
-        bench.said(said);
-        assert_eq!(bench.machine.report().wait, wait);
-        bench.give(Input::Fetched(Ok(ImageFacts::default())));
-        assert_eq!(bench.machine.report().wait, None);
+        let mut harness = Harness::fresh(assigned(1));
+        assert_eq!(harness.machine.report().wait, None);
+        harness.outputs.clear();
+        harness.feed(Input::ImageChecked(here));
+        harness.assert_outputs(expected);
+        assert_eq!(harness.machine.report().wait, wait);
+        harness.feed(Input::Fetched(Ok(ImageFacts::default())));
+        assert_eq!(harness.machine.report().wait, None);
     }
-    // How far it is: said while it is waited for, and not after.
-    let mut bench = Bench::fresh(assigned(1));
-    bench.give(Input::Looked(false));
-    let news = || Input::Pulling("pulling web:1: 1 of 9 MB".to_owned());
-    bench.said.clear();
-    bench.give(news());
-    bench.said("preparing");
-    let report = bench.machine.report();
+    // Progress is reported during the pull but not after it.
+    let mut harness = Harness::fresh(assigned(1));
+    harness.feed(Input::ImageChecked(false));
+    let progress = || Input::Pulling("pulling web:1: 1 of 9 MB".to_owned());
+    harness.outputs.clear();
+    harness.feed(progress());
+    harness.assert_outputs("preparing");
+    let report = harness.machine.report();
     assert_eq!(
         (report.message.as_str(), report.wait),
         ("pulling web:1: 1 of 9 MB", Some(WaitCode::ImagePull))
     );
-    bench.give(Input::Fetched(Ok(ImageFacts::default())));
-    bench.said.clear();
-    bench.give(news());
-    bench.said("");
-    // Not wanted any more while it was looked for.
-    let mut bench = Bench::fresh(assigned(1));
-    bench.said.clear();
-    bench.steer(DesiredState::Shutdown);
-    bench.said("cancel shutdown! remove");
-    bench.give(Input::Looked(false));
-    bench.said("");
+    harness.feed(Input::Fetched(Ok(ImageFacts::default())));
+    harness.outputs.clear();
+    harness.feed(progress());
+    harness.assert_outputs("");
+    // The task is stopped while the image is being checked.
+    let mut harness = Harness::fresh(assigned(1));
+    harness.outputs.clear();
+    harness.set_desired(DesiredState::Shutdown);
+    harness.assert_outputs("cancel shutdown! remove");
+    harness.feed(Input::ImageChecked(false));
+    harness.assert_outputs("");
 }
 
 #[test]
-fn ready_is_held_until_wanted_and_until_its_delay_has_passed() {
+fn stays_ready_until_desired_and_hold_expired() {
     let mut task = assigned(1);
     task.desired = DesiredState::Ready;
-    let mut bench = Bench::fresh(task.clone());
-    bench.give(Input::Fetched(Ok(ImageFacts::default())));
-    bench.said.clear();
-    bench.give(Input::Created(Ok(())));
-    bench.said("ready");
-    bench.steer(DesiredState::Running);
-    bench.said("checkports");
+    let mut harness = Harness::fresh(task.clone());
+    harness.feed(Input::Fetched(Ok(ImageFacts::default())));
+    harness.outputs.clear();
+    harness.feed(Input::Created(Ok(())));
+    harness.assert_outputs("ready");
+    harness.set_desired(DesiredState::Running);
+    harness.assert_outputs("checkports");
 
     task.desired = DesiredState::Running;
     task.hold = Duration::from_secs(5);
-    let mut bench = Bench::fresh(task);
-    bench.give(Input::Fetched(Ok(ImageFacts::default())));
-    bench.give(Input::Created(Ok(())));
-    bench.said.clear();
-    bench.later(Duration::from_secs(4));
-    bench.said("");
-    bench.later(Duration::from_secs(1));
-    bench.said("checkports");
+    let mut harness = Harness::fresh(task);
+    harness.feed(Input::Fetched(Ok(ImageFacts::default())));
+    harness.feed(Input::Created(Ok(())));
+    harness.outputs.clear();
+    harness.advance(Duration::from_secs(4));
+    harness.assert_outputs("");
+    harness.advance(Duration::from_secs(1));
+    harness.assert_outputs("checkports");
 }
 
 #[test]
-fn a_deadline_that_has_passed_is_none() {
+fn expired_hold_is_no_deadline() {
     let mut task = assigned(1);
     task.desired = DesiredState::Ready;
     task.hold = Duration::from_secs(5);
-    let mut bench = Bench::fresh(task);
-    bench.give(Input::Fetched(Ok(ImageFacts::default())));
-    bench.give(Input::Created(Ok(())));
-    bench.later(Duration::from_secs(5));
-    assert_eq!(bench.machine.next_deadline(), None);
-    bench.said.clear();
-    bench.steer(DesiredState::Running);
-    bench.said("checkports");
+    let mut harness = Harness::fresh(task);
+    harness.feed(Input::Fetched(Ok(ImageFacts::default())));
+    harness.feed(Input::Created(Ok(())));
+    harness.advance(Duration::from_secs(5));
+    assert_eq!(harness.machine.next_deadline(), None);
+    harness.outputs.clear();
+    harness.set_desired(DesiredState::Running);
+    harness.assert_outputs("checkports");
 
-    // Held again while its client is waited for, it is not looked at before it is held no more.
+    // A new hold during the wait for a client takes precedence over the client timeout.
     let mut task = assigned(1);
     let label = (AWAITS_CLIENT.to_owned(), String::new());
     task.spec.container.labels.extend([label]);
-    let mut bench = Bench::fresh(task);
-    bench.give(Input::Fetched(Ok(ImageFacts::default())));
-    bench.give(Input::Created(Ok(())));
+    let mut harness = Harness::fresh(task);
+    harness.feed(Input::Fetched(Ok(ImageFacts::default())));
+    harness.feed(Input::Created(Ok(())));
     let hold = Duration::from_secs(60);
-    bench.give(Input::Steer {
+    harness.feed(Input::SetDesired {
         desired: DesiredState::Running,
         hold,
     });
-    assert_eq!(bench.machine.next_deadline(), Some(bench.now + hold));
+    assert_eq!(harness.machine.next_deadline(), Some(harness.now + hold));
 }
 
 #[test]
-fn what_cannot_be_prepared_is_said_when_its_delay_has_passed() {
+fn preparation_failure_is_reported_after_hold() {
     let mut task = assigned(1);
     task.hold = Duration::from_secs(5);
     let refused = |task: &AssignedTask| {
-        let mut bench = Bench::fresh(task.clone());
-        bench.said.clear();
-        bench.give(Input::Fetched(Err(Failure::new("no such image"))));
-        bench.said("preparing");
-        bench
+        let mut harness = Harness::fresh(task.clone());
+        harness.outputs.clear();
+        harness.feed(Input::Fetched(Err(Failure::new("no such image"))));
+        harness.assert_outputs("preparing");
+        harness
     };
-    let mut bench = refused(&task);
-    bench.later(Duration::from_secs(5));
-    bench.said("rejected! remove");
-    // The managers take the delay away when it has passed for them, which may be a moment before it has here.
-    let mut bench = refused(&task);
-    bench.steer(DesiredState::Running);
-    bench.said("rejected! remove");
-    let mut bench = refused(&task);
-    bench.steer(DesiredState::Shutdown);
-    bench.said("shutdown! remove");
+    let mut harness = refused(&task);
+    harness.advance(Duration::from_secs(5));
+    harness.assert_outputs("rejected! remove");
+    // The managers remove the hold when it expires for them, which may be slightly earlier than here.
+    let mut harness = refused(&task);
+    harness.set_desired(DesiredState::Running);
+    harness.assert_outputs("rejected! remove");
+    let mut harness = refused(&task);
+    harness.set_desired(DesiredState::Shutdown);
+    harness.assert_outputs("shutdown! remove");
 }
 
 #[test]
-fn stopping_asks_waits_out_the_grace_and_kills() {
+fn stop_signals_then_kills_after_grace() {
     let mut task = assigned(1);
     task.spec.container.stop_signal = Some("SIGQUIT".to_owned());
     task.spec.container.stop_grace = Some(Duration::from_secs(2));
-    let mut bench = Bench::running(task);
-    bench.steer(DesiredState::Shutdown);
-    bench.said("running signal SIGQUIT");
-    bench.later(Duration::from_secs(1));
-    bench.said("");
-    bench.later(Duration::from_secs(1));
-    bench.said("signal SIGKILL");
-    bench.later(KILL_AGAIN);
-    bench.said("running signal SIGKILL");
-    assert!(bench.machine.report().message.contains("does not end"));
-    bench.end(exit(137));
-    bench.said("shutdown! remove");
-    bench.steer(DesiredState::Running);
-    bench.said("");
+    let mut harness = Harness::running(task);
+    harness.set_desired(DesiredState::Shutdown);
+    harness.assert_outputs("running signal SIGQUIT");
+    harness.advance(Duration::from_secs(1));
+    harness.assert_outputs("");
+    harness.advance(Duration::from_secs(1));
+    harness.assert_outputs("signal SIGKILL");
+    harness.advance(KILL_RETRY_INTERVAL);
+    harness.assert_outputs("running signal SIGKILL");
+    assert!(harness.machine.report().message.contains("does not end"));
+    harness.end(exit(137));
+    harness.assert_outputs("shutdown! remove");
+    harness.set_desired(DesiredState::Running);
+    harness.assert_outputs("");
 }
 
 #[test]
-fn a_stop_breaks_off_a_fetch_and_waits_for_other_steps() {
-    let mut bench = Bench::fresh(assigned(1));
-    bench.said.clear();
-    bench.steer(DesiredState::Shutdown);
-    bench.said("cancel shutdown! remove");
-    bench.give(Input::Fetched(Ok(ImageFacts::default())));
-    bench.said("");
+fn stop_cancels_fetch_but_waits_for_other_steps() {
+    let mut harness = Harness::fresh(assigned(1));
+    harness.outputs.clear();
+    harness.set_desired(DesiredState::Shutdown);
+    harness.assert_outputs("cancel shutdown! remove");
+    harness.feed(Input::Fetched(Ok(ImageFacts::default())));
+    harness.assert_outputs("");
 
-    let mut bench = Bench::fresh(assigned(1));
-    bench.give(Input::Fetched(Ok(ImageFacts::default())));
-    bench.said.clear();
-    bench.steer(DesiredState::Remove);
-    bench.said("");
-    bench.give(Input::Created(Ok(())));
-    bench.said("ready shutdown! remove");
+    let mut harness = Harness::fresh(assigned(1));
+    harness.feed(Input::Fetched(Ok(ImageFacts::default())));
+    harness.outputs.clear();
+    harness.set_desired(DesiredState::Remove);
+    harness.assert_outputs("");
+    harness.feed(Input::Created(Ok(())));
+    harness.assert_outputs("ready shutdown! remove");
 
-    let mut bench = Bench::fresh(assigned(1));
-    bench.give(Input::Fetched(Ok(ImageFacts::default())));
-    bench.give(Input::Created(Ok(())));
-    bench.give(Input::PortsChecked(Ok(())));
-    bench.said.clear();
-    bench.steer(DesiredState::Shutdown);
-    bench.said("");
-    let started = bench.now;
-    bench.give(Input::Started(Ok(StartedFacts { pid: 7, started })));
-    bench.said("watch running running signal SIGTERM");
+    let mut harness = Harness::fresh(assigned(1));
+    harness.feed(Input::Fetched(Ok(ImageFacts::default())));
+    harness.feed(Input::Created(Ok(())));
+    harness.feed(Input::PortsChecked(Ok(())));
+    harness.outputs.clear();
+    harness.set_desired(DesiredState::Shutdown);
+    harness.assert_outputs("");
+    let started = harness.now;
+    harness.feed(Input::Started(Ok(StartedFacts { pid: 7, started })));
+    harness.assert_outputs("watch running running signal SIGTERM");
 }
 
 #[test]
-fn a_paused_task_is_not_asked_how_it_is_and_can_be_stopped() {
+fn paused_task_is_not_probed_and_can_be_stopped() {
     let second = Duration::from_secs(1);
-    let mut bench = Bench::running(checked(1));
-    bench.later(second);
-    bench.said("probe");
-    bench.give(Input::Paused(true));
-    bench.give(probe(&bench, 1));
-    assert_eq!(bench.machine.next_deadline(), None);
-    bench.later(100 * second);
-    bench.said("");
-    bench.give(Input::Paused(false));
-    bench.later(second);
-    bench.give(probe(&bench, 0));
-    bench.said("probe running");
-    bench.give(Input::Paused(true));
-    assert_eq!(bench.machine.report().message, "paused");
-    bench.give(Input::Paused(false));
-    assert_eq!(bench.machine.report().message, "started");
-    bench.give(Input::Paused(true));
-    bench.said("running running running");
-    bench.steer(DesiredState::Shutdown);
-    bench.said("running signal SIGTERM");
+    let mut harness = Harness::running(checked(1));
+    harness.advance(second);
+    harness.assert_outputs("probe");
+    harness.feed(Input::Paused(true));
+    harness.feed(probe(&harness, 1));
+    assert_eq!(harness.machine.next_deadline(), None);
+    harness.advance(100 * second);
+    harness.assert_outputs("");
+    harness.feed(Input::Paused(false));
+    harness.advance(second);
+    harness.feed(probe(&harness, 0));
+    harness.assert_outputs("probe running");
+    harness.feed(Input::Paused(true));
+    assert_eq!(harness.machine.report().message, "paused");
+    harness.feed(Input::Paused(false));
+    assert_eq!(harness.machine.report().message, "started");
+    harness.feed(Input::Paused(true));
+    harness.assert_outputs("running running running");
+    harness.set_desired(DesiredState::Shutdown);
+    harness.assert_outputs("running signal SIGTERM");
 }
 
 #[test]
-fn a_task_with_a_check_runs_once_healthy_and_fails_once_unhealthy() {
-    let mut bench = Bench::fresh(checked(2));
-    bench.give(Input::Fetched(Ok(ImageFacts::default())));
-    bench.give(Input::Created(Ok(())));
-    bench.give(Input::PortsChecked(Ok(())));
-    bench.said.clear();
-    let started = bench.now;
-    bench.give(Input::Started(Ok(StartedFacts { pid: 7, started })));
-    bench.said("watch starting");
-    bench.later(Duration::from_secs(1));
-    bench.said("probe");
-    bench.give(probe(&bench, 0));
-    bench.said("running");
+fn runs_when_healthy_and_fails_when_unhealthy() {
+    let mut harness = Harness::fresh(checked(2));
+    harness.feed(Input::Fetched(Ok(ImageFacts::default())));
+    harness.feed(Input::Created(Ok(())));
+    harness.feed(Input::PortsChecked(Ok(())));
+    harness.outputs.clear();
+    let started = harness.now;
+    harness.feed(Input::Started(Ok(StartedFacts { pid: 7, started })));
+    harness.assert_outputs("watch starting");
+    harness.advance(Duration::from_secs(1));
+    harness.assert_outputs("probe");
+    harness.feed(probe(&harness, 0));
+    harness.assert_outputs("running");
     for expect in ["", "running! signal SIGTERM"] {
-        bench.later(Duration::from_secs(1));
-        bench.said("probe");
-        bench.give(probe(&bench, 1));
-        bench.said(expect);
+        harness.advance(Duration::from_secs(1));
+        harness.assert_outputs("probe");
+        harness.feed(probe(&harness, 1));
+        harness.assert_outputs(expect);
     }
-    bench.end(exit(0));
-    bench.said("failed! remove");
-    assert_eq!(bench.error(), "unhealthy: curl: refused");
+    harness.end(exit(0));
+    harness.assert_outputs("failed! remove");
+    assert_eq!(harness.error(), "unhealthy: curl: refused");
 }
 
 #[test]
-fn a_container_of_the_nodes_own_runs_on_whatever_its_check_says() {
+fn standalone_container_keeps_running_when_unhealthy() {
     let task = AssignedTask {
         own: true,
         ..checked(1)
     };
-    let mut bench = Bench::fresh(task);
-    bench.give(Input::Fetched(Ok(ImageFacts::default())));
-    bench.give(Input::Created(Ok(())));
-    bench.give(Input::PortsChecked(Ok(())));
-    bench.said.clear();
-    let started = bench.now;
-    bench.give(Input::Started(Ok(StartedFacts { pid: 7, started })));
-    bench.said("watch running");
+    let mut harness = Harness::fresh(task);
+    harness.feed(Input::Fetched(Ok(ImageFacts::default())));
+    harness.feed(Input::Created(Ok(())));
+    harness.feed(Input::PortsChecked(Ok(())));
+    harness.outputs.clear();
+    let started = harness.now;
+    harness.feed(Input::Started(Ok(StartedFacts { pid: 7, started })));
+    harness.assert_outputs("watch running");
     for (code, expect) in [
-        (1, Verdict::Unhealthy),
-        (0, Verdict::Healthy),
-        (1, Verdict::Unhealthy),
+        (1, HealthStatus::Unhealthy),
+        (0, HealthStatus::Healthy),
+        (1, HealthStatus::Unhealthy),
     ] {
-        bench.later(Duration::from_secs(1));
-        bench.said("probe");
-        bench.give(probe(&bench, code));
-        assert_eq!(bench.machine.health(), Some(expect));
-        assert_eq!(bench.machine.report().state, TaskState::Running);
-        bench.said.clear();
+        harness.advance(Duration::from_secs(1));
+        harness.assert_outputs("probe");
+        harness.feed(probe(&harness, code));
+        assert_eq!(harness.machine.health(), Some(expect));
+        assert_eq!(harness.machine.report().state, TaskState::Running);
+        harness.outputs.clear();
     }
 }
 
 #[test]
-fn a_panic_fails_the_task_and_removal_is_tried_again() {
-    let mut bench = Bench::running(assigned(1));
-    bench.give(Input::Panicked("index out of bounds".to_owned()));
-    bench.said("failed! remove");
+fn panic_fails_task_and_removal_is_retried() {
+    let mut harness = Harness::running(assigned(1));
+    harness.feed(Input::Panicked("index out of bounds".to_owned()));
+    harness.assert_outputs("failed! remove");
     assert_eq!(
-        bench.error(),
+        harness.error(),
         "internal error while handling the task: index out of bounds"
     );
-    for _ in 1..REMOVALS {
-        bench.give(Input::Removed(Err(Failure::new("busy"))));
-        bench.now = bench.machine.next_deadline().unwrap();
-        bench.give(Input::Tick);
-        bench.said("remove");
+    for _ in 1..MAX_REMOVE_ATTEMPTS {
+        harness.feed(Input::Removed(Err(Failure::new("busy"))));
+        harness.now = harness.machine.next_deadline().unwrap();
+        harness.feed(Input::Tick);
+        harness.assert_outputs("remove");
     }
-    bench.give(Input::Removed(Err(Failure::new("busy"))));
-    assert!(bench.machine.is_gone(), "left to the sweep of orphans");
+    harness.feed(Input::Removed(Err(Failure::new("busy"))));
+    assert!(harness.machine.is_gone(), "left to the sweep of orphans");
 }
 
 #[test]
-fn origins() {
+fn determines_origin() {
     let report = |state| Report {
         state,
         ..Report::new(&Origin::Fresh)
@@ -498,7 +502,7 @@ fn origins() {
         Origin::Lost { attempt: 0 }
     );
     assert_eq!(
-        origin(&assigned(1), Some(&ended), Some(Found::Created), true),
+        origin(&assigned(1), Some(&ended), Some(ExistingContainer::Created), true),
         Origin::Ended(ended)
     );
     assert!(matches!(origin(&known_ended, None, None, true), Origin::Ended(_)));
@@ -506,32 +510,32 @@ fn origins() {
         origin(
             &assigned(1),
             Some(&report(TaskState::Running)),
-            Some(Found::Created),
+            Some(ExistingContainer::Created),
             false
         ),
-        Origin::Found {
+        Origin::Adopted {
             attempt: 0,
             was_running: true,
             failing: None,
             hooks: HooksRun::default(),
-            container: Found::Created
+            container: ExistingContainer::Created
         }
     );
 }
 
 #[test]
-fn a_stop_that_nobody_asked_for_is_remembered() {
+fn unrequested_stop_is_remembered() {
     let mut last = Report {
         state: TaskState::Running,
         wait: Some(WaitCode::Stopping),
         error: Some("unhealthy: refused".to_owned()),
         ..Report::new(&Origin::Fresh)
     };
-    let why = |task: &AssignedTask, last: &Report| failing(task, Some(last));
+    let why = |task: &AssignedTask, last: &Report| pending_failure(task, Some(last));
     assert_eq!(why(&assigned(1), &last).as_deref(), Some("unhealthy: refused"));
     let mut stopped = assigned(1);
     stopped.desired = DesiredState::Shutdown;
-    assert_eq!(why(&stopped, &last), None, "that one is asked for");
+    assert_eq!(why(&stopped, &last), None, "this stop is requested");
     last.error = None;
     let expect = "it was being stopped when the daemon was restarted";
     assert_eq!(why(&assigned(1), &last).as_deref(), Some(expect));
@@ -540,44 +544,44 @@ fn a_stop_that_nobody_asked_for_is_remembered() {
     last.state = TaskState::Running;
     last.wait = None;
     assert_eq!(why(&assigned(1), &last), None);
-    assert_eq!(failing(&assigned(1), None), None);
+    assert_eq!(pending_failure(&assigned(1), None), None);
 }
 
 #[test]
-fn a_task_that_waits_for_its_client_is_started_once_it_came_or_never() {
+fn waits_for_client_or_times_out() {
     let mut task = assigned(1);
     let label = (AWAITS_CLIENT.to_owned(), String::new());
     task.spec.container.labels.extend([label]);
     let ready = || {
-        let mut bench = Bench::fresh(task.clone());
-        bench.give(Input::Fetched(Ok(ImageFacts::default())));
-        bench.said.clear();
-        bench.give(Input::Created(Ok(())));
-        bench.said("ready ready");
-        bench
+        let mut harness = Harness::fresh(task.clone());
+        harness.feed(Input::Fetched(Ok(ImageFacts::default())));
+        harness.outputs.clear();
+        harness.feed(Input::Created(Ok(())));
+        harness.assert_outputs("ready ready");
+        harness
     };
-    let mut bench = ready();
-    bench.steer(DesiredState::Running);
-    bench.said("");
-    bench.give(Input::ClientCame);
-    bench.said("checkports");
-    assert_eq!(bench.machine.next_deadline(), None);
+    let mut harness = ready();
+    harness.set_desired(DesiredState::Running);
+    harness.assert_outputs("");
+    harness.feed(Input::ClientAttached);
+    harness.assert_outputs("checkports");
+    assert_eq!(harness.machine.next_deadline(), None);
 
-    let mut bench = ready();
-    bench.now = bench.machine.next_deadline().unwrap();
-    bench.give(Input::Tick);
-    bench.said("rejected! remove");
-    assert_eq!(bench.error(), "no client attached to it within 10s");
+    let mut harness = ready();
+    harness.now = harness.machine.next_deadline().unwrap();
+    harness.feed(Input::Tick);
+    harness.assert_outputs("rejected! remove");
+    assert_eq!(harness.error(), "no client attached to it within 10s");
 
-    let mut bench = ready();
-    bench.steer(DesiredState::Shutdown);
-    bench.said("shutdown! remove");
+    let mut harness = ready();
+    harness.set_desired(DesiredState::Shutdown);
+    harness.assert_outputs("shutdown! remove");
 
-    // It came before the container was ready.
-    let mut bench = Bench::fresh(task.clone());
-    bench.give(Input::ClientCame);
-    bench.give(Input::Fetched(Ok(ImageFacts::default())));
-    bench.said.clear();
-    bench.give(Input::Created(Ok(())));
-    bench.said("ready checkports");
+    // The client attached before the container was ready.
+    let mut harness = Harness::fresh(task.clone());
+    harness.feed(Input::ClientAttached);
+    harness.feed(Input::Fetched(Ok(ImageFacts::default())));
+    harness.outputs.clear();
+    harness.feed(Input::Created(Ok(())));
+    harness.assert_outputs("ready checkports");
 }

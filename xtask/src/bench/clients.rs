@@ -1,7 +1,7 @@
-//! The stock `docker` client against this node's socket, beside the same client against Docker; and a build that finds all of
-//! its steps again.
+//! Benchmarks the stock `docker` client against this node's socket and against Docker, and a fully cached
+//! build.
 //!
-//! Builds are the classic builder's on both sides, from a Dockerfile alone, so that each side reads the same.
+//! Both sides use the classic builder with only a Dockerfile, so that they read the same input.
 
 use super::{
     cluster::Cluster,
@@ -14,13 +14,14 @@ use std::{env, fs, path::Path, process::Command};
 const RUNS: usize = 20;
 const BUILDS: usize = 5;
 
-/// Files of a context of which nothing changes.
+/// Number of files in the unchanged build context.
 const FILES: usize = 10_000;
 
-/// Steps that do nothing: what is left is what a step costs.
+/// Number of no-op steps, which measure the overhead per step.
 const STEPS: usize = 20;
 
-/// A step that writes 500 MB of which nothing can be left out. Busybox's `head` would copy them byte by byte.
+/// A step that writes 500 MB of incompressible data. It uses `dd` because Busybox's `head` copies byte by
+/// byte.
 const LARGE: &str = "RUN dd if=/dev/urandom of=/large bs=1000000 count=500\n";
 
 pub(crate) fn measure(dist: &Path, report: &mut Report) -> Result<()> {
@@ -48,21 +49,21 @@ pub(crate) fn measure(dist: &Path, report: &mut Report) -> Result<()> {
         0.5,
         LARGE,
     )?;
-    unchanged(&cluster, report)
+    measure_cached_build(&cluster, report)
 }
 
 struct Pair<'a> {
     cluster: &'a Cluster,
     peer: Option<&'a Peer>,
-    /// Ours and Docker's.
+    /// The image names on Shoal and on Docker.
     images: [String; 2],
 }
 
 impl Pair<'_> {
-    fn docker(&self, words: &[&str]) -> Command {
+    fn docker(&self, args: &[&str]) -> Command {
         let mut command = Command::new("docker");
         command
-            .args(words)
+            .args(args)
             .env(
                 "DOCKER_HOST",
                 format!("unix://{}/docker.sock", self.cluster.path("run")),
@@ -86,15 +87,15 @@ impl Pair<'_> {
 
     fn builds(&self, report: &mut Report, name: &str, goal: f64, steps: &str) -> Result<()> {
         let (mut ours, mut ratios) = (Vec::new(), Vec::new());
-        let file = self.cluster.folder.join("Dockerfile");
-        let words = ["build", "--quiet", "--no-cache", "-"];
+        let file = self.cluster.dir.join("Dockerfile");
+        let args = ["build", "--quiet", "--no-cache", "-"];
         for _ in 0..BUILDS {
             fs::write(&file, format!("FROM {}\n{steps}", self.images[0]))?;
-            let time = timed_with(&mut self.docker(&words), &file)?;
+            let time = timed_with(&mut self.docker(&args), &file)?;
             ours.push(time);
             if let Some(peer) = self.peer {
                 fs::write(&file, format!("FROM {}\n{steps}", self.images[1]))?;
-                ratios.push(time / peer.time_with(&words, &file)?);
+                ratios.push(time / peer.time_with(&args, &file)?);
             }
         }
         self.compare(report, (name, goal), (ours, ratios))
@@ -110,7 +111,7 @@ impl Pair<'_> {
         let median = ours.get(ours.len() / 2).copied().unwrap_or_default();
         if ratios.is_empty() {
             eprintln!("xtask: {name}: ours alone took {median:.0} ms");
-            return report.absent(name);
+            return report.add_unmeasured(name);
         }
         report.add(Figure {
             name,
@@ -125,16 +126,13 @@ impl Pair<'_> {
     }
 }
 
-fn unchanged(cluster: &Cluster, report: &mut Report) -> Result<()> {
-    let context = cluster.folder.join("context");
-    for folder in 0..FILES / 100 {
-        let folder = context.join(folder.to_string());
-        fs::create_dir_all(&folder)?;
+fn measure_cached_build(cluster: &Cluster, report: &mut Report) -> Result<()> {
+    let context = cluster.dir.join("context");
+    for dir in 0..FILES / 100 {
+        let dir = context.join(dir.to_string());
+        fs::create_dir_all(&dir)?;
         for file in 0..100 {
-            fs::write(
-                folder.join(file.to_string()),
-                format!("{} {file}", folder.display()),
-            )?;
+            fs::write(dir.join(file.to_string()), format!("{} {file}", dir.display()))?;
         }
     }
     fs::write(

@@ -1,6 +1,6 @@
-//! A cluster to measure: a temporary folder, `shoald --dev` in it, the client beside it.
+//! A single-node cluster for benchmarks: `shoald --dev` in a temporary directory, and its client.
 //!
-//! Ended with `dev down --purge`, so that a measurement leaves nothing behind.
+//! It is removed with `dev down --purge`, so that a benchmark leaves nothing behind.
 
 use super::report::{Better, Figure, Report};
 use anyhow::{Context, Result, bail};
@@ -11,38 +11,38 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// No start takes this long; a run that does has failed.
-const PATIENCE: Duration = Duration::from_secs(30);
+/// Timeout for a start or a cleanup.
+const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Starts, half of them after a kill.
+/// Number of starts measured.
 const STARTS: usize = 10;
 
 pub(crate) struct Cluster {
     dist: PathBuf,
-    pub(crate) folder: PathBuf,
+    pub(crate) dir: PathBuf,
     daemon: Option<Child>,
 }
 
 impl Cluster {
     pub(crate) fn new(dist: &Path) -> Result<Self> {
-        let folder = PathBuf::from(format!("/var/tmp/shoal-bench-{}", std::process::id()));
-        std::fs::create_dir_all(&folder)?;
+        let dir = PathBuf::from(format!("/var/tmp/shoal-bench-{}", std::process::id()));
+        std::fs::create_dir_all(&dir)?;
         Ok(Self {
             dist: dist.to_owned(),
-            folder,
+            dir,
             daemon: None,
         })
     }
 
-    /// Starts the daemon and gives the time until it answered a client, in milliseconds.
+    /// Starts the daemon and returns the milliseconds until it first responded to a client.
     pub(crate) fn start(&mut self) -> Result<f64> {
         let log = File::options()
             .create(true)
             .append(true)
-            .open(self.folder.join("shoald.log"))?;
-        let begun = Instant::now();
+            .open(self.dir.join("shoald.log"))?;
+        let start = Instant::now();
         let mut command = Command::new(self.dist.join("shoald"));
-        // As users have it: collecting backtraces takes time.
+        // Run without backtraces, as users do, because capturing them takes time.
         command.env_remove("RUST_BACKTRACE");
         command
             .arg("--dev")
@@ -62,11 +62,11 @@ impl Cluster {
             .status()?
             .success()
         {
-            if begun.elapsed() > PATIENCE {
-                bail!("shoald did not serve within {PATIENCE:?}");
+            if start.elapsed() > TIMEOUT {
+                bail!("shoald did not serve within {TIMEOUT:?}");
             }
         }
-        Ok(millis(begun.elapsed()))
+        Ok(millis(start.elapsed()))
     }
 
     pub(crate) fn kill(&mut self) -> Result<()> {
@@ -81,13 +81,13 @@ impl Cluster {
     }
 
     pub(crate) fn path(&self, name: &str) -> String {
-        self.folder.join(name).display().to_string()
+        self.dir.join(name).display().to_string()
     }
 
-    pub(crate) fn shoal(&self, words: &[&str]) -> Command {
+    pub(crate) fn shoal(&self, args: &[&str]) -> Command {
         let mut command = Command::new(self.dist.join("shoal"));
         command
-            .args(words)
+            .args(args)
             .env("SHOAL_HOST", format!("unix://{}/shoal.sock", self.path("run")));
         command
             .env("SHOAL_STATE_DIR", self.path("state"))
@@ -95,13 +95,13 @@ impl Cluster {
         command
     }
 
-    /// Runs the client, which must succeed.
-    pub(crate) fn run(&self, words: &[&str]) -> Result<String> {
-        let output = self.shoal(words).output()?;
+    /// Runs the client and returns its output. Fails if the client does.
+    pub(crate) fn run(&self, args: &[&str]) -> Result<String> {
+        let output = self.shoal(args).output()?;
         if !output.status.success() {
             bail!(
                 "shoal {}: {}",
-                words.join(" "),
+                args.join(" "),
                 String::from_utf8_lossy(&output.stderr)
             );
         }
@@ -110,16 +110,16 @@ impl Cluster {
 
     /// Waits until no container is left.
     pub(crate) fn wait_empty(&self) -> Result<()> {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         while !self.run(&["ps", "-q"])?.trim().is_empty() {
             if Instant::now() > deadline {
-                bail!("containers of a removed service stayed");
+                bail!("containers of a removed service still exist");
             }
         }
         Ok(())
     }
 
-    /// A started cluster that has the demo's image.
+    /// Starts a cluster and loads the example image.
     pub(crate) fn with_image(dist: &Path) -> Result<Self> {
         let mut cluster = Self::new(dist)?;
         cluster.start()?;
@@ -141,7 +141,7 @@ impl Drop for Cluster {
             }
             drop(daemon.wait());
         }
-        drop(std::fs::remove_dir_all(&self.folder));
+        drop(std::fs::remove_dir_all(&self.dir));
     }
 }
 
@@ -149,7 +149,7 @@ pub(crate) fn millis(duration: Duration) -> f64 {
     duration.as_secs_f64() * 1000.0
 }
 
-/// From starting the process to the first answer, on existing state; after an orderly end and after a kill.
+/// Measures the time from process start to the first response, on existing state after a kill.
 pub(crate) fn measure_start(dist: &Path, report: &mut Report) -> Result<()> {
     let mut cluster = Cluster::with_image(dist)?;
     let mut samples = Vec::new();

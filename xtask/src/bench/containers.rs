@@ -1,7 +1,7 @@
-//! create + start + exit + remove of one container, beside runc through the same steps.
+//! Benchmarks create, start, exit and remove of one container against runc.
 //!
-//! Both sides are run by the runtime library's own measuring program, interleaved: the product's calls, and `runc
-//! create`, `start`, waiting for the exit and `delete` on an overlay of the same layers with the same confinement.
+//! The runtime crate's benchmark program interleaves both sides: Shoal's calls, and `runc create`, `start`,
+//! waiting for the exit and `delete` on an overlay of the same layers with the same confinement.
 
 use super::report::{Better, Figure, Report};
 use crate::command::root;
@@ -11,15 +11,15 @@ use std::{
     process::{Command, Stdio},
 };
 
-/// One round: milliseconds of each.
+/// The milliseconds that each variant took in one round.
 struct Run {
     ours: f64,
-    steps: f64,
-    once: f64,
+    runc_steps: f64,
+    runc_run: f64,
 }
 
 pub(crate) fn measure(dist: &Path, report: &mut Report) -> Result<()> {
-    let mut command = Command::new(super::programs::built("examples/run_and_remove")?);
+    let mut command = Command::new(super::programs::build_program("examples/run_and_remove")?);
     command
         .arg("--programs")
         .arg(dist)
@@ -31,29 +31,29 @@ pub(crate) fn measure(dist: &Path, report: &mut Report) -> Result<()> {
     }
     let text = String::from_utf8(output.stdout)?;
     let runs: Vec<Run> = text.lines().filter_map(parse).collect();
-    let middle = |of: fn(&Run) -> f64| middle(runs.iter().map(of).collect());
+    let median = |field: fn(&Run) -> f64| median(runs.iter().map(field).collect());
     report.add(Figure {
         name: "a container created, started, exited and removed, as a part of runc's time",
         unit: "",
         goal: 0.34,
         better: Better::Less,
-        samples: runs.iter().map(|run| run.ours / run.steps).collect(),
+        samples: runs.iter().map(|run| run.ours / run.runc_steps).collect(),
         remark: format!(
             "each run against the runc run after it; medians {:.1} ms, runc {:.1} ms. Both: a new overlay over the \
              image's layers mounted and unmounted, pid, mount, ipc and uts namespaces, the host's network, memory \
              and pids limits, Docker's mounts, masked paths, devices, capabilities and seccomp profile. runc by \
              `create`, `start`, waiting for the exit, `delete`; ours also starts a shim, writes a log, and records \
              the exit. Against a single `runc run` ({:.1} ms) the median is {:.2}",
-            middle(|run| run.ours)?,
-            middle(|run| run.steps)?,
-            middle(|run| run.once)?,
-            middle(|run| run.ours / run.once)?,
+            median(|run| run.ours)?,
+            median(|run| run.runc_steps)?,
+            median(|run| run.runc_run)?,
+            median(|run| run.ours / run.runc_run)?,
         ),
     })
 }
 
-/// Said before anything is built: `make bench` installs it, a bare `cargo xtask bench` does not.
-pub(crate) fn need_peer() -> Result<()> {
+/// Checks for runc before anything is built. `make bench` installs it, but `cargo xtask bench` does not.
+pub(crate) fn require_runc() -> Result<()> {
     let mut command = Command::new("runc");
     command.arg("--version").stdout(Stdio::null());
     match command.status() {
@@ -64,18 +64,22 @@ pub(crate) fn need_peer() -> Result<()> {
     }
 }
 
-/// One line a round: milliseconds of ours, of runc step by step, of one `runc run`.
+/// Parses one round: the milliseconds of Shoal, of runc step by step, and of a single `runc run`.
 fn parse(line: &str) -> Option<Run> {
     let mut numbers = line.split(' ').map(str::parse);
-    let (ours, steps, once) = (
+    let (ours, runc_steps, runc_run) = (
         numbers.next()?.ok()?,
         numbers.next()?.ok()?,
         numbers.next()?.ok()?,
     );
-    Some(Run { ours, steps, once })
+    Some(Run {
+        ours,
+        runc_steps,
+        runc_run,
+    })
 }
 
-fn middle(mut samples: Vec<f64>) -> Result<f64> {
+fn median(mut samples: Vec<f64>) -> Result<f64> {
     samples.sort_by(f64::total_cmp);
     samples.get(samples.len() / 2).copied().context("no runs")
 }

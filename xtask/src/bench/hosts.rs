@@ -1,9 +1,10 @@
-//! Three hosts, each a manager: what the loss of one costs, updates under load, scaling, traffic between hosts, writes,
-//! memory.
+//! Benchmarks on three manager hosts: host loss, updates under load, scaling, traffic between hosts, writes
+//! and memory.
 //!
-//! The hosts are namespaces that a switch joins, as in the tests. Docker Swarm is measured in the same run if
-//! `SHOAL_BENCH_SWARM` names a program that runs a command on one of its three managers (`PROGRAM 1 docker node ls`) and
-//! `SHOAL_BENCH_SWARM_IMAGE` an image that they have, with `sleep` in it. etcd comes from Debian's package.
+//! The hosts are namespaces on a virtual switch, as in the tests. Docker Swarm is measured in the same run if
+//! `SHOAL_BENCH_SWARM` names a program that runs a command on one of its three managers (`PROGRAM 1 docker
+//! node ls`) and `SHOAL_BENCH_SWARM_IMAGE` names an image on them that contains `sleep`. etcd comes from
+//! Debian's package.
 
 mod churn;
 mod encryption;
@@ -20,12 +21,12 @@ use super::{
     report::{Better, Figure, Report},
 };
 use anyhow::{Context, Result, ensure};
-use shoal_tests::{Host, HostOptions, Lan, PATIENCE, json_lines, text, until};
+use shoal_tests::{Host, HostOptions, Lan, WAIT_TIMEOUT, json_lines, text, until};
 use std::{collections::BTreeMap, path::Path};
 use swarm::Swarm;
 
-pub(crate) use encryption::need_peer as need_wireguard;
-pub(crate) use writes::need_peer;
+pub(crate) use encryption::require_wireguard_go as need_wireguard;
+pub(crate) use writes::require_etcd;
 
 const NAMES: [&str; 3] = ["one", "two", "three"];
 
@@ -76,7 +77,7 @@ struct Cluster {
 }
 
 impl Cluster {
-    /// Three managers that all take tasks and have `busybox:1`.
+    /// Creates a cluster of three managers that all run tasks and have `busybox:1`.
     fn new(dist: &Path) -> Result<Self> {
         let programs = if dist.ends_with("release") {
             "release"
@@ -101,46 +102,46 @@ impl Cluster {
             hosts.push(host);
         }
         let cluster = Self { lan, hosts };
-        cluster.wait_whole()?;
+        cluster.wait_healthy()?;
         Ok(cluster)
     }
 
-    /// Host names and what `node ls` says of their managers.
-    fn managers(&self, asked: usize) -> Result<BTreeMap<String, String>> {
-        let rows = json_lines(&self.hosts[asked].shoal(&["node", "ls", "--format", "json"])?)?;
+    /// Returns the manager status of each ready node by host name, according to `node ls`.
+    fn managers(&self, host_index: usize) -> Result<BTreeMap<String, String>> {
+        let rows = json_lines(&self.hosts[host_index].shoal(&["node", "ls", "--format", "json"])?)?;
         let ready = rows.iter().filter(|row| text(row, "Status") == "Ready");
         Ok(ready
             .map(|row| (text(row, "Hostname"), text(row, "ManagerStatus")))
             .collect())
     }
 
-    /// Waits until all three are ready and vote.
-    fn wait_whole(&self) -> Result<()> {
-        until("three managers", PATIENCE, || {
+    /// Waits until all three hosts are ready and are voters.
+    fn wait_healthy(&self) -> Result<()> {
+        until("three managers", WAIT_TIMEOUT, || {
             let found = self.managers(0)?;
-            let well = |status: &String| ["Leader", "Reachable"].contains(&status.as_str());
-            ensure!(found.len() == 3 && found.values().all(well), "{found:?}");
+            let is_healthy = |status: &String| ["Leader", "Reachable"].contains(&status.as_str());
+            ensure!(found.len() == 3 && found.values().all(is_healthy), "{found:?}");
             Ok(())
         })
     }
 
-    /// The place of the host that leads.
+    /// Returns the index of the leader's host.
     fn leader(&self) -> Result<usize> {
         let found = self.managers(0)?;
         let leader = found.iter().find(|(_, status)| *status == "Leader");
-        let (name, _) = leader.with_context(|| format!("nobody leads: {found:?}"))?;
-        let place = self.hosts.iter().position(|host| host.name() == name);
-        place.with_context(|| format!("no host is called {name}"))
+        let (name, _) = leader.with_context(|| format!("no leader: {found:?}"))?;
+        let index = self.hosts.iter().position(|host| host.name() == name);
+        index.with_context(|| format!("no host is called {name}"))
     }
 
-    /// A service of busybox that sleeps, with these flags, and its running tasks.
-    fn sleepers(&self, name: &str, count: usize, flags: &[&str]) -> Result<Vec<String>> {
+    /// Creates a busybox service that sleeps, with these flags, and returns its running tasks.
+    fn create_sleepers(&self, name: &str, count: usize, flags: &[&str]) -> Result<Vec<String>> {
         self.hosts[0].create(name, flags, &["sleep", "1000000"])?;
         self.hosts[0].running(name, count)
     }
 
     fn memory(&self, report: &mut Report) -> Result<()> {
-        // Every host has done the same, and one of them leads.
+        // All hosts have done the same work, and one of them is the leader.
         let mut samples = Vec::new();
         for host in &self.hosts {
             let mut daemons = pss_mb(host.daemon_pid()?)?;

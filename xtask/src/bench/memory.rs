@@ -1,6 +1,6 @@
-//! Memory that the product itself takes: the daemons idle, and each container's shim.
+//! Measures Shoal's own memory use: the idle daemons, and each container's shim.
 //!
-//! PSS from smaps_rollup, so that pages shared between shims count once in all.
+//! It uses PSS from smaps_rollup, so that pages shared between shims count only once.
 
 use super::{
     cluster::Cluster,
@@ -14,18 +14,18 @@ use std::{
     time::{Duration, Instant},
 };
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Until a daemon is idle: its threads for what blocks end after ten seconds without work.
-const UNTIL_IDLE: Duration = Duration::from_secs(12);
+/// Time until a daemon is idle. Its blocking threads exit after ten seconds without work.
+const IDLE_DELAY: Duration = Duration::from_secs(12);
 
-/// The daemons beside `shoald`, one of each.
+/// The helper daemons, one of each per node.
 pub(super) const HELPERS: [&str; 2] = ["shoal-net", "shoal-docker"];
 
-/// Clusters that are begun anew: what a daemon keeps differs a little from one to the next.
+/// Number of fresh clusters, since memory use varies slightly between runs.
 const ROUNDS: usize = 5;
 
-/// How many containers, and the goal in MB for each one's shim.
+/// Numbers of containers, each with the goal in MB per shim.
 const STEPS: [(usize, f64); 2] = [(1, 1.0), (50, 0.5)];
 
 pub(crate) fn measure(dist: &Path, report: &mut Report) -> Result<()> {
@@ -61,7 +61,7 @@ pub(crate) fn measure(dist: &Path, report: &mut Report) -> Result<()> {
     Ok(())
 }
 
-/// A service of so many containers, up and left alone: megabytes of a shim and of the daemons.
+/// Runs an idle service with `count` containers, and returns the megabytes per shim and of the daemons.
 fn idle(cluster: &Cluster, count: usize) -> Result<(f64, f64)> {
     let name = format!("idle{count}");
     let replicas = count.to_string();
@@ -81,7 +81,7 @@ fn idle(cluster: &Cluster, count: usize) -> Result<(f64, f64)> {
         "stamp",
     ])?;
     let shims = wait_for_shims(cluster, count)?;
-    let idle = Instant::now() + UNTIL_IDLE;
+    let idle = Instant::now() + IDLE_DELAY;
     while Instant::now() < idle {
         thread::park_timeout(idle.saturating_duration_since(Instant::now()));
     }
@@ -99,7 +99,7 @@ fn idle(cluster: &Cluster, count: usize) -> Result<(f64, f64)> {
 }
 
 fn wait_for_shims(cluster: &Cluster, count: usize) -> Result<Vec<u32>> {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     let mark = cluster.path("run");
     loop {
         let shims = processes_with("shoal-shim", &mark)?;
@@ -112,7 +112,7 @@ fn wait_for_shims(cluster: &Cluster, count: usize) -> Result<Vec<u32>> {
     }
 }
 
-/// Processes of this name that work in this path or have it among their arguments.
+/// Returns the processes with this name whose working directory or arguments contain the path `mark`.
 fn processes_with(name: &str, mark: &str) -> Result<Vec<u32>> {
     let mut found = Vec::new();
     for entry in fs::read_dir("/proc")? {
@@ -120,10 +120,11 @@ fn processes_with(name: &str, mark: &str) -> Result<Vec<u32>> {
             continue;
         };
         let comm = fs::read_to_string(format!("/proc/{pid}/comm")).unwrap_or_default();
-        // A shim works in its container's run directory; its command line names only tag and container.
-        let place = fs::read_link(format!("/proc/{pid}/cwd")).unwrap_or_default();
-        let words = fs::read_to_string(format!("/proc/{pid}/cmdline")).unwrap_or_default();
-        if comm.trim() == name && (place.starts_with(mark) || words.contains(mark)) {
+        // A shim's working directory is its container's run directory. Its command line has only the tag and
+        // container ID.
+        let cwd = fs::read_link(format!("/proc/{pid}/cwd")).unwrap_or_default();
+        let cmdline = fs::read_to_string(format!("/proc/{pid}/cmdline")).unwrap_or_default();
+        if comm.trim() == name && (cwd.starts_with(mark) || cmdline.contains(mark)) {
             found.push(pid);
         }
     }

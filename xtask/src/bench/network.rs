@@ -1,7 +1,8 @@
-//! The network of containers: a container with one beside the peer's, a service until its port answers, VIPs, names.
+//! Network benchmarks: starting a container with a network, the time until a published port responds, VIPs
+//! and DNS.
 //!
-//! Sockets are made in the containers' namespaces by this program itself, so that no other one is measured. The peer is
-//! Docker, with the image that `SHOAL_BENCH_DOCKER_IMAGE` names.
+//! This program opens sockets in the containers' namespaces itself, so that no other program is measured. The
+//! comparison is with Docker, using the image in `SHOAL_BENCH_DOCKER_IMAGE`.
 
 use super::{
     cluster::{Cluster, millis},
@@ -25,8 +26,8 @@ const RUNS: usize = 20;
 
 const SERVICES: usize = 15;
 
-/// No answer takes this long; a run in which one does has failed.
-const PATIENCE: Duration = Duration::from_secs(30);
+/// Timeout for a response.
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(crate) fn measure(dist: &Path, report: &mut Report) -> Result<()> {
     let cluster = Cluster::with_image(dist)?;
@@ -34,7 +35,7 @@ pub(crate) fn measure(dist: &Path, report: &mut Report) -> Result<()> {
     cluster.run(&["image", "load", "--input", &archive.display().to_string()])?;
     cluster.run(&["network", "create", "bench"])?;
     run_and_remove(&cluster, report).context("run --rm")?;
-    until_the_port_answers(&cluster, report).context("a service's port")?;
+    time_to_first_response(&cluster, report).context("a service's port")?;
     let pair = Pair::new(&cluster)?;
     vips::measure(&pair, "", report).context("VIPs")?;
     names::measure(&pair, report).context("names")
@@ -65,7 +66,7 @@ fn run_and_remove(cluster: &Cluster, report: &mut Report) -> Result<()> {
             .to_owned(),
     })?;
     let Some(reference) = theirs.get(theirs.len() / 2) else {
-        return report.absent("`run --rm IMAGE true` with a network, as a part of Docker's time");
+        return report.add_unmeasured("`run --rm IMAGE true` with a network, as a part of Docker's time");
     };
     report.add(Figure {
         name: "`run --rm IMAGE true` with a network, as a part of Docker's time",
@@ -79,13 +80,13 @@ fn run_and_remove(cluster: &Cluster, report: &mut Report) -> Result<()> {
     })
 }
 
-fn until_the_port_answers(cluster: &Cluster, report: &mut Report) -> Result<()> {
-    let host = Netns::of("self")?;
+fn time_to_first_response(cluster: &Cluster, report: &mut Report) -> Result<()> {
+    let host = Netns::from_pid("self")?;
     let samples = (0..SERVICES)
         .map(|_| {
             let port = free_port()?;
             let publish = format!("{port}:80");
-            let begun = Instant::now();
+            let start = Instant::now();
             cluster.run(&[
                 "service",
                 "create",
@@ -106,7 +107,7 @@ fn until_the_port_answers(cluster: &Cluster, report: &mut Report) -> Result<()> 
             let answered = wait_for_page(&host, port)?;
             cluster.run(&["service", "rm", "port"])?;
             cluster.wait_empty()?;
-            Ok(millis(answered.duration_since(begun)))
+            Ok(millis(answered.duration_since(start)))
         })
         .collect::<Result<Vec<_>>>()?;
     report.add(Figure {
@@ -120,32 +121,32 @@ fn until_the_port_answers(cluster: &Cluster, report: &mut Report) -> Result<()> 
 }
 
 fn wait_for_page(host: &Netns, port: u16) -> Result<Instant> {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     loop {
         match host.get(&format!("127.0.0.1:{port}")) {
             Ok(_) => return Ok(Instant::now()),
             Err(error) if Instant::now() > deadline => return Err(error),
-            // A refusal comes at once: leave the processor to whoever shall answer.
+            // A refused connection returns at once, so yield the CPU to the server.
             Err(_) => std::thread::park_timeout(Duration::from_millis(1)),
         }
     }
 }
 
-/// A port that nothing listens on.
+/// Returns an unused port.
 pub(super) fn free_port() -> Result<u16> {
     Ok(TcpListener::bind("127.0.0.1:0")?.local_addr()?.port())
 }
 
-/// Two containers on one network: one that asks, and one behind a VIP.
+/// Two containers on one network: a client, and a target behind a VIP.
 pub(super) struct Pair {
-    asker: Netns,
+    client: Netns,
     target: Netns,
 }
 
 impl Pair {
-    /// Two containers that are there; the target's service has that name.
-    pub(super) fn of(asker: Netns, target: Netns) -> Self {
-        Self { asker, target }
+    /// Wraps two existing containers. The target's service must be named `target`.
+    pub(super) fn from_namespaces(client: Netns, target: Netns) -> Self {
+        Self { client, target }
     }
 
     fn new(cluster: &Cluster) -> Result<Self> {
@@ -167,19 +168,19 @@ impl Pair {
         let rows = json_lines(&cluster.run(&["ps", "--no-trunc", "--format", "json"])?)?;
         let net = |service: &str| {
             let row = rows.iter().find(|row| text(row, "Service") == service);
-            Netns::of(&text(row.with_context(|| format!("{rows:#?}"))?, "Pid"))
+            Netns::from_pid(&text(row.with_context(|| format!("{rows:#?}"))?, "Pid"))
         };
         Ok(Self {
-            asker: net("asker")?,
+            client: net("asker")?,
             target: net("target")?,
         })
     }
 
-    /// The IPv4 address behind a name of the pair's network.
+    /// Resolves a name on the pair's network to an IPv4 address.
     fn address(&self, name: &str) -> Result<String> {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         loop {
-            let found = self.asker.lookup(name)?;
+            let found = self.client.lookup(name)?;
             match found.iter().find(|address| address.is_ipv4()) {
                 Some(address) => return Ok(address.to_string()),
                 None if Instant::now() > deadline => bail!("{name} has no address: {found:?}"),

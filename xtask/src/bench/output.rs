@@ -1,6 +1,7 @@
-//! Many short lines through `run`, which also writes each of them to the container's log, beside `exec`, which does not.
+//! Compares the throughput of short lines through `run`, which also writes them to the container's log, with
+//! `exec`, which does not.
 //!
-//! The two take turns, and both are read through a pipe.
+//! The two alternate, and both are read through a pipe.
 
 use super::{
     cluster::Cluster,
@@ -14,7 +15,7 @@ use std::path::Path;
 const RUNS: usize = 9;
 const IMAGE: &str = "shoal-example/web:1";
 
-/// Prints 20 MB.
+/// A command that prints 20 MB.
 const LINES: [&str; 3] = ["sh", "-c", "seq 1 2700000"];
 
 pub(super) fn measure(dist: &Path, report: &mut Report) -> Result<()> {

@@ -1,7 +1,7 @@
-//! The programs that measure one crate from inside, and what they print.
+//! Builds and runs the crates' own benchmark programs, and parses their output.
 //!
-//! One invocation of cargo builds all of them, with the product's packages selected: built one by one, each would have its
-//! dependencies compiled again with other features.
+//! One cargo invocation builds all of them, with the product's packages selected. Separate builds would
+//! recompile the dependencies with different features.
 
 use crate::{
     build::PRODUCT,
@@ -13,8 +13,8 @@ use std::{ffi::OsStr, path::PathBuf, process::Command};
 const PACKAGES: [&str; 4] = ["shoal-agent-runtime", "shoal-api", "shoal-sim", "shoal-worker"];
 const EXAMPLES: [&str; 4] = ["change", "run_and_remove", "tables", "writes"];
 
-/// Builds them, and gives the one with this path below `target/release`.
-pub(super) fn built(name: &str) -> Result<PathBuf> {
+/// Builds the programs and returns the one at this path below `target/release`.
+pub(super) fn build_program(name: &str) -> Result<PathBuf> {
     let mut command = cargo(["build", "--release", "--bin", "shoal-sim"]);
     command.args(PRODUCT);
     command.args(PACKAGES.iter().flat_map(|name| ["--package", name]));
@@ -23,12 +23,12 @@ pub(super) fn built(name: &str) -> Result<PathBuf> {
     Ok(root().join("target/release").join(name))
 }
 
-/// What a measuring program printed: a word and a number on each line.
+/// The output of a benchmark program: a label and a number on each line.
 pub(super) struct Lines(String);
 
 impl Lines {
-    pub(super) fn of(name: &str, argument: impl AsRef<OsStr>) -> Result<Self> {
-        let output = Command::new(built(name)?).arg(argument).output();
+    pub(super) fn run(name: &str, argument: impl AsRef<OsStr>) -> Result<Self> {
+        let output = Command::new(build_program(name)?).arg(argument).output();
         let output = output.with_context(|| format!("cannot run the measuring program {name}"))?;
         ensure!(
             output.status.success(),
@@ -38,15 +38,15 @@ impl Lines {
         Ok(Self(String::from_utf8(output.stdout)?))
     }
 
-    pub(super) fn samples(&self, what: &str) -> Vec<f64> {
-        let lines = self.0.lines().filter_map(|line| line.strip_prefix(what));
+    pub(super) fn samples(&self, label: &str) -> Vec<f64> {
+        let lines = self.0.lines().filter_map(|line| line.strip_prefix(label));
         lines.filter_map(|number| number.parse().ok()).collect()
     }
 
-    pub(super) fn median(&self, what: &str) -> Result<f64> {
-        let mut samples = self.samples(what);
+    pub(super) fn median(&self, label: &str) -> Result<f64> {
+        let mut samples = self.samples(label);
         samples.sort_by(f64::total_cmp);
-        let middle = samples.get(samples.len() / 2).copied();
-        middle.with_context(|| format!("no line begins with {what:?}"))
+        let median = samples.get(samples.len() / 2).copied();
+        median.with_context(|| format!("no line begins with {label:?}"))
     }
 }

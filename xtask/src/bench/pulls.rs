@@ -1,7 +1,7 @@
-//! An image of 300 MB pulled from a registry on the loopback device, beside Docker's pull of the same.
+//! Benchmarks pulling a 300 MB image from a registry on loopback, against Docker's pull of the same image.
 //!
-//! The registry is Debian's `docker-registry`, once where ours is and once where Docker is, over the same files. The image
-//! is made of this machine's own, in layers of very different sizes, as images have them.
+//! The registry is Debian's `docker-registry`, run once in each side's network namespace over the same files.
+//! The image is built from this machine's files, in layers of very different sizes, as in real images.
 
 use super::{
     cluster::{Cluster, millis},
@@ -20,57 +20,57 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Of all files together.
+/// Total size of the image's files.
 const IMAGE_BYTES: u64 = 300_000_000;
 
-/// Each has half of what is left for it and those after it.
+/// Number of layers. Each gets half of the remaining bytes.
 const LAYERS: usize = 5;
 
-/// Larger files are left out: they would be a layer of their own.
-const MOST_OF_A_FILE: u64 = 20_000_000;
+/// Larger files are skipped, because they would dominate a layer.
+const MAX_FILE_BYTES: u64 = 20_000_000;
 
-/// Where programs, libraries and texts are, as in an image.
+/// Directories with programs, libraries and text files, like those of an image.
 const SOURCES: [&str; 2] = ["/usr/share", "/usr/lib"];
 
 const ROUNDS: usize = 7;
 
-/// For the registry to answer.
-const PATIENCE: Duration = Duration::from_secs(10);
+/// How long to wait for the registry to start.
+const REGISTRY_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(crate) fn measure(dist: &Path, report: &mut Report) -> Result<()> {
     let cluster = Cluster::with_image(dist)?;
-    let place = format!("127.0.0.1:{}", free_port()?);
-    let registry = Registry::start(&cluster, &place, None)?;
-    let reference = format!("{place}/bench:1");
+    let address = format!("127.0.0.1:{}", free_port()?);
+    let registry = Registry::start(&cluster, &address, None)?;
+    let reference = format!("{address}/bench:1");
     push(&cluster, &reference).context("the image")?;
     let peer = Peer::find()?;
-    let beside = peer
+    let peer_registry = peer
         .as_ref()
-        .map(|peer| Registry::start(&cluster, &place, Some(peer)));
-    let beside = beside.transpose()?;
+        .map(|peer| Registry::start(&cluster, &address, Some(peer)));
+    let peer_registry = peer_registry.transpose()?;
     let (mut ours, mut theirs, mut ratios) = (Vec::new(), Vec::new(), Vec::new());
     for _ in 0..ROUNDS {
-        settle()?;
-        let begun = Instant::now();
+        sync_disks()?;
+        let start = Instant::now();
         cluster.run(&["image", "pull", "-q", &reference])?;
-        let time = millis(begun.elapsed()) / 1000.0;
+        let time = millis(start.elapsed()) / 1000.0;
         cluster.run(&["image", "rm", &reference])?;
         ours.push(time);
         if let Some(peer) = &peer {
-            settle()?;
+            sync_disks()?;
             let reference_time = peer.time(&["pull", "-q", &reference])? / 1000.0;
             peer.time(&["rmi", &reference])?;
             theirs.push(reference_time);
             ratios.push(time / reference_time);
         }
     }
-    drop((registry, beside));
+    drop((registry, peer_registry));
     ours.sort_by(f64::total_cmp);
     theirs.sort_by(f64::total_cmp);
     let name = "an image of 300 MB pulled, as a part of Docker's time";
     let Some(docker) = theirs.get(ROUNDS / 2) else {
         eprintln!("xtask: {name}: ours alone took {:.2} s", ours[ROUNDS / 2]);
-        return report.absent(name);
+        return report.add_unmeasured(name);
     };
     report.add(Figure {
         name,
@@ -86,37 +86,37 @@ pub(crate) fn measure(dist: &Path, report: &mut Report) -> Result<()> {
     })
 }
 
-/// What earlier steps have left to be written is no part of the next one's time.
-fn settle() -> Result<()> {
+/// Flushes pending writes, so that they do not count towards the next measurement.
+fn sync_disks() -> Result<()> {
     timed(&mut Command::new("sync")).map(drop)
 }
 
 struct Registry(Child);
 
 impl Registry {
-    /// On the loopback device of this machine, or of the peer's.
-    fn start(cluster: &Cluster, place: &str, peer: Option<&Peer>) -> Result<Self> {
+    /// Starts a registry on the loopback device of this machine, or of `peer`.
+    fn start(cluster: &Cluster, address: &str, peer: Option<&Peer>) -> Result<Self> {
         let config = cluster.path("registry.yml");
         let root = cluster.path("registry");
         let text = format!(
-            "version: 0.1\nstorage: {{filesystem: {{rootdirectory: {root}}}}}\nhttp: {{addr: \"{place}\"}}\nlog: {{level: error}}\n"
+            "version: 0.1\nstorage: {{filesystem: {{rootdirectory: {root}}}}}\nhttp: {{addr: \"{address}\"}}\nlog: {{level: error}}\n"
         );
         fs::write(&config, text)?;
-        let words = ["serve", &config];
+        let args = ["serve", &config];
         let (process, net) = match peer {
             None => (
-                Command::new("docker-registry").args(words).spawn()?,
-                Netns::of("self")?,
+                Command::new("docker-registry").args(args).spawn()?,
+                Netns::from_pid("self")?,
             ),
             Some(peer) => {
-                let process = peer.beside("docker-registry", &words)?;
-                let net = Netns::of(&process.id().to_string())?;
+                let process = peer.spawn_in_netns("docker-registry", &args)?;
+                let net = Netns::from_pid(&process.id().to_string())?;
                 (process, net)
             }
         };
         let registry = Self(process);
-        until("the registry to answer", PATIENCE, || {
-            net.connect(place).map(drop)
+        until("the registry to answer", REGISTRY_TIMEOUT, || {
+            net.connect(address).map(drop)
         })?;
         Ok(registry)
     }
@@ -129,7 +129,7 @@ impl Drop for Registry {
     }
 }
 
-/// Makes the image and gives it to the registry, which stores compressed layers.
+/// Builds the image and pushes it to the registry, which stores compressed layers.
 fn push(cluster: &Cluster, reference: &str) -> Result<()> {
     let layers = layers()?;
     let archive = cluster.path("bench.tar");
@@ -149,7 +149,7 @@ fn layers() -> Result<Vec<Layer>> {
     let mut total = 0;
     for (number, source) in (1..).zip(SOURCES) {
         let enough = IMAGE_BYTES * number / SOURCES.len() as u64;
-        gather(Path::new(source), enough, &mut total, &mut files)?;
+        collect_files(Path::new(source), enough, &mut total, &mut files)?;
     }
     ensure!(
         total >= IMAGE_BYTES,
@@ -171,9 +171,9 @@ fn layers() -> Result<Vec<Layer>> {
     Ok(layers)
 }
 
-/// Regular files below a folder, in the order of their names, until there is enough of them.
-fn gather(folder: &Path, enough: u64, total: &mut u64, files: &mut Vec<(PathBuf, u64)>) -> Result<()> {
-    let mut entries = fs::read_dir(folder)?.collect::<Result<Vec<_>, _>>()?;
+/// Collects regular files below `dir` in name order, until `total` reaches `enough`.
+fn collect_files(dir: &Path, enough: u64, total: &mut u64, files: &mut Vec<(PathBuf, u64)>) -> Result<()> {
+    let mut entries = fs::read_dir(dir)?.collect::<Result<Vec<_>, _>>()?;
     entries.sort_by_key(fs::DirEntry::file_name);
     for entry in entries {
         if *total >= enough {
@@ -181,10 +181,10 @@ fn gather(folder: &Path, enough: u64, total: &mut u64, files: &mut Vec<(PathBuf,
         }
         let (kind, path) = (entry.file_type()?, entry.path());
         if kind.is_dir() {
-            gather(&path, enough, total, files)?;
+            collect_files(&path, enough, total, files)?;
         } else if kind.is_file() {
             let size = entry.metadata()?.len();
-            if size <= MOST_OF_A_FILE {
+            if size <= MAX_FILE_BYTES {
                 *total += size;
                 files.push((path, size));
             }

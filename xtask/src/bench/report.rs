@@ -1,6 +1,6 @@
-//! The table that a run of the measurements leaves: figure, goal, median, worst, verdict.
+//! The results table of a benchmark run: figure, goal, median, worst and verdict.
 //!
-//! Written whole into docs/benchmarks.md; whoever reads it sees the machine it was measured on.
+//! It is written to docs/benchmarks.md, together with a description of the machine.
 
 use anyhow::{Context, Result};
 use std::{fmt::Write as _, fs, process::Command};
@@ -19,7 +19,7 @@ pub(crate) struct Report {
     unmeasured: Vec<String>,
 }
 
-/// One measured figure, in the unit that its name gives.
+/// One measured figure with its goal and samples.
 pub(crate) struct Figure<'a> {
     pub(crate) name: &'a str,
     pub(crate) unit: &'a str,
@@ -41,7 +41,7 @@ impl Report {
 
     pub(crate) fn add(&mut self, mut figure: Figure<'_>) -> Result<()> {
         figure.samples.sort_by(f64::total_cmp);
-        let middle = *figure
+        let median = *figure
             .samples
             .get(figure.samples.len() / 2)
             .context("a figure without samples")?;
@@ -51,17 +51,17 @@ impl Report {
         };
         let worst = *worst.context("a figure without samples")?;
         let met = match figure.better {
-            // A goal of no losses is missed by one loss in any run.
+            // A goal of zero losses is missed by a single loss in any run.
             Better::Less if figure.goal <= 0.0 => worst <= 0.0,
-            Better::Less => middle <= figure.goal,
-            Better::More => middle >= figure.goal,
+            Better::Less => median <= figure.goal,
+            Better::More => median >= figure.goal,
         };
         let verdict = if met { "reached" } else { "**not reached**" };
         if !met {
             self.missed.push(format!(
                 "{}: median {} {}, goal {} {}",
                 figure.name,
-                short(middle),
+                short(median),
                 figure.unit,
                 short(figure.goal),
                 figure.unit
@@ -72,19 +72,19 @@ impl Report {
             figure.name,
             short(figure.goal),
             figure.unit,
-            short(middle),
+            short(median),
             short(worst),
             figure.samples.len(),
             figure.remark
         );
-        // Said at once: a later part may fail.
+        // Print the row now, because a later benchmark may fail.
         eprintln!("xtask: {row}");
         writeln!(self.rows, "{row}")?;
         Ok(())
     }
 
-    /// A figure that this run cannot have, because its peer is not there.
-    pub(crate) fn absent(&mut self, name: &str) -> Result<()> {
+    /// Records a figure that cannot be measured because its peer is unavailable.
+    pub(crate) fn add_unmeasured(&mut self, name: &str) -> Result<()> {
         writeln!(
             self.rows,
             "| {name} | | | | | **not measured** | the peer was not there |"
@@ -94,18 +94,18 @@ impl Report {
     }
 
     pub(crate) fn text(&self) -> String {
-        let closing = self.closing();
+        let summary = self.summary();
         format!(
             "# Benchmarks\n\nThe last run of `cargo xtask bench`, with optimised programs. Medians of the runs \
              counted in each row; the worst beside them. Absolute times differ from machine to machine and from \
              hour to hour: where a peer is named it ran in the same minutes, interleaved.\n\n{}\n\n\
-             | figure | goal | median | worst | runs | | remark |\n|---|---|---|---|---|---|---|\n{}\n{closing}\n",
+             | figure | goal | median | worst | runs | | remark |\n|---|---|---|---|---|---|---|\n{}\n{summary}\n",
             self.machine, self.rows
         )
     }
 
-    /// What is said at the end. A goal whose figure is not known is not reached.
-    fn closing(&self) -> String {
+    /// Returns the summary. An unmeasured figure does not count as reached.
+    fn summary(&self) -> String {
         let lists = [("Not reached", &self.missed), ("Not measured", &self.unmeasured)];
         let lists: Vec<String> = lists
             .into_iter()
@@ -187,7 +187,7 @@ mod tests {
         let mut report = Report::new().unwrap();
         report.add(figure("quick", 1.0)).unwrap();
         assert!(report.text().ends_with(&format!("{all}\n")));
-        report.absent("beside the peer").unwrap();
+        report.add_unmeasured("beside the peer").unwrap();
         let text = report.text();
         assert!(!text.contains(all), "{text}");
         assert!(text.ends_with("Not measured:\n\n- beside the peer\n\n"), "{text}");

@@ -1,6 +1,6 @@
-//! From `service create` to the first instruction in the container.
+//! Measures the time from `service create` to the container's first instruction.
 //!
-//! The container prints the time at which it began to run; the clock of host and container is the same.
+//! The container prints its start time, using the same clock as the host.
 
 use super::{
     cluster::Cluster,
@@ -16,8 +16,8 @@ const SINGLES: usize = 30;
 const MANY: usize = 60;
 const ROUNDS: usize = 5;
 
-/// No start takes this long; a run that does has failed.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// Timeout for all replicas to start.
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(crate) fn measure(dist: &Path, report: &mut Report) -> Result<()> {
     let cluster = Cluster::with_image(dist)?;
@@ -45,9 +45,10 @@ pub(crate) fn measure(dist: &Path, report: &mut Report) -> Result<()> {
     })
 }
 
-/// Creates a service, waits for all stamps, removes it; milliseconds until the last stamp.
+/// Creates a service, waits for all timestamps, and removes it. Returns the milliseconds until the last
+/// timestamp.
 fn create(cluster: &Cluster, replicas: usize) -> Result<f64> {
-    let begun = SystemTime::now().duration_since(UNIX_EPOCH)?.as_nanos();
+    let start = SystemTime::now().duration_since(UNIX_EPOCH)?.as_nanos();
     let count = replicas.to_string();
     cluster.run(&[
         "service",
@@ -65,7 +66,7 @@ fn create(cluster: &Cluster, replicas: usize) -> Result<f64> {
         "hello:1",
         "stamp",
     ])?;
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     let last = loop {
         let logs = cluster
             .run(&["service", "logs", "--raw", "stamp"])
@@ -75,10 +76,10 @@ fn create(cluster: &Cluster, replicas: usize) -> Result<f64> {
             break stamps.into_iter().max().context("no stamp")?;
         }
         if Instant::now() > deadline {
-            bail!("{} of {replicas} containers came to run", stamps.len());
+            bail!("{} of {replicas} containers started", stamps.len());
         }
     };
     cluster.run(&["service", "rm", "stamp"])?;
     cluster.wait_empty()?;
-    Ok(Duration::from_nanos(u64::try_from(last.saturating_sub(begun))?).as_secs_f64() * 1000.0)
+    Ok(Duration::from_nanos(u64::try_from(last.saturating_sub(start))?).as_secs_f64() * 1000.0)
 }

@@ -1,6 +1,6 @@
-//! Placements and workers' sessions in large simulated clusters, through the machine that managers run.
+//! Benchmarks placements and worker sessions in large simulated clusters, using the managers' state machine.
 //!
-//! The simulator measures itself; this hands its figures on.
+//! The simulator takes the measurements; this module reports them.
 
 use super::{
     programs::Lines,
@@ -9,7 +9,7 @@ use super::{
 use anyhow::Result;
 
 pub(crate) fn measure(report: &mut Report) -> Result<()> {
-    let samples = Lines::of("shoal-sim", "--placements")?.samples("");
+    let samples = Lines::run("shoal-sim", "--placements")?.samples("");
     report.add(Figure {
         name: "simulated placements a second, 5,000 nodes, three members",
         unit: "/s",
@@ -21,7 +21,7 @@ pub(crate) fn measure(report: &mut Report) -> Result<()> {
 }
 
 pub(crate) fn measure_sessions(report: &mut Report) -> Result<()> {
-    let lines = Lines::of("shoal-sim", "--sessions")?;
+    let lines = Lines::run("shoal-sim", "--sessions")?;
     report.add(Figure {
         name: "one endpoint's change among 10,000, from its report until 100 simulated nodes have it",
         unit: "ms",

@@ -1,6 +1,6 @@
-//! `stack deploy` of a hundred services, and the same again, which changes nothing.
+//! Measures `stack deploy` of 100 services, and a repeated deploy that changes nothing.
 //!
-//! Each container prints the time at which it began to run; the clock of host and container is the same.
+//! Each container prints its start time, using the same clock as the host.
 
 use super::{
     cluster::{Cluster, millis},
@@ -18,11 +18,11 @@ const SERVICES: usize = 100;
 
 const ROUNDS: usize = 5;
 
-/// Unchanged deploys in each round.
-const AGAIN: usize = 4;
+/// Number of unchanged deploys in each round.
+const REDEPLOYS: usize = 4;
 
-/// Time for all containers to have started; a run that takes longer has failed.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// Timeout for a container to start.
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(crate) fn measure(dist: &Path, report: &mut Report) -> Result<()> {
     let cluster = Cluster::with_image(dist)?;
@@ -32,13 +32,13 @@ pub(crate) fn measure(dist: &Path, report: &mut Report) -> Result<()> {
     for _ in 0..ROUNDS {
         first.push(until_all_run(&cluster, &file)?);
         let deploy = ["stack", "deploy", "-q", "-c", &file, "hundred"];
-        // Waits until nobody has anything to say of the new containers.
+        // This deploy waits until the new containers have settled.
         cluster.run(&deploy)?;
-        for _ in 0..AGAIN {
-            let begun = Instant::now();
-            let said = cluster.run(&deploy)?;
-            again.push(millis(begun.elapsed()) / 1000.0);
-            ensure!(said.matches("Keeping service").count() == SERVICES, "{said}");
+        for _ in 0..REDEPLOYS {
+            let start = Instant::now();
+            let output = cluster.run(&deploy)?;
+            again.push(millis(start.elapsed()) / 1000.0);
+            ensure!(output.matches("Keeping service").count() == SERVICES, "{output}");
         }
         cluster.run(&["stack", "rm", "hundred"])?;
         cluster.wait_empty()?;
@@ -73,20 +73,20 @@ fn compose() -> Result<String> {
     Ok(text)
 }
 
-/// Seconds from the start of the client to the last container's first instruction.
+/// Returns the seconds from the client's start to the last container's first instruction.
 fn until_all_run(cluster: &Cluster, file: &str) -> Result<f64> {
-    let begun = SystemTime::now().duration_since(UNIX_EPOCH)?.as_nanos();
+    let start = SystemTime::now().duration_since(UNIX_EPOCH)?.as_nanos();
     cluster.run(&["stack", "deploy", "-d", "-c", file, "hundred"])?;
     let mut last = 0;
     for number in 1..=SERVICES {
         last = last.max(stamp(cluster, &format!("hundred_s{number}"))?);
     }
-    Ok(Duration::from_nanos(u64::try_from(last.saturating_sub(begun))?).as_secs_f64())
+    Ok(Duration::from_nanos(u64::try_from(last.saturating_sub(start))?).as_secs_f64())
 }
 
-/// When the service's one container began to run, in nanoseconds since 1970.
+/// Returns the start time of the service's only container, in nanoseconds since the Unix epoch.
 fn stamp(cluster: &Cluster, service: &str) -> Result<u128> {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     loop {
         let logs = cluster
             .run(&["service", "logs", "--raw", service])

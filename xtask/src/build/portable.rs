@@ -1,7 +1,7 @@
-//! `cargo xtask build --portable`: programs for other machines. They run with glibc 2.28 or later and need no other library.
+//! `cargo xtask build --portable`: builds programs for other machines, which need only glibc 2.28 or later.
 //!
-//! zig links them with the symbols of that glibc, whatever this machine has, and libseccomp is linked statically. zig and
-//! cargo-zigbuild come as Python packages, which are installed once, below `target/zig`.
+//! zig links against that glibc's symbols, whatever this machine has, and libseccomp is linked statically.
+//! zig and cargo-zigbuild are Python packages, installed once below `target/zig`.
 
 use super::{PRODUCT, TRIPLE};
 use crate::command::{root, run as run_command};
@@ -12,17 +12,17 @@ use std::{
     process::Command,
 };
 
-/// The one of RHEL 8. `scripts/package` refuses programs that need a later one.
+/// The glibc version of RHEL 8. `scripts/package` rejects programs that need a later one.
 const GLIBC: &str = "2.28";
 
 /// `--no-deps` keeps pip from choosing another version of zig.
 const TOOLS: [&str; 3] = ["--no-deps", "ziglang==0.15.2", "cargo-zigbuild==0.24.1"];
 
-/// Builds `shoal`, `shoald`, `shoal-net` and `shoal-docker`, and returns their folder.
+/// Builds `shoal`, `shoald`, `shoal-net` and `shoal-docker`, and returns their directory.
 pub(super) fn build() -> Result<PathBuf> {
-    let folder = root().join("target/zig");
-    let tools = tools(&folder)?;
-    let libseccomp = libseccomp(&folder)?;
+    let dir = root().join("target/zig");
+    let tools = tools(&dir)?;
+    let libseccomp = libseccomp(&dir)?;
     let mut command = Command::new(tools.join("bin/cargo-zigbuild"));
     command
         .args(["zigbuild", "--release", "--target"])
@@ -30,21 +30,22 @@ pub(super) fn build() -> Result<PathBuf> {
         .args(PRODUCT)
         .current_dir(root())
         .env("CARGO_ZIGBUILD_ZIG_PATH", tools.join("ziglang/zig"))
-        .env("CARGO_ZIGBUILD_CACHE_DIR", folder.join("cache"))
-        .env("ZIG_GLOBAL_CACHE_DIR", folder.join("cache"))
+        .env("CARGO_ZIGBUILD_CACHE_DIR", dir.join("cache"))
+        .env("ZIG_GLOBAL_CACHE_DIR", dir.join("cache"))
         .env("LIBSECCOMP_LINK_TYPE", "static")
         .env("LIBSECCOMP_LIB_PATH", libseccomp);
     run_command(command)?;
     Ok(root().join("target").join(TRIPLE).join("release"))
 }
 
-/// The folder is named after the versions: other ones are installed beside it.
-fn tools(folder: &Path) -> Result<PathBuf> {
-    let tools = folder.join(TOOLS[1..].join("-").replace("==", "-"));
+/// Installs the tools if necessary. The directory is named after their versions, so other versions are
+/// installed next to it.
+fn tools(dir: &Path) -> Result<PathBuf> {
+    let tools = dir.join(TOOLS[1..].join("-").replace("==", "-"));
     if tools.is_dir() {
         return Ok(tools);
     }
-    let fresh = folder.join("new");
+    let fresh = dir.join("new");
     drop(fs::remove_dir_all(&fresh));
     let mut install = Command::new("python3");
     install
@@ -53,25 +54,25 @@ fn tools(folder: &Path) -> Result<PathBuf> {
         .arg(&fresh)
         .args(TOOLS);
     run_command(install).context("cannot install zig: pip is in Debian's package python3-pip")?;
-    fs::rename(&fresh, &tools).with_context(|| format!("cannot make {}", tools.display()))?;
+    fs::rename(&fresh, &tools).with_context(|| format!("cannot create {}", tools.display()))?;
     Ok(tools)
 }
 
-/// A folder with libseccomp alone: the linker would take other libraries of this machine from the folder that Debian has
-/// it in.
-fn libseccomp(folder: &Path) -> Result<PathBuf> {
+/// Returns a directory that contains only libseccomp. Given Debian's library directory, the linker would use
+/// this machine's other libraries too.
+fn libseccomp(dir: &Path) -> Result<PathBuf> {
     const NAME: &str = "libseccomp.a";
     let found = Command::new("gcc")
         .arg(format!("-print-file-name={NAME}"))
         .output()
         .context("cannot run gcc")?;
     let path = PathBuf::from(String::from_utf8(found.stdout)?.trim());
-    // gcc repeats the name of a file that it does not find.
+    // gcc echoes the bare name if it does not find the file.
     ensure!(
         path.is_absolute(),
         "{NAME} was not found: install Debian's package libseccomp-dev"
     );
-    let library = folder.join("lib");
+    let library = dir.join("lib");
     fs::create_dir_all(&library)?;
     fs::copy(&path, library.join(NAME)).with_context(|| format!("cannot copy {}", path.display()))?;
     Ok(library)

@@ -1,46 +1,46 @@
-//! An image as `docker save` would write it: layers, one configuration, one reference.
+//! Writes an image in the format of `docker save`: layers, one configuration and one reference.
 //!
-//! The same files always give the same archive: names sorted, owner root, no times.
+//! Archives are reproducible: entries are sorted, owned by root, and have no timestamps.
 
 use anyhow::Result;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 use std::{collections::BTreeMap, path::Path};
 
-/// What is in the layer, by path without a leading `/`.
+/// The content of a layer, by path without a leading `/`.
 #[derive(Default)]
 pub(crate) struct Layer {
     entries: BTreeMap<String, Entry>,
 }
 
 enum Entry {
-    Folder,
+    Directory,
     File { mode: u32, bytes: Vec<u8> },
-    Link(String),
+    Symlink(String),
 }
 
 impl Layer {
     pub(crate) fn file(&mut self, path: &str, mode: u32, bytes: Vec<u8>) {
-        self.folders_above(path);
+        self.add_parents(path);
         self.entries.insert(path.to_owned(), Entry::File { mode, bytes });
     }
 
-    pub(crate) fn link(&mut self, path: &str, target: &str) {
-        self.folders_above(path);
+    pub(crate) fn symlink(&mut self, path: &str, target: &str) {
+        self.add_parents(path);
         self.entries
-            .insert(path.to_owned(), Entry::Link(target.to_owned()));
+            .insert(path.to_owned(), Entry::Symlink(target.to_owned()));
     }
 
-    pub(crate) fn folder(&mut self, path: &str) {
-        self.folders_above(path);
-        self.entries.insert(format!("{path}/"), Entry::Folder);
+    pub(crate) fn dir(&mut self, path: &str) {
+        self.add_parents(path);
+        self.entries.insert(format!("{path}/"), Entry::Directory);
     }
 
-    fn folders_above(&mut self, path: &str) {
+    fn add_parents(&mut self, path: &str) {
         for parent in Path::new(path).ancestors().skip(1) {
             if parent != Path::new("") {
                 self.entries
-                    .insert(format!("{}/", parent.display()), Entry::Folder);
+                    .insert(format!("{}/", parent.display()), Entry::Directory);
             }
         }
     }
@@ -53,7 +53,7 @@ impl Layer {
             header.set_gid(0);
             header.set_mtime(0);
             let bytes = match entry {
-                Entry::Folder => {
+                Entry::Directory => {
                     header.set_entry_type(tar::EntryType::Directory);
                     header.set_mode(0o755);
                     &[][..]
@@ -62,7 +62,7 @@ impl Layer {
                     header.set_mode(*mode);
                     bytes
                 }
-                Entry::Link(target) => {
+                Entry::Symlink(target) => {
                     header.set_entry_type(tar::EntryType::Symlink);
                     header.set_mode(0o777);
                     header.set_size(0);
@@ -77,7 +77,8 @@ impl Layer {
     }
 }
 
-/// The archive of an image with these layers, bottom first; `config` is the part that says how its program is run.
+/// Returns the archive of an image with these layers, bottom first. `config` is the image's runtime
+/// configuration.
 pub(crate) fn saved_image(reference: &str, config: &Value, layers: &[Layer]) -> Result<Vec<u8>> {
     let mut archive = Layer::default();
     let (mut ids, mut names) = (Vec::new(), Vec::new());

@@ -1,6 +1,6 @@
-//! Programs out of Debian's own packages, downloaded and unpacked below `target/debian`, never installed.
+//! Takes programs from Debian's packages, which are unpacked below `target/debian` and never installed.
 //!
-//! What is there once is not asked for again; a newer package is taken after the folder was deleted.
+//! Packages are cached. Delete the directory to fetch newer ones.
 
 use super::archive::Layer;
 use crate::command::{root, run as run_command};
@@ -12,27 +12,26 @@ use std::{
     process::Command,
 };
 
-/// Where Debian's libraries are.
+/// Debian's library directories.
 const LIBRARIES: [&str; 2] = ["usr/lib/x86_64-linux-gnu", "lib/x86_64-linux-gnu"];
 
-/// The root folder of a package and of the libraries that it names itself.
+/// Returns the directory in which a package and the libraries that it directly depends on are unpacked.
 pub(crate) fn unpacked(package: &str) -> Result<PathBuf> {
-    let folder = root().join("target/debian").join(package);
-    if folder.is_dir() {
-        return Ok(folder);
+    let dir = root().join("target/debian").join(package);
+    if dir.is_dir() {
+        return Ok(dir);
     }
-    let fresh = folder.with_extension("new");
+    let fresh = dir.with_extension("new");
     drop(fs::remove_dir_all(&fresh));
     fs::create_dir_all(&fresh).with_context(|| fresh.display().to_string())?;
-    // As root: the folder need not be open to apt's own user.
+    // Download as root, since apt's sandbox user may not have access to the directory.
     let mut download = Command::new("apt-get");
     download
         .args(["download", "-q", "-o", "APT::Sandbox::User=root", package])
         .args(libraries(package)?)
         .current_dir(&fresh);
-    run_command(download).with_context(|| {
-        format!("cannot fetch Debian's {package}: `apt-get update` makes its packages known")
-    })?;
+    run_command(download)
+        .with_context(|| format!("cannot fetch Debian's {package}: try `apt-get update`"))?;
     for entry in fs::read_dir(&fresh)? {
         let archive = entry?.path();
         if archive.extension().is_some_and(|end| end == "deb") {
@@ -42,11 +41,11 @@ pub(crate) fn unpacked(package: &str) -> Result<PathBuf> {
             fs::remove_file(archive)?;
         }
     }
-    fs::rename(&fresh, &folder)?;
-    Ok(folder)
+    fs::rename(&fresh, &dir)?;
+    Ok(dir)
 }
 
-/// The packages of libraries that a package depends on.
+/// Returns the library packages that a package depends on.
 fn libraries(package: &str) -> Result<Vec<String>> {
     let output = Command::new("apt-cache")
         .args(["depends", "--important", package])
@@ -60,20 +59,20 @@ fn libraries(package: &str) -> Result<Vec<String>> {
         .collect())
 }
 
-/// Puts a program of an unpacked package into a layer, with every library that it is linked with.
+/// Adds a program from an unpacked package to a layer, with all its shared libraries.
 pub(crate) fn add_program(layer: &mut Layer, package: &Path, program: &str) -> Result<()> {
     let path = package.join(program);
     let bytes = fs::read(&path).with_context(|| format!("cannot read {}", path.display()))?;
     layer.file(program, 0o755, bytes);
-    let places = LIBRARIES.map(|place| package.join(place).display().to_string());
+    let search_path = LIBRARIES.map(|dir| package.join(dir).display().to_string());
     let output = Command::new("ldd")
         .arg(&path)
-        .env("LD_LIBRARY_PATH", places.join(":"))
+        .env("LD_LIBRARY_PATH", search_path.join(":"))
         .output()
         .context("ldd")?;
     for line in String::from_utf8(output.stdout)?.lines().map(str::trim) {
         if line.contains("not found") {
-            bail!("a library of {} is not to be had: {line}", path.display());
+            bail!("a library of {} is missing: {line}", path.display());
         }
         if let Some(library) = line.split_whitespace().find(|word| word.starts_with('/')) {
             let to = Path::new(library)

@@ -1,6 +1,6 @@
-//! Documents that name files of the tree must name files that exist.
+//! Checks that the paths in documents exist in the repository.
 //!
-//! A path is a word in backquotes with a slash and a known ending, or one that ends in a slash.
+//! A path is a word in backticks that contains a slash and ends in a known extension or a slash.
 
 use super::Finding;
 use crate::command::root;
@@ -24,8 +24,8 @@ pub(super) fn check() -> Result<Vec<Finding>> {
             paths(&text)
                 .filter(|path| !root().join(path).exists())
                 .map(|path| Finding {
-                    place: document.to_owned(),
-                    what: format!("names {path}, which does not exist"),
+                    location: document.to_owned(),
+                    message: format!("names {path}, which does not exist"),
                     fatal: true,
                 }),
         );
@@ -47,7 +47,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn finds_paths_and_leaves_other_words_alone() {
+    fn finds_only_repository_paths() {
         let text =
             "`core/src/lib.rs` and `core/` but not `/var/lib/shoal/`, `a b/c.rs`, `shoal dev up` or `x.rs`.";
         assert_eq!(paths(text).collect::<Vec<_>>(), ["core/src/lib.rs", "core/"]);

@@ -1,7 +1,7 @@
-//! The direction of dependencies, read from cargo.
+//! Checks the direction of dependencies between crates, using cargo's metadata.
 //!
-//! The table is the design's picture: a crate may name the house's crates listed for it and no other,
-//! and the pure crates have no path to a runtime, a socket, a clock or an OS random source.
+//! A crate may depend only on the workspace crates listed for it. The pure crates must not depend, even
+//! indirectly, on an async runtime, sockets, clocks or OS randomness.
 
 use super::Finding;
 use crate::command::cargo;
@@ -9,7 +9,7 @@ use anyhow::{Context, Result, bail};
 use cargo_metadata::{DependencyKind, Metadata, MetadataCommand};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Which of the house's crates each one may name.
+/// The workspace crates that each crate may depend on.
 const ALLOWED: [(&str, &[&str]); 21] = [
     ("shoal-core", &[]),
     ("shoal-compose", &["shoal-core"]),
@@ -56,7 +56,7 @@ const ALLOWED: [(&str, &[&str]); 21] = [
     ("xtask", &["shoal-tests"]),
 ];
 
-/// Crates with no path, however long, to any of these in an ordinary build.
+/// Crates that must not depend on any crate in `IMPURE`, even indirectly, in a normal build.
 const PURE: [&str; 3] = ["shoal-core", "shoal-compose", "shoal-dockerfile"];
 const IMPURE: [&str; 10] = [
     "tokio",
@@ -71,27 +71,27 @@ const IMPURE: [&str; 10] = [
     "jiff",
 ];
 
-/// Only `api` knows protobuf; the Raft library's own messages are named through it.
+/// Only `api` may depend on protobuf crates. The Raft library's messages are accessed through it.
 const PROTOBUF: [&str; 4] = ["prost", "prost-build", "prost-types", "tonic-prost"];
 const PROTOBUF_HOME: &str = "shoal-api";
 
 pub(super) fn check() -> Result<Vec<Finding>> {
     let metadata = MetadataCommand::new().exec().context("cargo metadata")?;
-    let mut findings = house_edges(&metadata);
+    let mut findings = workspace_edges(&metadata);
     findings.extend(pure_crates()?);
     findings.extend(protobuf(&metadata));
     Ok(findings)
 }
 
-fn fatal(place: &str, what: String) -> Finding {
+fn fatal(location: &str, message: String) -> Finding {
     Finding {
-        place: place.to_owned(),
-        what,
+        location: location.to_owned(),
+        message,
         fatal: true,
     }
 }
 
-fn house_edges(metadata: &Metadata) -> Vec<Finding> {
+fn workspace_edges(metadata: &Metadata) -> Vec<Finding> {
     let allowed: BTreeMap<_, _> = ALLOWED.into_iter().collect();
     let ours: BTreeSet<&str> = metadata
         .workspace_packages()
@@ -103,7 +103,7 @@ fn house_edges(metadata: &Metadata) -> Vec<Finding> {
         let Some(list) = allowed.get(package.name.as_str()) else {
             findings.push(fatal(
                 &package.name,
-                "a crate that the table of edges does not have".to_owned(),
+                "the crate is missing from the table of allowed dependencies".to_owned(),
             ));
             continue;
         };
@@ -114,13 +114,14 @@ fn house_edges(metadata: &Metadata) -> Vec<Finding> {
         for edge in
             named.filter(|edge| ours.contains(edge.name.as_str()) && !list.contains(&edge.name.as_str()))
         {
-            findings.push(fatal(&package.name, format!("may not name {}", edge.name)));
+            findings.push(fatal(&package.name, format!("must not depend on {}", edge.name)));
         }
     }
     findings
 }
 
-/// Asks `cargo tree` rather than the metadata's graph, which joins the features of the whole workspace.
+/// Checks the pure crates. Uses `cargo tree`, because the metadata's graph unifies features across the
+/// workspace.
 fn pure_crates() -> Result<Vec<Finding>> {
     let mut findings = Vec::new();
     for pure in PURE {
@@ -135,7 +136,7 @@ fn pure_crates() -> Result<Vec<Finding>> {
             IMPURE
                 .iter()
                 .filter(|name| reached.contains(**name))
-                .map(|name| fatal(pure, format!("is pure and has a path to {name}"))),
+                .map(|name| fatal(pure, format!("is pure but depends on {name}"))),
         );
     }
     Ok(findings)
@@ -155,7 +156,7 @@ fn protobuf(metadata: &Metadata) -> Vec<Finding> {
         {
             findings.push(fatal(
                 &package.name,
-                format!("names {}: only api knows protobuf", edge.name),
+                format!("depends on {}: only api may use protobuf", edge.name),
             ));
         }
     }

@@ -1,17 +1,17 @@
-//! Rules about single source files: their size, their header, their place, what they may name.
+//! Checks single source files: their size, header and location, and what their code may use.
 //!
-//! Sizes are counted without the tests at the file's end, since those grow with the cases.
+//! A file's size excludes its trailing test module, which grows with the number of cases.
 
 use super::{Finding, Source};
 
-/// Lines from which a file is worth splitting, and from which it must be.
+/// Line counts above which a file should, and must, be split.
 const WARN_LINES: usize = 400;
-const MOST_LINES: usize = 600;
+const MAX_LINES: usize = 600;
 
-/// A header is read at a glance.
+/// Allowed length of a module header, short enough to read at a glance.
 const HEADER_LINES: std::ops::RangeInclusive<usize> = 2..=8;
 
-/// The ends of attributes that leave code out where a feature for tests is on, or off.
+/// Suffixes of `cfg` attributes that include or exclude code by a test feature.
 const TEST_ONLY_CODE: [&str; 4] = [
     r#"feature = "crash-points")]"#,
     r#"feature = "crash-points"))]"#,
@@ -19,8 +19,8 @@ const TEST_ONLY_CODE: [&str; 4] = [
     r#"feature = "planted-bugs"))]"#,
 ];
 
-/// Words that would make the machine depend on a runtime, a clock, a socket or a file.
-const NOT_IN_THE_MACHINE: [&str; 8] = [
+/// Identifiers that would make the state machine depend on a runtime, clock, socket or file.
+const FORBIDDEN_IN_STATE_MACHINE: [&str; 8] = [
     "tokio",
     "std::net",
     "std::fs",
@@ -31,8 +31,8 @@ const NOT_IN_THE_MACHINE: [&str; 8] = [
     "getrandom",
 ];
 
-/// Where unsafe code may stand: one folder per program that needs the kernel directly.
-const UNSAFE_HOMES: [&str; 5] = [
+/// Directories that may contain unsafe code: one per program that calls the kernel directly.
+const UNSAFE_DIRS: [&str; 5] = [
     "agent-runtime/src/sys",
     "agent-runtime/shim/src/sys",
     "agent-runtime/spawn/src/sys",
@@ -46,18 +46,18 @@ pub(super) fn check(sources: &[Source]) -> Vec<Finding> {
 
 fn check_one(source: &Source) -> Vec<Finding> {
     let mut findings = Vec::new();
-    let mut report = |what: String, fatal: bool| {
+    let mut report = |message: String, fatal: bool| {
         findings.push(Finding {
-            place: source.path.clone(),
-            what,
+            location: source.path.clone(),
+            message,
             fatal,
         });
     };
     let is_test = source.path.contains("/tests/") || source.path.ends_with("/tests.rs");
     let lines = code_lines(&source.text);
-    if lines > MOST_LINES && !is_test {
+    if lines > MAX_LINES && !is_test {
         report(
-            format!("{lines} lines, at most {MOST_LINES}: split it by topic"),
+            format!("{lines} lines, at most {MAX_LINES}: split it by topic"),
             true,
         );
     } else if lines > WARN_LINES && !is_test {
@@ -68,7 +68,7 @@ fn check_one(source: &Source) -> Vec<Finding> {
         .lines()
         .take_while(|line| line.starts_with("//!"))
         .count();
-    // What a file of tests owns is said by their names.
+    // A test file needs only one line, since the test names describe its content.
     let enough = if is_test {
         header >= 1 && header <= *HEADER_LINES.end()
     } else {
@@ -84,7 +84,7 @@ fn check_one(source: &Source) -> Vec<Finding> {
         report("mod.rs is written foo.rs beside foo/".to_owned(), true);
     }
     if source.path.starts_with("manager/machine/") {
-        for word in NOT_IN_THE_MACHINE
+        for word in FORBIDDEN_IN_STATE_MACHINE
             .iter()
             .filter(|word| source.text.contains(**word))
         {
@@ -98,12 +98,12 @@ fn check_one(source: &Source) -> Vec<Finding> {
     findings
 }
 
-/// What the code may not say.
+/// Checks for forbidden constructs in the code.
 fn check_code(source: &Source, is_test: bool, report: &mut impl FnMut(String, bool)) {
     let code = without_comments(&source.text);
     let uses_unsafe =
         code.contains("unsafe {") || code.contains("unsafe fn") || code.contains("unsafe extern");
-    // This file spells the words that it looks for.
+    // The tidy sources contain the patterns that they search for.
     let here = source.path.starts_with("xtask/src/tidy/");
     if !is_test && !here && TEST_ONLY_CODE.iter().any(|words| code.contains(words)) {
         report(
@@ -112,7 +112,7 @@ fn check_code(source: &Source, is_test: bool, report: &mut impl FnMut(String, bo
             true,
         );
     }
-    // CI lints a library when it compiles its tests, and there Clippy does not look for these.
+    // CI lints a library while compiling its tests, where Clippy does not check for wildcard imports.
     let is_wildcard = |line: &str| line.starts_with("use ") && line.contains('*') && line != "use super::*;";
     if !is_test
         && source
@@ -123,12 +123,12 @@ fn check_code(source: &Source, is_test: bool, report: &mut impl FnMut(String, bo
     {
         report("an import with `*`: name what is used".to_owned(), true);
     }
-    if uses_unsafe && !here && !UNSAFE_HOMES.iter().any(|home| source.path.starts_with(home)) {
-        report(format!("unsafe code outside {}", UNSAFE_HOMES.join(", ")), true);
+    if uses_unsafe && !here && !UNSAFE_DIRS.iter().any(|dir| source.path.starts_with(dir)) {
+        report(format!("unsafe code outside {}", UNSAFE_DIRS.join(", ")), true);
     }
 }
 
-/// Lines before the file's own test module.
+/// Returns the number of lines before the file's test module.
 fn code_lines(text: &str) -> usize {
     text.lines().take_while(|line| *line != "#[cfg(test)]").count()
 }
@@ -150,14 +150,14 @@ mod tests {
             text: text.to_owned(),
         })
         .into_iter()
-        .map(|finding| finding.what)
+        .map(|finding| finding.message)
         .collect()
     }
 
     const HEADER: &str = "//! What it owns.\n//! Who calls it.\n";
 
     #[test]
-    fn each_rule_finds_its_breach_and_passes_a_clean_file() {
+    fn each_rule_reports_its_violation() {
         let long = format!("{HEADER}{}", "fn f() {}\n".repeat(700));
         let cases = [
             ("core/src/a.rs", HEADER.to_owned(), None),
@@ -199,7 +199,10 @@ mod tests {
             let found = found(path, &text);
             match expect {
                 None => assert!(found.is_empty(), "{path}: {found:?}"),
-                Some(part) => assert!(found.iter().any(|what| what.contains(part)), "{path}: {found:?}"),
+                Some(part) => assert!(
+                    found.iter().any(|message| message.contains(part)),
+                    "{path}: {found:?}"
+                ),
             }
         }
     }

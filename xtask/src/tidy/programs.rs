@@ -1,18 +1,18 @@
-//! What the network does, it does itself: no other program is run for it, but its own process `shoal-net`.
+//! Checks that the network code runs no external program except `shoal-net`.
 //!
-//! Running `ip` or `nft` takes milliseconds, and says what went wrong in words. Whoever needs more of the kernel asks it
-//! by netlink, as the rest of the network does.
+//! Running `ip` or `nft` takes milliseconds and yields only textual errors. The network code uses netlink
+//! instead.
 
 use super::{Finding, Source, files::without_comments};
 
-/// The overlay, and the worker that tells it what shall be.
+/// The directories that the rule applies to: the overlay and the worker.
 const WITHOUT_PROGRAMS: [&str; 2] = ["overlay-net/src/", "worker/src/"];
 
-/// Where the process is started.
+/// The file that starts `shoal-net`.
 const START: &str = "overlay-net/src/process/start.rs";
 
-/// The ways there are to start a program. `Command` alone may be anybody's name for an order.
-const WAYS: [&str; 6] = [
+/// Patterns that start a program. A bare `Command` may be an unrelated type.
+const SPAWN_PATTERNS: [&str; 6] = [
     "process::Command",
     "Command::new",
     "posix_spawn",
@@ -26,18 +26,16 @@ pub(super) fn check(sources: &[Source]) -> Vec<Finding> {
 }
 
 fn check_one(source: &Source) -> Vec<Finding> {
-    let ours = WITHOUT_PROGRAMS
-        .iter()
-        .any(|place| source.path.starts_with(place));
+    let ours = WITHOUT_PROGRAMS.iter().any(|dir| source.path.starts_with(dir));
     if !ours || source.path == START || is_test(&source.path) {
         return Vec::new();
     }
     let product = source.text.split("\n#[cfg(test)]\n").next();
     let code = without_comments(product.unwrap_or_default());
-    let found = WAYS.iter().filter(|way| code.contains(**way));
-    let finding = |way: &&str| Finding {
-        place: source.path.clone(),
-        what: format!("has {way}: the network runs no program but shoal-net, which {START} starts"),
+    let found = SPAWN_PATTERNS.iter().filter(|pattern| code.contains(**pattern));
+    let finding = |pattern: &&str| Finding {
+        location: source.path.clone(),
+        message: format!("has {pattern}: the network runs no program but shoal-net, which {START} starts"),
         fatal: true,
     };
     found.map(finding).collect()
@@ -52,7 +50,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_program_is_found_wherever_the_network_starts_it_and_nowhere_else() {
+    fn finds_spawns_only_in_network_code() {
         let start = "fn f() { std::process::Command::new(\"nft\"); }\n";
         let tested = format!("fn g() {{}}\n\n#[cfg(test)]\nmod tests {{ {start} }}\n");
         for (path, text, expect) in [

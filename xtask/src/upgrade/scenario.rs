@@ -1,16 +1,17 @@
-//! One upgrade of a three-node cluster, under requests to a published port and to a virtual address.
+//! One upgrade of a three-node cluster, under requests to a published port and to a VIP.
 //!
-//! After each node, the mixed cluster has to accept writes through every manager and start a task on every node.
+//! After each node, the mixed cluster must accept writes through every manager and start a task on every
+//! node.
 
 use anyhow::{Context, Result, ensure};
 use shoal_tests::{
-    Hammers, Host, HostOptions, Lan, PATIENCE, SLEEP, finish, join, start_smooth, text, until, wait_nodes,
+    Hammers, Host, HostOptions, Lan, SLEEP, WAIT_TIMEOUT, finish, join, start_smooth, text, until, wait_nodes,
 };
 use std::{collections::BTreeSet, fs, os::unix::fs::MetadataExt, path::Path};
 
 const REPLICAS: usize = 6;
 
-/// Beside the web server: a task on each node with a volume, a secret and a health check.
+/// A second stack, besides the web server: a task on each node with a volume, a secret and a health check.
 const STACK: &str = "
 services:
   agent:
@@ -27,7 +28,7 @@ volumes: { data: {} }
 secrets: { token: { file: token } }
 ";
 
-/// Returns the number of requests, all of which were answered.
+/// Runs the scenario and returns the number of requests, all of which were answered.
 pub(super) fn run(old: &Path, new: &Path, managers: usize) -> Result<usize> {
     let lan = Lan::new()?;
     let mut hosts = cluster(&lan, old, managers)?;
@@ -89,16 +90,16 @@ fn cluster(lan: &Lan, programs: &Path, managers: usize) -> Result<Vec<Host>> {
 }
 
 fn deploy(manager: &Host) -> Result<()> {
-    let words = ["stack", "deploy", "-q", "-c", "/srv/app/compose.yaml", "app"];
-    manager.shoal(&words).map(drop)
+    let args = ["stack", "deploy", "-q", "-c", "/srv/app/compose.yaml", "app"];
+    manager.shoal(&args).map(drop)
 }
 
-/// Starts clients of the web server's virtual address in this host's task of `app_agent`.
+/// Starts clients of the web server's VIP in this host's task of `app_agent`.
 fn start_internal_clients(host: &Host) -> Result<Hammers> {
     let rows = host.containers()?;
     let agent = rows.iter().find(|row| row.to_string().contains("app_agent"));
     let net = host.task_net(&text(agent.context("no agent")?, "Task"))?;
-    let address = until("the virtual address", PATIENCE, || {
+    let address = until("the virtual address", WAIT_TIMEOUT, || {
         let address = format!("{}:80", net.lookup("smooth_web")?.first().context("no address")?);
         net.get(&address).map(|_| address)
     })?;
@@ -110,7 +111,7 @@ fn upgrade(host: &mut Host, programs: &Path) -> Result<()> {
     host.install_programs(programs)?;
     host.restart_daemon()?;
     for helper in ["shoal-net", "shoal-docker"] {
-        until(&format!("the new {helper}"), PATIENCE, || {
+        until(&format!("the new {helper}"), WAIT_TIMEOUT, || {
             let mut programs = host
                 .processes(helper)?
                 .into_iter()
@@ -143,7 +144,7 @@ fn containers(hosts: &[Host]) -> Result<BTreeSet<(String, String)>> {
 }
 
 fn expect_containers(hosts: &[Host], before: &BTreeSet<(String, String)>) -> Result<()> {
-    until("the probe's containers to be gone", PATIENCE, || {
+    until("the probe's containers to be gone", WAIT_TIMEOUT, || {
         let now = containers(hosts)?;
         ensure!(now == *before, "the containers {before:#?} became {now:#?}");
         Ok(())

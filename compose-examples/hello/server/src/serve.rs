@@ -1,9 +1,9 @@
-//! The server: HTTP/1.1 with connections that are kept open, and datagrams, on one port.
+//! The example server: HTTP/1.1 with keep-alive, and UDP, on the same port.
 //!
-//! At its end nobody is hung up on: whoever is connected gets an answer to the next request, which says that the
-//! connection ends, as servers do that stand behind a load balancer.
+//! On shutdown it drains connections, as a server behind a load balancer should: the next request on each
+//! connection gets a response with `Connection: close`.
 
-use crate::{complain, fetch, hostname, say};
+use crate::{fetch, hostname, print_error, print_line};
 use std::{
     error::Error,
     io::{self, BufRead, BufReader, Read, Write},
@@ -17,54 +17,54 @@ use std::{
     time::Duration,
 };
 
-/// A request line and headers longer than this are refused by hanging up.
+/// Maximum size in bytes of the request line and headers. A larger request closes the connection.
 const MAX_REQUEST: u64 = 8 * 1024;
 
-/// A client that says nothing for this long is hung up on.
-const CLIENT_PATIENCE: Duration = Duration::from_secs(60);
+/// Connections that are idle for this long are closed.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// How long clients may take for their last request once the server shall end; well below the time that a container is
-/// given until it is killed.
-const LAST_REQUESTS: Duration = Duration::from_secs(2);
+/// How long shutdown waits for open connections. Well below a container's stop grace period.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The connections that are open.
+/// Tracks the number of open connections.
 #[derive(Default)]
 struct Clients {
     count: Mutex<usize>,
-    left: Condvar,
-    is_ending: AtomicBool,
+    closed: Condvar,
+    is_draining: AtomicBool,
 }
 
-/// One of them.
+/// An open connection, counted in `Clients` until dropped.
 struct Client(Arc<Clients>);
 
-/// What of a request matters.
+/// The parts of an HTTP request that the server uses.
 struct Request {
     line: String,
-    keeps_connection: bool,
+    keep_alive: bool,
 }
 
-/// Answers every request with a greeting that names this host and whoever asked, until the end.
-pub(crate) fn serve(address: &str, end: &Receiver<()>) -> Result<(), Box<dyn Error>> {
+/// Responds to every request with a greeting that names this host and the client, until shutdown.
+pub(crate) fn serve(address: &str, shutdown: &Receiver<()>) -> Result<(), Box<dyn Error>> {
     let failed = |error| format!("cannot listen on {address}: {error}");
     let listener = listen(address).map_err(failed)?;
-    let own = listener.local_addr()?;
-    let datagrams = UdpSocket::bind(own).map_err(failed)?;
-    thread::Builder::new().spawn(move || answer_datagrams(&datagrams))?;
+    let local_addr = listener.local_addr()?;
+    let datagrams = UdpSocket::bind(local_addr).map_err(failed)?;
+    thread::Builder::new().spawn(move || serve_udp(&datagrams))?;
     let clients = Arc::<Clients>::default();
     let accepting = Arc::clone(&clients);
     thread::Builder::new().spawn(move || accept(&listener, &accepting))?;
-    say(&format!("serving on {own}"));
-    end.recv()?;
-    clients.is_ending.store(true, Ordering::SeqCst);
-    // Connections are accepted in the order in which they came: after this one's answer all earlier ones are counted.
-    fetch(&own.to_string(), "")?;
-    clients.wait_until_none();
-    say("ended");
+    print_line(&format!("serving on {local_addr}"));
+    shutdown.recv()?;
+    clients.is_draining.store(true, Ordering::SeqCst);
+    // Connections are accepted in order, so once this request completes, all earlier connections have been
+    // counted.
+    fetch(&local_addr.to_string(), "")?;
+    clients.wait_until_drained();
+    print_line("ended");
     Ok(())
 }
 
-/// Without an address on all of them: one socket takes IPv4 too, where there is IPv6 at all.
+/// Binds a TCP listener. A bare `:PORT` binds a dual-stack socket, or IPv4 only if IPv6 is unavailable.
 fn listen(address: &str) -> io::Result<TcpListener> {
     if !address.starts_with(':') {
         return TcpListener::bind(address);
@@ -77,7 +77,7 @@ fn accept(listener: &TcpListener, clients: &Arc<Clients>) {
         let client = Client::new(clients);
         let served = stream.and_then(|stream| thread::Builder::new().spawn(move || client.serve(&stream)));
         if let Err(error) = served {
-            complain(&format!("cannot serve a connection: {error}"));
+            print_error(&format!("cannot serve a connection: {error}"));
         }
     }
 }
@@ -87,10 +87,10 @@ impl Clients {
         self.count.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn wait_until_none(&self) {
+    fn wait_until_drained(&self) {
         drop(
-            self.left
-                .wait_timeout_while(self.count(), LAST_REQUESTS, |count| *count > 0),
+            self.closed
+                .wait_timeout_while(self.count(), DRAIN_TIMEOUT, |count| *count > 0),
         );
     }
 }
@@ -102,26 +102,26 @@ impl Client {
     }
 
     fn serve(&self, stream: &TcpStream) {
-        if let Err(error) = self.answer_all(stream) {
-            complain(&format!("request failed: {error}"));
+        if let Err(error) = self.serve_requests(stream) {
+            print_error(&format!("request failed: {error}"));
         }
     }
 
-    fn answer_all(&self, mut stream: &TcpStream) -> io::Result<()> {
-        stream.set_read_timeout(Some(CLIENT_PATIENCE))?;
+    fn serve_requests(&self, mut stream: &TcpStream) -> io::Result<()> {
+        stream.set_read_timeout(Some(IDLE_TIMEOUT))?;
         stream.set_nodelay(true)?;
         let body = greeting(stream.peer_addr()?);
         let mut reader = BufReader::new(stream);
         while let Some(request) = Request::read(&mut reader)? {
-            let keeps = request.keeps_connection && !self.0.is_ending.load(Ordering::SeqCst);
-            let connection = if keeps { "keep-alive" } else { "close" };
-            let answer = format!(
+            let keep_alive = request.keep_alive && !self.0.is_draining.load(Ordering::SeqCst);
+            let connection = if keep_alive { "keep-alive" } else { "close" };
+            let response = format!(
                 "HTTP/1.1 200 OK\r\nContent-Type: text/plain\r\nContent-Length: {}\r\nConnection: {connection}\r\n\r\n{body}",
                 body.len()
             );
-            stream.write_all(answer.as_bytes())?;
-            say(&request.line);
-            if !keeps {
+            stream.write_all(response.as_bytes())?;
+            print_line(&request.line);
+            if !keep_alive {
                 break;
             }
         }
@@ -132,44 +132,41 @@ impl Client {
 impl Drop for Client {
     fn drop(&mut self) {
         *self.0.count() -= 1;
-        self.0.left.notify_all();
+        self.0.closed.notify_all();
     }
 }
 
 impl Request {
-    /// The next one; none where the client has hung up.
+    /// Reads the next request. Returns `None` if the client has closed the connection.
     fn read(reader: &mut impl BufRead) -> io::Result<Option<Self>> {
         let mut lines = reader.take(MAX_REQUEST).lines();
         let Some(line) = lines.next().transpose()? else {
             return Ok(None);
         };
-        let mut keeps_connection = line.ends_with("HTTP/1.1");
+        let mut keep_alive = line.ends_with("HTTP/1.1");
         loop {
             let header = lines.next().ok_or(io::ErrorKind::UnexpectedEof)??;
             if header.is_empty() {
                 break;
             }
             let header = header.to_ascii_lowercase();
-            // What follows the headers of a request with a body is no request.
+            // Bodies are not parsed, so a connection cannot be reused after a request that has one.
             let has_body = header.starts_with("content-length:") || header.starts_with("transfer-encoding:");
-            keeps_connection &= !has_body && header != "connection: close";
+            keep_alive &= !has_body && header != "connection: close";
         }
-        Ok(Some(Self {
-            line,
-            keeps_connection,
-        }))
+        Ok(Some(Self { line, keep_alive }))
     }
 }
 
-/// What is in a datagram does not matter.
-fn answer_datagrams(socket: &UdpSocket) {
+/// Replies to every datagram with a greeting, ignoring its content.
+fn serve_udp(socket: &UdpSocket) {
     let mut ignored = [0; 16];
     loop {
-        let answered = socket
+        let result = socket
             .recv_from(&mut ignored)
             .and_then(|(_, peer)| socket.send_to(greeting(peer).as_bytes(), peer));
-        if let Err(error) = answered {
-            complain(&format!("datagram failed: {error}"));
+        if let Err(error) = result {
+            print_error(&format!("datagram failed: {error}"));
         }
     }
 }

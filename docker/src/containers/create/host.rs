@@ -1,15 +1,15 @@
-//! `HostConfig`: what of a container concerns its host, with its networks.
+//! Parses `HostConfig` and the network endpoints of a create request.
 //!
-//! Called for each container that a client makes; what is not known here is refused by its name.
+//! Unknown fields are rejected by name.
 
 use super::{
-    address,
+    host_port,
     options::{bind, cpus, device_io, devices, namespace, security, tmpfs},
-    port, published,
+    parse_address, parse_port,
 };
 use crate::{
+    error::ApiError,
     fields::Fields,
-    refusal::Refusal,
     services::{container_mount, container_ulimit},
 };
 use shoal_core::model::{
@@ -18,31 +18,31 @@ use shoal_core::model::{
 };
 use std::collections::BTreeMap;
 
-/// The managers fill it in for each task.
+/// Template that the managers expand for each task.
 pub(in crate::containers) const HOST_NAME: &str = "{{.Node.Hostname}}";
 
-/// Docker's drivers that Shoal has not.
-const OTHER_DRIVERS: [&str; 8] = [
+/// Docker log drivers that Shoal does not support.
+const UNSUPPORTED_LOG_DRIVERS: [&str; 8] = [
     "awslogs", "etwlogs", "fluentd", "gcplogs", "gelf", "journald", "splunk", "syslog",
 ];
 
-/// What is said to the managers beside the spec.
+/// `HostConfig` settings that are not part of the spec.
 #[derive(Clone, Debug)]
-pub(super) struct Host {
+pub(super) struct HostOptions {
     pub(super) remove_at_end: bool,
     pub(super) unless_stopped: bool,
     pub(super) all_ports: bool,
-    /// Containers whose mounts it has, too: `NAME[:ro]`.
+    /// Containers whose mounts are copied, as `NAME[:ro]`.
     pub(super) volumes_from: Vec<String>,
-    /// Names in the default network, with what they stand for.
+    /// Links on the default network, as (alias, target container).
     pub(super) links: Vec<(String, String)>,
 }
 
-/// What clients call the one that there is.
+/// Accepted names for Shoal's only runtime.
 pub(super) const RUNTIMES: [&str; 3] = ["runc", "shoal", "io.containerd.runc.v2"];
 
-/// Fields that say what is so anyway, or that mean nothing on Linux.
-const PASSED_OVER: [&str; 7] = [
+/// Fields that need no action or have no meaning on Linux.
+const IGNORED: [&str; 7] = [
     "ConsoleSize",
     "ContainerIDFile",
     "CpuCount",
@@ -57,8 +57,8 @@ pub(super) fn apply(
     endpoints: Fields,
     container: &mut ContainerSpec,
     spec: &mut ServiceSpec,
-) -> Result<Host, Refusal> {
-    fields.pass_over(&PASSED_OVER);
+) -> Result<HostOptions, ApiError> {
+    fields.ignore(&IGNORED);
     for (name, values) in [
         ("CgroupnsMode", &["private"][..]),
         ("Isolation", &["default"]),
@@ -73,9 +73,9 @@ pub(super) fn apply(
     mounts(&mut fields, container)?;
     limits(&mut fields, container)?;
     isolation(&mut fields, container)?;
-    host_name(&mut fields, container)?;
+    apply_uts_mode(&mut fields, container)?;
     container.log = log(fields.object("LogConfig")?)?;
-    let host = Host {
+    let host = HostOptions {
         remove_at_end: fields.take("AutoRemove")?,
         unless_stopped,
         all_ports: fields.take("PublishAllPorts")?,
@@ -86,46 +86,48 @@ pub(super) fn apply(
     Ok(host)
 }
 
-/// Whether it is `unless-stopped`.
-pub(crate) fn restart(fields: &mut Fields, policy: &mut RestartPolicy) -> Result<bool, Refusal> {
+/// Parses a restart policy into `policy` and returns whether it is `unless-stopped`.
+pub(crate) fn restart(fields: &mut Fields, policy: &mut RestartPolicy) -> Result<bool, ApiError> {
     let name: String = fields.take("Name")?;
     policy.condition = match name.as_str() {
         "" | "no" => RestartCondition::None,
         "always" | "unless-stopped" => RestartCondition::Any,
         "on-failure" => RestartCondition::OnFailure,
-        other => return Err(Refusal::bad(format!("invalid restart policy '{other}'"))),
+        other => return Err(ApiError::bad_request(format!("invalid restart policy '{other}'"))),
     };
-    let most: i64 = fields.take("MaximumRetryCount")?;
-    policy.max_attempts = u32::try_from(most).ok().filter(|most| *most > 0);
+    let max_retries: i64 = fields.take("MaximumRetryCount")?;
+    policy.max_attempts = u32::try_from(max_retries)
+        .ok()
+        .filter(|max_retries| *max_retries > 0);
     fields.clone().finish()?;
     Ok(name == "unless-stopped")
 }
 
-fn ports(fields: &mut Fields, ports: &mut Vec<PublishedPort>) -> Result<(), Refusal> {
+fn ports(fields: &mut Fields, ports: &mut Vec<PublishedPort>) -> Result<(), ApiError> {
     let path = fields.path("PortBindings");
     let bindings: BTreeMap<String, Option<Vec<BTreeMap<String, String>>>> = fields.take("PortBindings")?;
-    for (text, places) in bindings {
-        let (target, protocol) = port(&text)?;
-        for place in places.unwrap_or_default() {
-            let said = |name: &str| place.get(name).map(String::as_str).unwrap_or_default();
-            let (first, last) = host_ports(said("HostPort")).ok_or_else(|| {
-                Refusal::bad(format!("{path}: expected a port or a range, found {place:?}"))
+    for (text, host_bindings) in bindings {
+        let (target, protocol) = parse_port(&text)?;
+        for binding in host_bindings.unwrap_or_default() {
+            let get = |name: &str| binding.get(name).map(String::as_str).unwrap_or_default();
+            let (first, last) = parse_host_ports(get("HostPort")).ok_or_else(|| {
+                ApiError::bad_request(format!("{path}: expected a port or a range, found {binding:?}"))
             })?;
-            // All addresses are what is meant without one.
-            let host_ip = Some(said("HostIp")).filter(|ip| !matches!(*ip, "0.0.0.0" | "::"));
+            // A wildcard address is the same as no address.
+            let host_ip = Some(get("HostIp")).filter(|ip| !matches!(*ip, "0.0.0.0" | "::"));
             ports.push(PublishedPort {
                 published: first,
                 published_last: last,
-                host_ip: address(host_ip.unwrap_or_default(), &path)?,
-                ..published(target, protocol)
+                host_ip: parse_address(host_ip.unwrap_or_default(), &path)?,
+                ..host_port(target, protocol)
             });
         }
     }
     Ok(())
 }
 
-/// `8080`, or a range such as `8000-8010` with its end.
-fn host_ports(text: &str) -> Option<(u16, u16)> {
+/// Parses `8080` or `8000-8010` into (first, last). `last` is 0 for a single port.
+fn parse_host_ports(text: &str) -> Option<(u16, u16)> {
     match text.split_once('-') {
         None if text.is_empty() => Some((0, 0)),
         None => Some((text.parse().ok()?, 0)),
@@ -134,34 +136,34 @@ fn host_ports(text: &str) -> Option<(u16, u16)> {
     }
 }
 
-/// Puts the container into its networks; gives its links where that is the default one.
+/// Attaches the container to its networks and returns its links on the default network.
 fn networks(
     fields: &mut Fields,
     mut endpoints: Fields,
     container: &mut ContainerSpec,
     spec: &mut ServiceSpec,
-) -> Result<Vec<(String, String)>, Refusal> {
+) -> Result<Vec<(String, String)>, ApiError> {
     let mode: String = fields.take("NetworkMode")?;
     let links: Vec<String> = fields.take("Links")?;
-    let mut links: Vec<(String, String)> = links.iter().map(|text| link(text)).collect();
-    let mut places: BTreeMap<String, serde_json::Value> = endpoints.take("EndpointsConfig")?;
+    let mut links: Vec<(String, String)> = links.iter().map(|text| parse_link(text)).collect();
+    let mut configs: BTreeMap<String, serde_json::Value> = endpoints.take("EndpointsConfig")?;
     endpoints.finish()?;
-    // That of the mode comes first: it has the way out.
-    let own = places.remove(&mode).unwrap_or_default();
+    // The `NetworkMode` network comes first, because the first network provides egress.
+    let primary = configs.remove(&mode).unwrap_or_default();
     match mode.as_str() {
         "host" => container.network = NetworkMode::Host,
         "none" => container.network = NetworkMode::None,
         "" | "default" | "bridge" => {
-            let others = ["default", "bridge"].map(|name| places.remove(name).unwrap_or_default());
-            for place in [own].into_iter().chain(others) {
-                let used = endpoint("bridge", place)?;
-                if used.addresses != Addresses::default() {
-                    return Err(Refusal::bad(
+            let others = ["default", "bridge"].map(|name| configs.remove(name).unwrap_or_default());
+            for config in [primary].into_iter().chain(others) {
+                let attachment = endpoint("bridge", config)?;
+                if attachment.addresses != Addresses::default() {
+                    return Err(ApiError::bad_request(
                         "user specified IP address is supported on user defined networks only",
                     ));
                 }
-                container.mac_address = container.mac_address.or(used.mac_address);
-                links.extend(used.links);
+                container.mac_address = container.mac_address.or(attachment.mac_address);
+                links.extend(attachment.links);
             }
         }
         other => match other.strip_prefix("container:") {
@@ -170,31 +172,31 @@ fn networks(
                 container.network_service = Some(other.to_owned());
             }
             None => {
-                let mut used = endpoint(other, own)?;
-                used.links.append(&mut links);
-                spec.task.networks.push(used);
+                let mut attachment = endpoint(other, primary)?;
+                attachment.links.append(&mut links);
+                spec.task.networks.push(attachment);
             }
         },
     }
     if !links.is_empty() && container.network != NetworkMode::Networks {
-        return Err(Refusal::bad(format!(
-            "conflicting options: links have no meaning with the network {mode}"
+        return Err(ApiError::bad_request(format!(
+            "conflicting options: links cannot be used with network mode {mode}"
         )));
     }
-    for (name, place) in places {
+    for (name, config) in configs {
         if !matches!(name.as_str(), "default" | "bridge" | "host" | "none") {
-            spec.task.networks.push(endpoint(&name, place)?);
+            spec.task.networks.push(endpoint(&name, config)?);
         }
     }
     Ok(links)
 }
 
-/// A container's place in a network, as the client wants it.
-pub(crate) fn endpoint(network: &str, place: serde_json::Value) -> Result<NetworkUse, Refusal> {
+/// Parses a container's endpoint settings for one network.
+pub(crate) fn endpoint(network: &str, config: serde_json::Value) -> Result<NetworkUse, ApiError> {
     let path = format!("EndpointsConfig.{network}");
-    let mut fields = Fields::of(path.clone(), place)?;
-    // What a container that is inspected has, and comes back with.
-    fields.pass_over(&[
+    let mut fields = Fields::new(path.clone(), config)?;
+    // Read-only fields that clients copy from an inspection.
+    fields.ignore(&[
         "DNSNames",
         "EndpointID",
         "Gateway",
@@ -205,49 +207,50 @@ pub(crate) fn endpoint(network: &str, place: serde_json::Value) -> Result<Networ
         "IPv6Gateway",
         "NetworkID",
     ]);
-    // Docker keeps what it does not know. Options of its own change something.
+    // Docker stores unknown options without acting on them. Only its own options have an effect, so those are
+    // rejected.
     let options: BTreeMap<String, String> = fields.take("DriverOpts")?;
     if let Some(name) = options
         .keys()
         .find(|name| name.starts_with("com.docker.network."))
     {
-        return Err(Refusal::unsupported(format!("{path}.DriverOpts {name:?}")));
+        return Err(ApiError::unsupported(format!("{path}.DriverOpts {name:?}")));
     }
     let mut ipam = fields.object("IPAMConfig")?;
     let addresses = Addresses {
-        v4: address(&ipam.take::<String>("IPv4Address")?, &path)?,
-        v6: address(&ipam.take::<String>("IPv6Address")?, &path)?,
+        v4: parse_address(&ipam.take::<String>("IPv4Address")?, &path)?,
+        v6: parse_address(&ipam.take::<String>("IPv6Address")?, &path)?,
     };
-    let used = NetworkUse {
+    let attachment = NetworkUse {
         network: network.to_owned(),
         aliases: fields.take("Aliases")?,
         addresses,
-        mac_address: address(&fields.take::<String>("MacAddress")?, &path)?,
+        mac_address: parse_address(&fields.take::<String>("MacAddress")?, &path)?,
         links: fields
             .take::<Vec<String>>("Links")?
             .iter()
-            .map(|text| link(text))
+            .map(|text| parse_link(text))
             .collect(),
     };
     ipam.finish()?;
     fields.finish()?;
-    Ok(used)
+    Ok(attachment)
 }
 
-/// `CONTAINER[:NAME]`, as the name and what it stands for.
-fn link(text: &str) -> (String, String) {
+/// Parses `CONTAINER[:ALIAS]` into (alias, container).
+fn parse_link(text: &str) -> (String, String) {
     let (target, name) = text.split_once(':').unwrap_or((text, text));
     (name.to_owned(), target.trim_start_matches('/').to_owned())
 }
 
-fn mounts(fields: &mut Fields, container: &mut ContainerSpec) -> Result<(), Refusal> {
+fn mounts(fields: &mut Fields, container: &mut ContainerSpec) -> Result<(), ApiError> {
     let driver: String = fields.take("VolumeDriver")?;
     for text in fields.take::<Vec<String>>("Binds")? {
         let mount = bind(&text)?;
-        // It is for volumes that are named here.
+        // `VolumeDriver` only applies to the volumes named in `Binds`.
         let is_volume = matches!(mount.source, MountSource::Volume { .. });
         if is_volume && !matches!(driver.as_str(), "" | "local") {
-            return Err(Refusal::unsupported(format!(
+            return Err(ApiError::unsupported(format!(
                 "HostConfig.VolumeDriver {driver:?}"
             )));
         }
@@ -262,8 +265,8 @@ fn mounts(fields: &mut Fields, container: &mut ContainerSpec) -> Result<(), Refu
     Ok(())
 }
 
-/// Those that can be changed later, too.
-pub(crate) fn limits(fields: &mut Fields, container: &mut ContainerSpec) -> Result<(), Refusal> {
+/// Parses the resource limits. `docker update` uses this too.
+pub(crate) fn limits(fields: &mut Fields, container: &mut ContainerSpec) -> Result<(), ApiError> {
     let amount = |number: i64| u64::try_from(number).ok().filter(|number| *number > 0);
     container.limits.cpu = cpus(fields)?;
     container.limits.memory = amount(fields.take("Memory")?).map(Bytes);
@@ -278,7 +281,7 @@ pub(crate) fn limits(fields: &mut Fields, container: &mut ContainerSpec) -> Resu
     Ok(())
 }
 
-fn isolation(fields: &mut Fields, container: &mut ContainerSpec) -> Result<(), Refusal> {
+fn isolation(fields: &mut Fields, container: &mut ContainerSpec) -> Result<(), ApiError> {
     container.cap_add = fields.take("CapAdd")?;
     container.cap_drop = fields.take("CapDrop")?;
     container.dns.servers = fields.take("Dns")?;
@@ -286,8 +289,9 @@ fn isolation(fields: &mut Fields, container: &mut ContainerSpec) -> Result<(), R
     container.dns.search = fields.take("DnsSearch")?;
     for host in fields.take::<Vec<String>>("ExtraHosts")? {
         let pair = host.split_once('=').or_else(|| host.split_once(':'));
-        let (name, address) =
-            pair.ok_or_else(|| Refusal::bad(format!("ExtraHosts: expected NAME:ADDRESS, found {host:?}")))?;
+        let (name, address) = pair.ok_or_else(|| {
+            ApiError::bad_request(format!("ExtraHosts: expected NAME:ADDRESS, found {host:?}"))
+        })?;
         container
             .extra_hosts
             .push((name.to_owned(), address.trim_matches(['[', ']']).to_owned()));
@@ -300,10 +304,10 @@ fn isolation(fields: &mut Fields, container: &mut ContainerSpec) -> Result<(), R
     container.annotations = fields.take("Annotations")?;
     container.sysctls = fields.take("Sysctls")?;
     container.shm_size = Some(fields.take("ShmSize")?).filter(|size| *size > 0).map(Bytes);
-    let (is_hosts, other) = namespace(fields, "PidMode", &["private"])?;
-    (container.host_pid, container.pid_service) = (is_hosts, other);
-    let (is_hosts, other) = namespace(fields, "IpcMode", &["private", "shareable"])?;
-    container.ipc = if is_hosts { IpcMode::Host } else { IpcMode::Private };
+    let (is_host, other) = namespace(fields, "PidMode", &["private"])?;
+    (container.host_pid, container.pid_service) = (is_host, other);
+    let (is_host, other) = namespace(fields, "IpcMode", &["private", "shareable"])?;
+    container.ipc = if is_host { IpcMode::Host } else { IpcMode::Private };
     container.ipc_service = other;
     for limit in fields.objects("Ulimits")? {
         let (name, limit) = container_ulimit(limit)?;
@@ -313,8 +317,8 @@ fn isolation(fields: &mut Fields, container: &mut ContainerSpec) -> Result<(), R
     devices(fields, container)
 }
 
-/// With the host's UTS namespace a container has the host's name, and no other.
-fn host_name(fields: &mut Fields, container: &mut ContainerSpec) -> Result<(), Refusal> {
+/// Applies `UTSMode`. With `host`, the container gets the node's hostname and may not set its own.
+fn apply_uts_mode(fields: &mut Fields, container: &mut ContainerSpec) -> Result<(), ApiError> {
     let mode: String = fields.take("UTSMode")?;
     match mode.as_str() {
         "" => Ok(()),
@@ -322,16 +326,18 @@ fn host_name(fields: &mut Fields, container: &mut ContainerSpec) -> Result<(), R
             container.hostname = Some(HOST_NAME.to_owned());
             Ok(())
         }
-        "host" => Err(Refusal::bad("conflicting options: hostname and the UTS mode")),
-        other => Err(Refusal::bad(format!("invalid UTS mode: {other}"))),
+        "host" => Err(ApiError::bad_request(
+            "conflicting options: hostname and the UTS mode",
+        )),
+        other => Err(ApiError::bad_request(format!("invalid UTS mode: {other}"))),
     }
 }
 
-fn log(mut fields: Fields) -> Result<LogSpec, Refusal> {
+fn log(mut fields: Fields) -> Result<LogSpec, ApiError> {
     let driver: String = fields.take("Type")?;
     let log = crate::services::container_log(&driver, fields.object("Config")?)?;
-    log.ok_or_else(|| match OTHER_DRIVERS.contains(&driver.as_str()) {
-        true => Refusal::unsupported(format!("HostConfig.LogConfig.Type {driver:?}")),
-        false => Refusal::bad(format!("logger: no log driver named '{driver}' is registered")),
+    log.ok_or_else(|| match UNSUPPORTED_LOG_DRIVERS.contains(&driver.as_str()) {
+        true => ApiError::unsupported(format!("HostConfig.LogConfig.Type {driver:?}")),
+        false => ApiError::bad_request(format!("logger: no log driver named '{driver}' is registered")),
     })
 }

@@ -1,21 +1,21 @@
-//! Options of `HostConfig` that are texts with a form of their own.
+//! Parsers for `HostConfig` options that have their own syntax.
 //!
-//! Each function reads one of them and names it in what it refuses; none asks shoald anything.
+//! Each function parses one option and names it in its errors. None calls `shoald`.
 
-use crate::{fields::Fields, refusal::Refusal};
+use crate::{error::ApiError, fields::Fields};
 use shoal_core::model::{
     BindRecursive, BlockIo, Bytes, ContainerSpec, CpuNanos, Device, DeviceIo, GpuChoice, GpuRequest, Labels,
     Mount, MountSource, Propagation, VolumeDriver,
 };
 use shoal_core::seccomp::Seccomp;
 
-/// Docker's period where a quota has none, in microseconds.
-const PERIOD: u64 = 100_000;
+/// Docker's default CFS period, in microseconds.
+const DEFAULT_CPU_PERIOD: u64 = 100_000;
 
-/// `SOURCE:TARGET[:OPTIONS]`: a path of the host, or a volume.
-pub(super) fn bind(text: &str) -> Result<Mount, Refusal> {
-    let refusal = || {
-        Refusal::bad(format!(
+/// Parses `SOURCE:TARGET[:OPTIONS]`, where the source is a host path or a volume name.
+pub(super) fn bind(text: &str) -> Result<Mount, ApiError> {
+    let invalid = || {
+        ApiError::bad_request(format!(
             "HostConfig.Binds: expected SOURCE:TARGET[:OPTIONS], found {text:?}"
         ))
     };
@@ -26,22 +26,22 @@ pub(super) fn bind(text: &str) -> Result<Mount, Refusal> {
         parts.next().unwrap_or_default(),
         parts.next(),
     ) else {
-        return Err(refusal());
+        return Err(invalid());
     };
     if source.is_empty() || !target.starts_with('/') {
-        return Err(refusal());
+        return Err(invalid());
     }
     let (mut read_only, mut no_copy, mut propagation) = (false, false, Propagation::Private);
     for option in options.split(',') {
         match option {
-            // Labels are for SELinux, which Shoal leaves alone.
+            // `z` and `Z` request SELinux relabelling, which Shoal does not do.
             "" | "rw" | "z" | "Z" | "private" | "rprivate" => {}
             "ro" => read_only = true,
             "nocopy" => no_copy = true,
             "slave" | "rslave" => propagation = Propagation::Slave,
             "shared" | "rshared" => propagation = Propagation::Shared,
             other => {
-                return Err(Refusal::unsupported(format!(
+                return Err(ApiError::unsupported(format!(
                     "HostConfig.Binds: the option {other:?}"
                 )));
             }
@@ -69,17 +69,17 @@ pub(super) fn bind(text: &str) -> Result<Mount, Refusal> {
     })
 }
 
-/// `size=64m,mode=1777`; options of mount(8) that say what is so anyway are passed over.
-pub(super) fn tmpfs(target: String, options: &str) -> Result<Mount, Refusal> {
+/// Parses tmpfs options such as `size=64m,mode=1777`. mount(8) options that match the defaults are ignored.
+pub(super) fn tmpfs(target: String, options: &str) -> Result<Mount, ApiError> {
     let (mut size, mut mode, mut read_only) = (None, None, false);
     for option in options.split(',') {
-        let refusal = || Refusal::unsupported(format!("HostConfig.Tmpfs: the option {option:?}"));
+        let invalid = || ApiError::unsupported(format!("HostConfig.Tmpfs: the option {option:?}"));
         match option.split_once('=') {
-            Some(("size", text)) => size = Some(text.parse::<Bytes>().or(Err(refusal()))?),
-            Some(("mode", text)) => mode = Some(u32::from_str_radix(text, 8).or(Err(refusal()))?),
+            Some(("size", text)) => size = Some(text.parse::<Bytes>().or(Err(invalid()))?),
+            Some(("mode", text)) => mode = Some(u32::from_str_radix(text, 8).or(Err(invalid()))?),
             None if option == "ro" => read_only = true,
             None if matches!(option, "" | "rw" | "noexec" | "nosuid" | "nodev") => {}
-            _ => return Err(refusal()),
+            _ => return Err(invalid()),
         }
     }
     Ok(Mount {
@@ -89,36 +89,36 @@ pub(super) fn tmpfs(target: String, options: &str) -> Result<Mount, Refusal> {
     })
 }
 
-/// A number of cpus, or a quota of time in each period.
-pub(super) fn cpus(fields: &mut Fields) -> Result<Option<CpuNanos>, Refusal> {
+/// Parses the CPU limit from `NanoCpus`, or from a CFS quota and period.
+pub(super) fn cpus(fields: &mut Fields) -> Result<Option<CpuNanos>, ApiError> {
     let nanos: u64 = fields.take("NanoCpus")?;
     let period: u64 = fields.take("CpuPeriod")?;
     let quota: i64 = fields.take("CpuQuota")?;
     if nanos > 0 {
         return Ok(Some(CpuNanos(nanos)));
     }
-    let period = if period == 0 { PERIOD } else { period };
-    // -1 is no limit.
+    let period = if period == 0 { DEFAULT_CPU_PERIOD } else { period };
+    // -1 means no limit.
     let quota = u64::try_from(quota).ok().filter(|quota| *quota > 0);
     Ok(quota.map(|quota| CpuNanos(quota.saturating_mul(1_000_000_000) / period)))
 }
 
-/// Whose namespace a container has: the host's, or that of another container.
+/// Parses a namespace mode into (shares the host's, container to share with). `private_modes` share nothing.
 pub(super) fn namespace(
     fields: &mut Fields,
     name: &str,
-    own: &[&str],
-) -> Result<(bool, Option<String>), Refusal> {
+    private_modes: &[&str],
+) -> Result<(bool, Option<String>), ApiError> {
     let mode: String = fields.take(name)?;
     match mode.strip_prefix("container:") {
         Some(other) => Ok((false, Some(other.to_owned()))),
         None if mode == "host" => Ok((true, None)),
-        None if mode.is_empty() || own.contains(&mode.as_str()) => Ok((false, None)),
-        None => Err(Refusal::unsupported(format!("{} {mode:?}", fields.path(name)))),
+        None if mode.is_empty() || private_modes.contains(&mode.as_str()) => Ok((false, None)),
+        None => Err(ApiError::unsupported(format!("{} {mode:?}", fields.path(name)))),
     }
 }
 
-pub(super) fn security(fields: &mut Fields, container: &mut ContainerSpec) -> Result<(), Refusal> {
+pub(super) fn security(fields: &mut Fields, container: &mut ContainerSpec) -> Result<(), ApiError> {
     for option in fields.take::<Vec<String>>("SecurityOpt")? {
         let pair = option.split_once(['=', ':']);
         match pair.unwrap_or((&option, "")) {
@@ -127,21 +127,22 @@ pub(super) fn security(fields: &mut Fields, container: &mut ContainerSpec) -> Re
             ("seccomp", "unconfined") => container.set_seccomp(Seccomp::Unconfined),
             ("systempaths", "unconfined") => container.system_paths_unconfined = true,
             ("seccomp", "builtin") => container.set_seccomp(Seccomp::Builtin),
-            // Clients send the content of the file.
+            // Clients send the profile's content, not its path.
             ("seccomp", json) => {
-                let refusal = |error| Refusal::bad(format!("{}: {error}", fields.path("SecurityOpt")));
-                container.set_seccomp(Seccomp::from_json(json).map_err(refusal)?);
+                let invalid =
+                    |error| ApiError::bad_request(format!("{}: {error}", fields.path("SecurityOpt")));
+                container.set_seccomp(Seccomp::from_json(json).map_err(invalid)?);
             }
             ("apparmor", profile) if !profile.is_empty() => container.apparmor = Some(profile.to_owned()),
             _ => {
-                return Err(Refusal::unsupported(format!(
+                return Err(ApiError::unsupported(format!(
                     "{} {option:?}",
                     fields.path("SecurityOpt")
                 )));
             }
         }
     }
-    // What Docker's client makes of `systempaths=unconfined`.
+    // The Docker CLI translates `systempaths=unconfined` into two empty lists.
     let paths = ["MaskedPaths", "ReadonlyPaths"].map(|name| fields.take_optional::<Vec<String>>(name));
     let [masked, read_only] = paths;
     match (masked?, read_only?) {
@@ -149,12 +150,12 @@ pub(super) fn security(fields: &mut Fields, container: &mut ContainerSpec) -> Re
         (Some(masked), Some(read_only)) if masked.is_empty() && read_only.is_empty() => {
             container.system_paths_unconfined = true;
         }
-        _ => return Err(Refusal::unsupported(fields.path("MaskedPaths"))),
+        _ => return Err(ApiError::unsupported(fields.path("MaskedPaths"))),
     }
     Ok(())
 }
 
-pub(super) fn devices(fields: &mut Fields, container: &mut ContainerSpec) -> Result<(), Refusal> {
+pub(super) fn devices(fields: &mut Fields, container: &mut ContainerSpec) -> Result<(), ApiError> {
     for mut device in fields.objects("Devices")? {
         let path: String = device.take("PathOnHost")?;
         let inside: String = device.take("PathInContainer")?;
@@ -180,7 +181,7 @@ pub(super) fn devices(fields: &mut Fields, container: &mut ContainerSpec) -> Res
             let choice = match u32::try_from(count) {
                 _ if !ids.is_empty() => GpuChoice::Ids(ids),
                 Ok(count) => GpuChoice::Count(count),
-                // -1 is all.
+                // -1 means all devices.
                 Err(_) => GpuChoice::All,
             };
             container.cdi.gpus.push(GpuRequest { vendor, choice });
@@ -188,7 +189,7 @@ pub(super) fn devices(fields: &mut Fields, container: &mut ContainerSpec) -> Res
         let capabilities: Vec<Vec<String>> = request.take("Capabilities")?;
         let is_gpu = |all: &Vec<String>| all.iter().any(|one| one == "gpu");
         if !capabilities.is_empty() && !capabilities.iter().any(is_gpu) {
-            return Err(Refusal::unsupported(format!(
+            return Err(ApiError::unsupported(format!(
                 "{} {capabilities:?}",
                 request.path("Capabilities")
             )));
@@ -198,15 +199,15 @@ pub(super) fn devices(fields: &mut Fields, container: &mut ContainerSpec) -> Res
     Ok(())
 }
 
-/// Weights and limits of block devices.
-pub(super) fn device_io(fields: &mut Fields) -> Result<BlockIo, Refusal> {
+/// Parses block device weights and limits.
+pub(super) fn device_io(fields: &mut Fields) -> Result<BlockIo, ApiError> {
     let weight: u16 = fields.take("BlkioWeight")?;
     let mut io = BlockIo {
         weight: (weight > 0).then_some(weight),
         ..BlockIo::default()
     };
-    type Put = fn(&mut DeviceIo, u64);
-    let lists: [(&str, &str, Put); 5] = [
+    type Setter = fn(&mut DeviceIo, u64);
+    let lists: [(&str, &str, Setter); 5] = [
         ("BlkioWeightDevice", "Weight", |io, value| {
             io.weight = u16::try_from(value).ok();
         }),
@@ -223,10 +224,10 @@ pub(super) fn device_io(fields: &mut Fields) -> Result<BlockIo, Refusal> {
             io.write_iops = Some(value);
         }),
     ];
-    for (list, name, put) in lists {
+    for (list, name, set) in lists {
         for mut device in fields.objects(list)? {
-            let place = io.devices.entry(device.take("Path")?).or_default();
-            put(place, device.take(name)?);
+            let limits = io.devices.entry(device.take("Path")?).or_default();
+            set(limits, device.take(name)?);
             device.finish()?;
         }
     }
@@ -265,12 +266,12 @@ mod tests {
     }
 
     #[test]
-    fn a_seccomp_profile_is_json_in_the_option() {
+    fn parses_inline_seccomp_profile() {
         let read = |option: String| {
             let body = serde_json::json!({"SecurityOpt": ["seccomp=unconfined", option]});
             let mut container = ContainerSpec::default();
-            security(&mut Fields::of("HostConfig", body)?, &mut container)?;
-            Ok::<_, Refusal>((container.seccomp_unconfined, container.seccomp_profile))
+            security(&mut Fields::new("HostConfig", body)?, &mut container)?;
+            Ok::<_, ApiError>((container.seccomp_unconfined, container.seccomp_profile))
         };
         let profile = r#"{"defaultAction":"SCMP_ACT_LOG"}"#;
         for separator in ['=', ':'] {

@@ -1,34 +1,34 @@
-//! `docker inspect`: everything that is known of a container, under Docker's keys.
+//! The response of `docker inspect` for a container.
 //!
-//! Defaults come first, then what its spec says, then what the client itself had said.
+//! Defaults are overridden by the spec, and then by the original create request.
 
-use super::{DEFAULT_NETWORK, Phase, View, mounted};
+use super::{ContainerView, DEFAULT_NETWORK, Phase, mount_json};
 use crate::containers::{create::HOST_NAME, mounts};
-use crate::{fields::says_something, images, services, time::rfc3339};
+use crate::{fields::is_non_zero, images, services, time::rfc3339};
 use serde_json::{Map, Value, json};
 use shoal_api::v1;
 use shoal_core::model::{MountSource, PublishedPort};
 
-/// What the node knows beside the managers.
+/// Node-local data that an inspection needs besides the managers' state.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Surroundings {
-    /// Of its image, as long as that is there.
+pub(crate) struct InspectContext {
+    /// The container's image, if it still exists.
     pub(crate) image: Option<v1::ImageInspectResponse>,
     pub(crate) volumes: Vec<v1::Volume>,
 }
 
-impl View {
-    pub(crate) fn details(&self, around: &Surroundings) -> Value {
-        let config = self.config(around);
+impl ContainerView {
+    pub(crate) fn details(&self, context: &InspectContext) -> Value {
+        let config = self.config(context);
         let check = config["Healthcheck"]["Test"].as_array();
         let has_check = check.is_some_and(|test| test.first().is_some_and(|kind| kind != "NONE"));
         let words = |key: &str| config[key].as_array().cloned().unwrap_or_default();
         let mut program = [words("Entrypoint"), words("Cmd")].concat().into_iter();
-        let image = around.image.as_ref().and_then(|image| image.image.as_ref());
+        let image = context.image.as_ref().and_then(|image| image.image.as_ref());
         let networks: Map<String, Value> = self
-            .places
+            .endpoints
             .iter()
-            .map(|place| (place.network.clone(), place.json()))
+            .map(|endpoint| (endpoint.network.clone(), endpoint.json()))
             .collect();
         json!({
             "Id": self.id,
@@ -44,13 +44,13 @@ impl View {
             "ExecIDs": null,
             "HostConfig": self.host_config(),
             "GraphDriver": {"Data": null, "Name": "overlayfs"},
-            "Mounts": self.mounts(around),
+            "Mounts": self.mounts(context),
             "Config": config,
             "NetworkSettings": self.network_settings(networks),
         })
     }
 
-    /// `has_check` is whether its health is checked.
+    /// Returns the `State` object. `has_check` is whether a health check is configured.
     fn state(&self, has_check: bool) -> Value {
         let is_up = self.is_up();
         let mut state = json!({
@@ -67,7 +67,7 @@ impl View {
             "FinishedAt": rfc3339(self.finished_at),
         });
         let health = match self.health.as_str() {
-            // Nothing was said of it yet.
+            // No health result has been reported yet.
             "" if has_check && is_up => "starting",
             health => health,
         };
@@ -77,15 +77,15 @@ impl View {
         state
     }
 
-    /// What its program is run with, the image's part included.
-    fn config(&self, around: &Surroundings) -> Value {
-        let stored = around
+    /// Returns the `Config` object: the image's configuration overlaid with the container's.
+    fn config(&self, context: &InspectContext) -> Value {
+        let stored = context
             .image
             .as_ref()
             .map(|image| serde_json::from_slice::<Value>(&image.config_json));
         let stored = stored.and_then(Result::ok).unwrap_or_default();
-        let of_image = &stored["config"];
-        let mut config = images::config(of_image);
+        let image_config = &stored["config"];
+        let mut config = images::config(image_config);
         let spec = &self.spec;
         let mut put = |key: &str, value: Value| config[key] = value;
         put("Image", spec.image.clone().into());
@@ -105,7 +105,7 @@ impl View {
             put("MacAddress", address.to_string().into());
         }
         if spec.command.is_some() {
-            // The image's arguments are for the image's program.
+            // Overriding the entrypoint discards the image's arguments.
             put("Entrypoint", json!(spec.command));
             put("Cmd", Value::Null);
         }
@@ -127,41 +127,42 @@ impl View {
         if let Some(health) = &spec.health {
             put("Healthcheck", services::health(health));
         }
-        put("Env", self.environment(&of_image["Env"]));
-        put("Labels", self.all_labels(&of_image["Labels"]));
+        put("Env", self.environment(&image_config["Env"]));
+        put("Labels", self.all_labels(&image_config["Labels"]));
         let exposed = self.created_with["ExposedPorts"]
             .as_object()
             .cloned()
             .unwrap_or_default();
         if !exposed.is_empty() {
-            let mut all = of_image["ExposedPorts"].as_object().cloned().unwrap_or_default();
+            let mut all = image_config["ExposedPorts"]
+                .as_object()
+                .cloned()
+                .unwrap_or_default();
             all.extend(exposed);
             put("ExposedPorts", all.into());
         }
         config
     }
 
-    /// The image's variables, then the container's own.
-    fn environment(&self, of_image: &Value) -> Value {
+    /// Returns the container's variables, followed by the image's that it does not override.
+    fn environment(&self, image_env: &Value) -> Value {
         let own = &self.spec.env;
-        let inherited = of_image
+        let inherited = image_env
             .as_array()
             .into_iter()
             .flatten()
             .filter_map(Value::as_str);
         let inherited = inherited.filter(|pair| !own.contains_key(pair.split('=').next().unwrap_or(pair)));
         let own = own.iter().map(|(name, value)| format!("{name}={value}"));
-        // Those that it shall not have stand there without a value.
-        let without = self.created_with["Env"].as_array().into_iter().flatten();
-        let without = without
-            .filter_map(Value::as_str)
-            .filter(|name| !name.contains('='));
-        let own = own.chain(without.map(str::to_owned));
+        // Unset variables are listed without a value.
+        let unset = self.created_with["Env"].as_array().into_iter().flatten();
+        let unset = unset.filter_map(Value::as_str).filter(|name| !name.contains('='));
+        let own = own.chain(unset.map(str::to_owned));
         own.chain(inherited.map(str::to_owned)).map(Value::from).collect()
     }
 
-    fn all_labels(&self, of_image: &Value) -> Value {
-        let mut labels = of_image.as_object().cloned().unwrap_or_default();
+    fn all_labels(&self, image_labels: &Value) -> Value {
+        let mut labels = image_labels.as_object().cloned().unwrap_or_default();
         labels.extend(
             self.labels
                 .iter()
@@ -187,12 +188,12 @@ impl View {
             "BlkioDeviceWriteIOps": [], "CpuCount": 0, "CpuPercent": 0, "CpuRealtimePeriod": 0, "CpuRealtimeRuntime": 0,
             "IOMaximumBandwidth": 0, "IOMaximumIOps": 0,
         });
-        let said = self.created_with["HostConfig"]
+        let requested = self.created_with["HostConfig"]
             .as_object()
             .cloned()
             .unwrap_or_default();
         if let Value::Object(config) = &mut config {
-            config.extend(said.into_iter().filter(|(_, value)| says_something(value)));
+            config.extend(requested.into_iter().filter(|(_, value)| is_non_zero(value)));
         }
         if let Value::String(driver) = &config["LogConfig"]["Type"]
             && driver.is_empty()
@@ -206,7 +207,7 @@ impl View {
         {
             put("Runtime", runtime.into());
         }
-        // These may have changed since.
+        // These may have changed since the container was created.
         put("NetworkMode", self.network_mode().into());
         put("RestartPolicy", self.restart.clone());
         put("Memory", spec.limits.memory.map_or(0, |memory| memory.0).into());
@@ -222,17 +223,20 @@ impl View {
         config
     }
 
-    /// Each port with the addresses that it is published on.
+    /// Returns the host addresses and ports of each published port.
     fn bindings(&self) -> Value {
         let mut bindings = Map::new();
-        let place =
+        let binding =
             |port: &PublishedPort, ip: String| json!({"HostIp": ip, "HostPort": port.published.to_string()});
         for port in &self.ports {
-            let places = match port.host_ip {
-                Some(ip) => vec![place(port, ip.to_string())],
-                None => vec![place(port, "0.0.0.0".to_owned()), place(port, "::".to_owned())],
+            let hosts = match port.host_ip {
+                Some(ip) => vec![binding(port, ip.to_string())],
+                None => vec![
+                    binding(port, "0.0.0.0".to_owned()),
+                    binding(port, "::".to_owned()),
+                ],
             };
-            bindings.insert(format!("{}/{}", port.target, port.protocol.name()), places.into());
+            bindings.insert(format!("{}/{}", port.target, port.protocol.name()), hosts.into());
         }
         bindings.into()
     }
@@ -244,11 +248,11 @@ impl View {
             "HairpinMode": false, "LinkLocalIPv6Address": "", "LinkLocalIPv6PrefixLen": 0, "SecondaryIPAddresses": null,
             "SecondaryIPv6Addresses": null,
         });
-        // The default network's stand here, too.
+        // Docker repeats the default network's values at the top level.
         let default = networks
             .get(DEFAULT_NETWORK)
             .cloned()
-            .unwrap_or_else(|| super::Place::default().json());
+            .unwrap_or_else(|| super::EndpointView::default().json());
         for key in [
             "EndpointID",
             "Gateway",
@@ -265,21 +269,21 @@ impl View {
         settings
     }
 
-    fn mounts(&self, around: &Surroundings) -> Value {
+    fn mounts(&self, context: &InspectContext) -> Value {
         let source = |name: &Option<String>| {
-            let is_it = |volume: &&v1::Volume| name.as_deref() == Some(&volume.name);
-            let found = around.volumes.iter().find(is_it);
+            let is_match = |volume: &&v1::Volume| name.as_deref() == Some(&volume.name);
+            let found = context.volumes.iter().find(is_match);
             found.map(|volume| volume.path.clone()).unwrap_or_default()
         };
-        let image = around
+        let image = context
             .image
             .as_ref()
             .map(|image| serde_json::from_slice(&image.config_json));
         let image: Value = image.and_then(Result::ok).unwrap_or_default();
         let all = mounts::all(&self.id, &self.spec, &image);
         let mounts = all.iter().map(|mount| match &mount.source {
-            MountSource::Volume { name, .. } => mounted(mount, &source(name)),
-            _ => mounted(mount, ""),
+            MountSource::Volume { name, .. } => mount_json(mount, &source(name)),
+            _ => mount_json(mount, ""),
         });
         mounts.collect()
     }
@@ -291,16 +295,16 @@ mod tests {
     use shoal_core::model::ContainerSpec;
 
     #[test]
-    fn the_images_part_is_shown_beside_the_containers_own() {
+    fn merges_image_and_container_config() {
         let stored = json!({"config": {"Entrypoint": ["/init"], "Cmd": ["serve"], "Env": ["PATH=/bin", "A=image"], "Labels": {"i": "1"}}});
-        let around = Surroundings {
+        let context = InspectContext {
             image: Some(v1::ImageInspectResponse {
                 config_json: stored.to_string().into_bytes(),
                 ..v1::ImageInspectResponse::default()
             }),
             volumes: Vec::new(),
         };
-        let mut view = View {
+        let mut view = ContainerView {
             spec: ContainerSpec {
                 image: "img:1".to_owned(),
                 env: [("A".to_owned(), "own".to_owned())].into(),
@@ -308,19 +312,19 @@ mod tests {
             },
             labels: [("o".to_owned(), "2".to_owned())].into(),
             created_with: json!({"HostConfig": {"Binds": ["/a:/b"], "AutoRemove": true}}),
-            ..View::default()
+            ..ContainerView::default()
         };
-        let shown = view.details(&around);
+        let inspection = view.details(&context);
         assert_eq!(
-            (&shown["Path"], &shown["Args"]),
+            (&inspection["Path"], &inspection["Args"]),
             (&json!("/init"), &json!(["serve"]))
         );
-        assert_eq!(shown["Config"]["Env"], json!(["A=own", "PATH=/bin"]));
-        assert_eq!(shown["Config"]["Labels"], json!({"i": "1", "o": "2"}));
-        assert_eq!(shown["HostConfig"]["Binds"], json!(["/a:/b"]));
-        assert_eq!(shown["HostConfig"]["AutoRemove"], true);
-        assert_eq!(shown["State"]["Status"], "created");
+        assert_eq!(inspection["Config"]["Env"], json!(["A=own", "PATH=/bin"]));
+        assert_eq!(inspection["Config"]["Labels"], json!({"i": "1", "o": "2"}));
+        assert_eq!(inspection["HostConfig"]["Binds"], json!(["/a:/b"]));
+        assert_eq!(inspection["HostConfig"]["AutoRemove"], true);
+        assert_eq!(inspection["State"]["Status"], "created");
         view.spec.command = Some(vec!["sh".to_owned()]);
-        assert_eq!(view.details(&around)["Args"], json!([]));
+        assert_eq!(view.details(&context)["Args"], json!([]));
     }
 }

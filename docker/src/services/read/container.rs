@@ -1,9 +1,9 @@
-//! The container of a service's tasks out of the JSON of Docker's API.
+//! Parses a service's `ContainerSpec` from Docker's JSON.
 //!
-//! Called by `read`. Mounts and environments have the same form for containers of their own.
+//! Standalone containers reuse the parsers for mounts, environment, health checks and ulimits.
 
-use super::{duration, word};
-use crate::{fields::Fields, images::split, refusal::Refusal};
+use super::{duration, take_enum};
+use crate::{error::ApiError, fields::Fields, images::split};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use shoal_core::model::{
     BindRecursive, Bytes, ContainerSpec, DnsSpec, HealthCheck, HealthTest, Labels, Mount, MountSource,
@@ -12,13 +12,13 @@ use shoal_core::model::{
 use shoal_core::seccomp::Seccomp;
 use std::collections::BTreeMap;
 
-/// Where relative names of secrets and configs are.
-const SECRETS: &str = "/run/secrets/";
-const CONFIGS: &str = "/";
-/// Everyone in the container may read it, and nobody change it.
+/// Base directories of relative secret and config targets.
+const SECRETS_DIR: &str = "/run/secrets/";
+const CONFIGS_DIR: &str = "/";
+/// Default file mode: read-only for all users in the container.
 const DEFAULT_MODE: u32 = 0o444;
 
-pub(super) fn container(mut fields: Fields) -> Result<ContainerSpec, Refusal> {
+pub(super) fn container(mut fields: Fields) -> Result<ContainerSpec, ApiError> {
     let (image, image_digest) = image(fields.take("Image")?);
     let mut dns = fields.object("DNSConfig")?;
     let mut payloads = Vec::new();
@@ -31,8 +31,8 @@ pub(super) fn container(mut fields: Fields) -> Result<ContainerSpec, Refusal> {
     let mut container = ContainerSpec {
         image,
         image_digest,
-        command: words(&mut fields, "Command")?,
-        args: words(&mut fields, "Args")?,
+        command: take_args(&mut fields, "Command")?,
+        args: take_args(&mut fields, "Args")?,
         env: environment(fields.take("Env")?),
         workdir: text(&mut fields, "Dir")?,
         user: text(&mut fields, "User")?,
@@ -75,7 +75,7 @@ pub(super) fn container(mut fields: Fields) -> Result<ContainerSpec, Refusal> {
     Ok(container)
 }
 
-/// The client pins images by their digests: `nginx:1.27@sha256:…`.
+/// Splits a pinned image such as `nginx:1.27@sha256:…` into name and digest.
 fn image(pinned: String) -> (String, Option<String>) {
     match pinned.split_once('@') {
         Some((name, digest)) if split(name).1.is_some() => (name.to_owned(), Some(digest.to_owned())),
@@ -83,17 +83,17 @@ fn image(pinned: String) -> (String, Option<String>) {
     }
 }
 
-fn text(fields: &mut Fields, name: &str) -> Result<Option<String>, Refusal> {
+fn text(fields: &mut Fields, name: &str) -> Result<Option<String>, ApiError> {
     let text: String = fields.take(name)?;
     Ok((!text.is_empty()).then_some(text))
 }
 
-fn words(fields: &mut Fields, name: &str) -> Result<Option<Vec<String>>, Refusal> {
+fn take_args(fields: &mut Fields, name: &str) -> Result<Option<Vec<String>>, ApiError> {
     let words: Vec<String> = fields.take(name)?;
     Ok((!words.is_empty()).then_some(words))
 }
 
-/// A name without a value is one that the client's own environment lacks.
+/// Parses `NAME=VALUE` pairs. A bare name is skipped: it is unset in the client's environment.
 pub(crate) fn environment(pairs: Vec<String>) -> BTreeMap<String, String> {
     let pairs = pairs.iter().filter_map(|pair| pair.split_once('='));
     pairs
@@ -101,8 +101,8 @@ pub(crate) fn environment(pairs: Vec<String>) -> BTreeMap<String, String> {
         .collect()
 }
 
-/// `ADDRESS NAME…`, as in /etc/hosts.
-fn hosts(lines: Vec<String>) -> Result<Vec<(String, String)>, Refusal> {
+/// Parses `ADDRESS NAME…` lines, as in /etc/hosts.
+fn hosts(lines: Vec<String>) -> Result<Vec<(String, String)>, ApiError> {
     let mut hosts = Vec::new();
     for line in lines {
         let mut words = line.split_whitespace().map(str::to_owned);
@@ -110,7 +110,7 @@ fn hosts(lines: Vec<String>) -> Result<Vec<(String, String)>, Refusal> {
         let before = hosts.len();
         hosts.extend(words.map(|name| (name, address.clone())));
         if hosts.len() == before {
-            return Err(Refusal::bad(format!(
+            return Err(ApiError::bad_request(format!(
                 "Hosts: expected an address and names, found {line:?}"
             )));
         }
@@ -118,10 +118,10 @@ fn hosts(lines: Vec<String>) -> Result<Vec<(String, String)>, Refusal> {
     Ok(hosts)
 }
 
-fn payload(mut fields: Fields, kind: PayloadKind) -> Result<PayloadUse, Refusal> {
+fn payload(mut fields: Fields, kind: PayloadKind) -> Result<PayloadUse, ApiError> {
     let (name, id, root) = match kind {
-        PayloadKind::Secret => ("SecretName", "SecretID", SECRETS),
-        PayloadKind::Config => ("ConfigName", "ConfigID", CONFIGS),
+        PayloadKind::Secret => ("SecretName", "SecretID", SECRETS_DIR),
+        PayloadKind::Config => ("ConfigName", "ConfigID", CONFIGS_DIR),
     };
     let source: String = fields.take(name)?;
     let id: String = fields.take(id)?;
@@ -131,9 +131,9 @@ fn payload(mut fields: Fields, kind: PayloadKind) -> Result<PayloadUse, Refusal>
     let target = if target.is_empty() { source.clone() } else { target };
     let number = |text: String| match text.as_str() {
         "" => Ok(0),
-        text => text
-            .parse::<u32>()
-            .map_err(|_error| Refusal::bad(format!("File.UID, File.GID: expected a number, found {text:?}"))),
+        text => text.parse::<u32>().map_err(|_error| {
+            ApiError::bad_request(format!("File.UID, File.GID: expected a number, found {text:?}"))
+        }),
     };
     let used = PayloadUse {
         kind,
@@ -152,8 +152,8 @@ fn payload(mut fields: Fields, kind: PayloadKind) -> Result<PayloadUse, Refusal>
     Ok(used)
 }
 
-pub(crate) fn ulimit(mut fields: Fields) -> Result<(String, Ulimit), Refusal> {
-    // -1 is no limit.
+pub(crate) fn ulimit(mut fields: Fields) -> Result<(String, Ulimit), ApiError> {
+    // -1 means no limit.
     let number = |number: i64| u64::try_from(number).unwrap_or(u64::MAX);
     let limit = Ulimit {
         soft: number(fields.take("Soft")?),
@@ -164,7 +164,7 @@ pub(crate) fn ulimit(mut fields: Fields) -> Result<(String, Ulimit), Refusal> {
     Ok((name, limit))
 }
 
-pub(crate) fn health(fields: &mut Fields) -> Result<Option<HealthCheck>, Refusal> {
+pub(crate) fn health(fields: &mut Fields) -> Result<Option<HealthCheck>, ApiError> {
     if !fields.has("Healthcheck") {
         return Ok(None);
     }
@@ -182,13 +182,13 @@ pub(crate) fn health(fields: &mut Fields) -> Result<Option<HealthCheck>, Refusal
         "CMD-SHELL" => Some(HealthTest::CmdShell(test.join(" "))),
         other => {
             let path = fields.path("Test");
-            return Err(Refusal::bad(format!(
+            return Err(ApiError::bad_request(format!(
                 "{path}: expected NONE, CMD or CMD-SHELL first, found {other:?}"
             )));
         }
     };
-    // Zero is the image's value, or Docker's own.
-    let mut time = |name| Ok::<_, Refusal>(duration(&mut fields, name)?.filter(|time| !time.is_zero()));
+    // Zero means the image's value or Docker's default.
+    let mut time = |name| Ok::<_, ApiError>(duration(&mut fields, name)?.filter(|time| !time.is_zero()));
     let check = HealthCheck {
         test,
         interval: time("Interval")?,
@@ -202,16 +202,16 @@ pub(crate) fn health(fields: &mut Fields) -> Result<Option<HealthCheck>, Refusal
     Ok(Some(HealthCheck { retries, ..check }))
 }
 
-fn privileges(container: &mut ContainerSpec, mut fields: Fields) -> Result<(), Refusal> {
+fn privileges(container: &mut ContainerSpec, mut fields: Fields) -> Result<(), ApiError> {
     container.no_new_privileges = fields.take("NoNewPrivileges")?;
     let mut seccomp = fields.object("Seccomp")?;
     container.set_seccomp(seccomp_choice(&mut seccomp)?);
     let mut labels = fields.object("SELinuxContext")?;
-    // There are none.
-    labels.pass_over(&["Disable"]);
+    // Shoal never sets SELinux labels.
+    labels.ignore(&["Disable"]);
     let mut apparmor = fields.object("AppArmor")?;
     let modes = [("default", None), ("disabled", Some("unconfined"))];
-    let mode = word(&mut apparmor, "Mode", &modes)?.flatten();
+    let mode = take_enum(&mut apparmor, "Mode", &modes)?.flatten();
     container.apparmor = mode.map(str::to_owned);
     for part in [seccomp, labels, apparmor, fields] {
         part.finish()?;
@@ -219,24 +219,24 @@ fn privileges(container: &mut ContainerSpec, mut fields: Fields) -> Result<(), R
     Ok(())
 }
 
-fn seccomp_choice(fields: &mut Fields) -> Result<Seccomp, Refusal> {
+fn seccomp_choice(fields: &mut Fields) -> Result<Seccomp, ApiError> {
     let modes = ["default", "unconfined", "custom"].map(|mode| (mode, mode));
-    match word(fields, "Mode", &modes)? {
+    match take_enum(fields, "Mode", &modes)? {
         Some("custom") => {}
         Some("unconfined") => return Ok(Seccomp::Unconfined),
         _ => return Ok(Seccomp::Builtin),
     }
     let encoded: String = fields.take("Profile")?;
-    let refusal = |reason: String| Refusal::bad(format!("{}: {reason}", fields.path("Profile")));
+    let invalid = |reason: String| ApiError::bad_request(format!("{}: {reason}", fields.path("Profile")));
     let json = STANDARD
         .decode(encoded)
         .ok()
         .and_then(|bytes| String::from_utf8(bytes).ok());
-    let json = json.ok_or_else(|| refusal("expected JSON in base64".to_owned()))?;
-    Seccomp::from_json(&json).map_err(|error| refusal(error.to_string()))
+    let json = json.ok_or_else(|| invalid("expected JSON in base64".to_owned()))?;
+    Seccomp::from_json(&json).map_err(|error| invalid(error.to_string()))
 }
 
-pub(crate) fn mount(mut fields: Fields) -> Result<Mount, Refusal> {
+pub(crate) fn mount(mut fields: Fields) -> Result<Mount, ApiError> {
     let kind: String = fields.take("Type")?;
     let origin: String = fields.take("Source")?;
     fields.expect("Consistency", &["default", "consistent", "cached", "delegated"])?;
@@ -264,7 +264,12 @@ pub(crate) fn mount(mut fields: Fields) -> Result<Mount, Refusal> {
                 subpath,
             }
         }
-        other => return Err(Refusal::unsupported(format!("{} {other:?}", fields.path("Type")))),
+        other => {
+            return Err(ApiError::unsupported(format!(
+                "{} {other:?}",
+                fields.path("Type")
+            )));
+        }
     };
     let mount = Mount {
         source,
@@ -275,7 +280,7 @@ pub(crate) fn mount(mut fields: Fields) -> Result<Mount, Refusal> {
     Ok(mount)
 }
 
-fn bind(fields: &mut Fields, path: String) -> Result<MountSource, Refusal> {
+fn bind(fields: &mut Fields, path: String) -> Result<MountSource, ApiError> {
     let mut options = fields.object("BindOptions")?;
     let modes = [
         ("private", Propagation::Private),
@@ -285,7 +290,7 @@ fn bind(fields: &mut Fields, path: String) -> Result<MountSource, Refusal> {
         ("rshared", Propagation::Shared),
         ("shared", Propagation::Shared),
     ];
-    let propagation = word(&mut options, "Propagation", &modes)?.unwrap_or_default();
+    let propagation = take_enum(&mut options, "Propagation", &modes)?.unwrap_or_default();
     let create = options.take("CreateMountpoint")?;
     let recursive = recursive(&mut options)?;
     options.finish()?;
@@ -297,12 +302,12 @@ fn bind(fields: &mut Fields, path: String) -> Result<MountSource, Refusal> {
     })
 }
 
-fn recursive(options: &mut Fields) -> Result<BindRecursive, Refusal> {
+fn recursive(options: &mut Fields) -> Result<BindRecursive, ApiError> {
     let disabled: bool = options.take("NonRecursive")?;
     let writable: bool = options.take("ReadOnlyNonRecursive")?;
     let readonly: bool = options.take("ReadOnlyForceRecursive")?;
     match (disabled, writable, readonly) {
-        (_, true, true) => Err(Refusal::bad(format!(
+        (_, true, true) => Err(ApiError::bad_request(format!(
             "{}: expected this or ReadOnlyNonRecursive, found both",
             options.path("ReadOnlyForceRecursive")
         ))),
@@ -313,7 +318,7 @@ fn recursive(options: &mut Fields) -> Result<BindRecursive, Refusal> {
     }
 }
 
-fn volume(fields: &mut Fields, name: String) -> Result<MountSource, Refusal> {
+fn volume(fields: &mut Fields, name: String) -> Result<MountSource, ApiError> {
     let mut options = fields.object("VolumeOptions")?;
     let mut driver = options.object("DriverConfig")?;
     let source = MountSource::Volume {
@@ -337,11 +342,11 @@ mod tests {
     use serde_json::json;
 
     fn read(body: serde_json::Value) -> ContainerSpec {
-        container(Fields::of("ContainerSpec", body).unwrap()).unwrap()
+        container(Fields::new("ContainerSpec", body).unwrap()).unwrap()
     }
 
     #[test]
-    fn images_are_told_from_their_digests() {
+    fn splits_pinned_images() {
         for (pinned, expect) in [
             ("a:1@sha256:00", ("a:1", Some("sha256:00"))),
             ("a@sha256:00", ("a@sha256:00", None)),
@@ -353,7 +358,7 @@ mod tests {
     }
 
     #[test]
-    fn files_hosts_and_checks() {
+    fn parses_payloads_hosts_and_health_check() {
         let container = read(json!({
             "Secrets": [{"File": {"Name": "s1", "UID": "7", "GID": "0", "Mode": 292}, "SecretID": "id", "SecretName": "st_s1"}],
             "Configs": [{"File": {"Name": "c1"}, "ConfigID": "id", "ConfigName": "c1"}],
@@ -402,10 +407,10 @@ mod tests {
                 },
             ),
         ] {
-            let mount = mount(Fields::of("", body).unwrap()).unwrap();
+            let mount = mount(Fields::new("", body).unwrap()).unwrap();
             assert_eq!((mount.source, mount.target.as_str()), (expect, "/b"));
         }
-        let refusal = mount(Fields::of("", json!({"Type": "npipe"})).unwrap()).unwrap_err();
-        assert_eq!(refusal.message, "Type \"npipe\" is not supported by Shoal");
+        let invalid = mount(Fields::new("", json!({"Type": "npipe"})).unwrap()).unwrap_err();
+        assert_eq!(invalid.message, "Type \"npipe\" is not supported by Shoal");
     }
 }

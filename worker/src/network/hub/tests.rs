@@ -1,21 +1,21 @@
-//! The hub on a network that only remembers.
+//! Tests of the hub against a fake overlay that records calls.
 
 use super::*;
 use crate::name::container_of;
 use crate::testing::linked;
-use crate::testing::network::{NET, Sketch, at, attachment, node, task};
+use crate::testing::network::{NET, TablesBuilder, at, attachment, node, task};
 use crate::testing::overlay::{FakeOverlay, hub};
 use shoal_core::model::Slot;
 use std::net::IpAddr;
 
-fn sketch() -> Sketch {
-    let mut sketch = Sketch::new();
+fn sketch() -> TablesBuilder {
+    let mut sketch = TablesBuilder::new();
     sketch.service(1, "web", &[NET], &[]);
     sketch.endpoint(1, 1, Slot::Replica(1), node(1), false);
     sketch
 }
 
-/// Who gets new connections by the tables given last.
+/// Returns the backends in the most recently applied tables.
 fn backends(fake: &FakeOverlay) -> Vec<IpAddr> {
     let seen = fake.seen();
     let groups = seen.tables.last().unwrap().groups.values();
@@ -23,28 +23,32 @@ fn backends(fake: &FakeOverlay) -> Vec<IpAddr> {
 }
 
 #[tokio::test]
-async fn changes_are_in_force_when_they_return_and_no_change_costs_nothing() {
+async fn update_applies_changes_and_skips_empty_ones() {
     let fake = Arc::new(FakeOverlay::default());
     let mut sketch = sketch();
     let hub = hub(&fake, &sketch.tables()).await;
     let diff = sketch.change(|sketch| sketch.endpoint(2, 1, Slot::Replica(2), node(2), false));
-    hub.update(at(2), &hub.change(diff, false)).await;
+    hub.update(at(2), &hub.effective_diff(diff, false)).await;
     assert_eq!(backends(&fake).len(), 4);
     hub.update(at(3), &TablesDiff::default()).await;
-    let full = crate::network::whole(&sketch.tables());
-    hub.update(at(4), &hub.change(full, true)).await;
-    assert_eq!(fake.seen().tables.len(), 2, "at the start and once more");
+    let full = crate::network::full_diff(&sketch.tables());
+    hub.update(at(4), &hub.effective_diff(full, true)).await;
+    assert_eq!(
+        fake.seen().tables.len(),
+        2,
+        "once at the start and once for the change"
+    );
 }
 
 #[tokio::test]
-async fn a_position_is_in_force_when_the_kernel_has_what_changed_up_to_it() {
+async fn applied_position_follows_the_kernel() {
     let fake = Arc::new(FakeOverlay::default());
     let mut sketch = sketch();
     let hub = hub(&fake, &sketch.tables()).await;
     let diff = sketch.change(|sketch| sketch.endpoint(2, 1, Slot::Replica(2), node(2), false));
     hub.update(at(2), &diff).await;
     hub.update(at(3), &TablesDiff::default()).await;
-    assert_eq!(hub.position_in_force(), at(3));
+    assert_eq!(hub.applied_position(), at(3));
 
     fake.seen().stuck = true;
     let diff = sketch.change(|sketch| sketch.remove_endpoint(2));
@@ -53,15 +57,15 @@ async fn a_position_is_in_force_when_the_kernel_has_what_changed_up_to_it() {
             tokio::task::yield_now().await;
         }
         hub.update(at(5), &TablesDiff::default()).await;
-        assert_eq!(hub.position_in_force(), at(2));
-        fake.freed.notify_one();
+        assert_eq!(hub.applied_position(), at(2));
+        fake.unblock.notify_one();
     };
     tokio::join!(hub.update(at(4), &diff), meanwhile);
-    assert_eq!(hub.position_in_force(), at(5));
+    assert_eq!(hub.applied_position(), at(5));
 }
 
 #[tokio::test]
-async fn an_ended_container_leaves_at_once_and_stays_away() {
+async fn detached_container_stays_out_of_tables() {
     let fake = Arc::new(FakeOverlay::default());
     let mut sketch = sketch();
     let hub = hub(&fake, &sketch.tables()).await;
@@ -80,7 +84,7 @@ async fn an_ended_container_leaves_at_once_and_stays_away() {
     let late = sketch.change(|sketch| sketch.endpoint(2, 1, Slot::Replica(2), node(2), false));
     hub.update(at(2), &late).await;
     assert_eq!(backends(&fake).len(), 2);
-    // A stop that comes late does not bring it back as one that drains.
+    // A late withdrawal does not bring it back as a draining backend.
     hub.withdraw(&[task(1)]).await;
     assert_eq!(backends(&fake).len(), 2);
     hub.restore(&task(1)).await;
@@ -98,26 +102,22 @@ async fn other_nodes_drop_a_task_before_it_is_stopped() {
         sketch.endpoint(2, 1, Slot::Replica(2), node(2), true);
     });
     hub.update(at(2), &drains).await;
-    hub.departed(&task(3)).await;
+    hub.wait_for_departure(&task(3)).await;
     assert!(
         fake.seen().left.is_empty(),
         "neither the update nor another task waits"
     );
-    hub.departed(&task(1)).await;
-    let own: Vec<IpAddr> = attachment(NET, 1).addresses.iter().collect();
-    assert_eq!(
-        fake.seen().left,
-        own,
-        "of the other node's task that node sees to it"
-    );
+    hub.wait_for_departure(&task(1)).await;
+    let local: Vec<IpAddr> = attachment(NET, 1).addresses.iter().collect();
+    assert_eq!(fake.seen().left, local, "the other node handles its own task");
     let ended = sketch.change(|sketch| sketch.remove_endpoint(1));
     hub.update(at(3), &ended).await;
-    hub.departed(&task(1)).await;
-    assert_eq!(fake.seen().left, own, "once");
+    hub.wait_for_departure(&task(1)).await;
+    assert_eq!(fake.seen().left, local, "once");
 }
 
 #[tokio::test]
-async fn a_late_network_holds_nobody_up_for_long_and_gets_every_change() {
+async fn stuck_network_times_out_but_gets_every_change() {
     let fake = Arc::new(FakeOverlay::default());
     let mut sketch = sketch();
     sketch.endpoint(2, 1, Slot::Replica(2), node(1), false);
@@ -126,18 +126,18 @@ async fn a_late_network_holds_nobody_up_for_long_and_gets_every_change() {
     let began = std::time::Instant::now();
     let (first, second) = ([task(1)], [task(2)]);
     let later = async {
-        // Behind the first, which the network has by then.
+        // Wait until the overlay has received the first change.
         while fake.seen().tables.len() < 2 {
             tokio::task::yield_now().await;
         }
         hub.withdraw(&second).await;
     };
     tokio::join!(hub.withdraw(&first), later);
-    assert!(began.elapsed() < APPLY_LIMIT * 2, "one after the other");
-    // Nobody waits for the second any more.
+    assert!(began.elapsed() < APPLY_TIMEOUT * 2, "the timeouts must overlap");
+    // No caller is waiting for the second change now.
     fake.seen().stuck = false;
-    fake.freed.notify_one();
-    hub.in_force
+    fake.unblock.notify_one();
+    hub.applied
         .clone()
         .wait_for(|changes| *changes == 2)
         .await
@@ -146,7 +146,7 @@ async fn a_late_network_holds_nobody_up_for_long_and_gets_every_change() {
 }
 
 #[tokio::test]
-async fn what_cannot_be_attached_says_whose_fault_it_is() {
+async fn attach_distinguishes_not_ready_from_rejected() {
     let fake = Arc::new(FakeOverlay::default());
     let hub = hub(&fake, &NetworkTables::default()).await;
     let container = container_of(&task(1), 0).unwrap();

@@ -1,7 +1,7 @@
-//! Translates one service: a group per network, with its names, and what its published ports lead to.
+//! Translates one service: a group with DNS names per network, and the backends of its published ports.
 //!
-//! Pure. Members are reached on every address that they have. The names of a stack's service are there twice: for the whole
-//! network, and for the stack's own containers, which look there first.
+//! Pure. Members are reachable on all their addresses. A stack service's names are registered twice: for the
+//! whole network, and in a scope that the stack's own containers search first.
 
 use super::hosts::{self, NamedTask, Phase};
 use shoal_core::dispatcher::{TableEndpoint, TableNetwork, TableService, TableUse};
@@ -11,18 +11,18 @@ use shoal_overlay_net::desired::{Group, GroupId, Name, NetworkId, PortKey, Proto
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
-/// A task of the service that can be reached.
+/// A reachable task of the service.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Member<'a> {
     pub(super) endpoint: &'a TableEndpoint,
-    /// Is it on this node?
-    pub(super) here: bool,
+    /// Whether the task is on this node.
+    pub(super) is_local: bool,
     pub(super) draining: bool,
 }
 
-/// What a service has in the overlay's tables.
+/// A service's entries in the overlay's tables.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct Made {
+pub(super) struct ServiceEntries {
     pub(super) groups: BTreeMap<GroupId, Group>,
     pub(super) ports: BTreeMap<PortKey, Published>,
 }
@@ -33,36 +33,42 @@ pub(super) fn build(
     networks: &BTreeMap<model::NetworkId, TableNetwork>,
     members: &[Member<'_>],
     tasks: &[NamedTask<'_>],
-) -> Made {
-    let mut made = Made::default();
+) -> ServiceEntries {
+    let mut entries = ServiceEntries::default();
     for (network, use_) in &service.networks {
-        // Members of `ingress` do not meet: there is nobody to answer a name to.
+        // Members of `ingress` are isolated from each other, so it needs no names.
         let Some(described) = networks.get(network).filter(|network| !network.ingress) else {
             continue;
         };
-        // An id of the cluster's is one of the overlay's.
-        let Ok(theirs) = network.as_str().parse::<NetworkId>() else {
+        // Every cluster network ID is a valid overlay ID.
+        let Ok(overlay_id) = network.as_str().parse::<NetworkId>() else {
             continue;
         };
-        let is_reached = |here: bool| here || !described.local;
-        let members = members.iter().copied().filter(|member| is_reached(member.here));
+        let is_reached = |is_local: bool| is_local || !described.local;
+        let members = members
+            .iter()
+            .copied()
+            .filter(|member| is_reached(member.is_local));
         let tasks: Vec<_> = tasks
             .iter()
             .copied()
-            .filter(|task| is_reached(task.here))
+            .filter(|task| is_reached(task.is_local))
             .collect();
         let names = Names::new(service, use_, &described.name);
-        let group = group((theirs, network), names, use_, members, &tasks);
+        let group = group((overlay_id, network), names, use_, members, &tasks);
         let hostnames = hosts::hostnames(&tasks, network, &described.name);
-        let mut of_tasks = hosts::short_ids(&tasks, network);
-        of_tasks.extend(hostnames.clone());
+        let mut task_records = hosts::short_ids(&tasks, network);
+        task_records.extend(hostnames.clone());
         let stack = service
             .stack
             .as_ref()
-            .and_then(|stack| place_of_stack(stack, network));
+            .and_then(|stack| stack_scope(stack, network));
         let stack_hosts = stack.as_ref().and_then(|stack| hosts::scope(stack.as_str()));
         let groups = [
-            ("/hosts", names_only(hosts::scope(network.as_str()), &of_tasks)),
+            (
+                "/hosts",
+                names_only(hosts::scope(network.as_str()), &task_records),
+            ),
             ("/stack/hosts", names_only(stack_hosts, &hostnames)),
             ("/stack", names_only(stack, &group.records)),
             ("", Some(group)),
@@ -73,22 +79,22 @@ pub(super) fn build(
                     let records = group.records.values_mut();
                     records.for_each(|addresses| addresses.retain(IpAddr::is_ipv4));
                 }
-                made.groups.insert(key, group);
+                entries.groups.insert(key, group);
             }
         }
     }
-    let vip = entry(service, networks);
+    let vip = ingress_vip(service, networks);
     for port in &service.ports {
         if let Some((key, published)) = published(port, vip, members) {
-            made.ports.insert(key, published);
+            entries.ports.insert(key, published);
         }
     }
-    made
+    entries
 }
 
-/// Where the containers of a stack look up names in a network before they do so in the network itself: services of
-/// several stacks may have the same name there.
-pub(super) fn place_of_stack(stack: &StackId, network: &model::NetworkId) -> Option<NetworkId> {
+/// Returns the scope that a stack's containers search before the network itself, where services of several
+/// stacks may share a name.
+pub(super) fn stack_scope(stack: &StackId, network: &model::NetworkId) -> Option<NetworkId> {
     format!("{stack}-{network}").parse().ok()
 }
 
@@ -104,13 +110,13 @@ fn names_only(scope: Option<NetworkId>, records: &BTreeMap<Name, Vec<IpAddr>>) -
 }
 
 fn group<'a>(
-    (theirs, network): (NetworkId, &model::NetworkId),
+    (overlay_id, network): (NetworkId, &model::NetworkId),
     mut names: Names,
     use_: &TableUse,
     members: impl Iterator<Item = Member<'a>>,
     tasks: &[NamedTask<'_>],
 ) -> Group {
-    let vip = use_.vip.map(both).unwrap_or_default();
+    let vip = use_.vip.map(to_overlay).unwrap_or_default();
     let (mut backends, mut draining) = (BTreeSet::new(), BTreeSet::new());
     let mut served_slots = BTreeSet::new();
     for member in members {
@@ -131,19 +137,19 @@ fn group<'a>(
             backends.extend(addresses);
         }
     }
-    // Members of a clustered program may have to find each other to become healthy.
+    // Members of a clustered application may need to find each other before they can become healthy.
     for task in tasks {
         if task.phase == Phase::Starting && !served_slots.contains(&task.names.slot) {
             names.slot(&task.names.slot, &task.addresses(network));
         }
     }
-    let under_its_name: Vec<IpAddr> = match use_.vip {
+    let service_addresses: Vec<IpAddr> = match use_.vip {
         Some(vip) => vip.iter().collect(),
         None => backends.iter().copied().collect(),
     };
-    names.service(&under_its_name);
+    names.service(&service_addresses);
     Group {
-        network: theirs,
+        network: overlay_id,
         vip,
         backends,
         draining,
@@ -151,7 +157,7 @@ fn group<'a>(
     }
 }
 
-/// The names of a service in one network.
+/// The DNS names of a service in one network.
 struct Names {
     names: BTreeSet<String>,
     network: String,
@@ -167,7 +173,8 @@ impl Names {
             network: network.to_ascii_lowercase(),
             records: BTreeMap::new(),
         };
-        // A name that nobody has now is answered with nobody, and not looked for outside.
+        // Register the name even without tasks, so that it gets an empty response instead of being forwarded
+        // upstream.
         all.add(|name| format!("tasks.{name}"), &[]);
         all
     }
@@ -176,7 +183,7 @@ impl Names {
         self.add(str::to_owned, addresses);
         for name in &self.names {
             if let Some(name) = in_network(name, &self.network) {
-                put(&mut self.records, &name, addresses);
+                add_record(&mut self.records, &name, addresses);
             }
         }
     }
@@ -192,20 +199,20 @@ impl Names {
 
     fn add(&mut self, form: impl Fn(&str) -> String, addresses: &[IpAddr]) {
         for name in &self.names {
-            put(&mut self.records, &form(name), addresses);
+            add_record(&mut self.records, &form(name), addresses);
         }
     }
 }
 
-pub(super) fn put(records: &mut BTreeMap<Name, Vec<IpAddr>>, name: &str, addresses: &[IpAddr]) {
-    // What is no host name cannot be asked for: too long with what is put before it, mostly.
+pub(super) fn add_record(records: &mut BTreeMap<Name, Vec<IpAddr>>, name: &str, addresses: &[IpAddr]) {
+    // Skip names that are not valid host names, usually because a prefix made them too long.
     if let Ok(name) = name.parse::<Name>() {
         records.entry(name).or_default().extend(addresses);
     }
 }
 
-/// A service's name with its network's behind it (`web.front`), as Docker knows it. None where that may mean tasks of a
-/// service with the network's name: `3.front`, `tasks.front`, `front-3.front`.
+/// Returns the service name qualified by its network (`web.front`), as in Docker. Returns `None` if that
+/// could also mean tasks of a service named like the network: `3.front`, `tasks.front`, `front-3.front`.
 fn in_network(name: &str, network: &str) -> Option<String> {
     let numbered = name.strip_prefix(network).and_then(|rest| rest.strip_prefix('-'));
     let slot = numbered.unwrap_or(name);
@@ -213,13 +220,13 @@ fn in_network(name: &str, network: &str) -> Option<String> {
     (!ambiguous).then(|| format!("{name}.{network}"))
 }
 
-/// The VIP that ports are spread under: the one of `ingress`, which leads to nothing else.
-fn entry(service: &TableService, networks: &BTreeMap<model::NetworkId, TableNetwork>) -> Addresses {
+/// Returns the service's VIP in `ingress`, which is used only to balance published ports.
+fn ingress_vip(service: &TableService, networks: &BTreeMap<model::NetworkId, TableNetwork>) -> Addresses {
     let mut uses = service.networks.iter();
     let ingress = uses.find(|(id, _)| networks.get(id).is_some_and(|network| network.ingress));
     ingress
         .and_then(|(_, use_)| use_.vip)
-        .map(both)
+        .map(to_overlay)
         .unwrap_or_default()
 }
 
@@ -238,20 +245,20 @@ fn published(port: &PublishedPort, vip: Addresses, members: &[Member<'_>]) -> Op
         port: port.published,
     };
     let host_mode = port.mode == PortMode::Host;
-    let reached = members.iter().filter(|member| member.here || !host_mode);
+    let reached = members.iter().filter(|member| member.is_local || !host_mode);
     let targets: Vec<_> = reached
-        .filter_map(|member| Some((member, target(port, member.endpoint)?)))
+        .filter_map(|member| Some((member, target_port(port, member.endpoint)?)))
         .collect();
     if host_mode && targets.is_empty() {
         return None;
     }
     let mut published = Published {
-        // A host's own port has one task behind it, and packets go straight to it.
+        // A host-mode port has a single task, and packets go to it directly.
         vip: if host_mode { Addresses::default() } else { vip },
         ..Published::default()
     };
     for (member, target) in targets {
-        let sockets = doors(member.endpoint).map(|address| SocketAddr::new(address, target));
+        let sockets = backend_addresses(member.endpoint).map(|address| SocketAddr::new(address, target));
         if member.draining {
             published.draining.extend(sockets);
         } else {
@@ -261,30 +268,36 @@ fn published(port: &PublishedPort, vip: Addresses, members: &[Member<'_>]) -> Op
     Some((key, published))
 }
 
-/// Where a task listens for what comes in at a port. One that is older than the service's ports listens where it did when
-/// it was made, for the same port or, on every node, for another number of it; None where it never was to listen.
-fn target(port: &PublishedPort, endpoint: &TableEndpoint) -> Option<u16> {
-    let Some(own) = &endpoint.ports else {
+/// Returns the port on which a task listens for a published port. A task that predates the service's ports
+/// keeps its original target, matched by the same published port or, in ingress mode, by the same target.
+/// Returns `None` if it has no such port.
+fn target_port(port: &PublishedPort, endpoint: &TableEndpoint) -> Option<u16> {
+    let Some(task_port) = &endpoint.ports else {
         return Some(port.target);
     };
-    let same =
-        |own: &&PublishedPort| PublishedPort { target: 0, ..**own } == PublishedPort { target: 0, ..*port };
-    let renumbered = |own: &&PublishedPort| (own.protocol, own.target) == (port.protocol, port.target);
-    let found = own.iter().find(same).or_else(|| {
-        let mut others = own.iter().filter(|_| port.mode == PortMode::Ingress);
+    let same = |task_port: &&PublishedPort| {
+        PublishedPort {
+            target: 0,
+            ..**task_port
+        } == PublishedPort { target: 0, ..*port }
+    };
+    let renumbered =
+        |task_port: &&PublishedPort| (task_port.protocol, task_port.target) == (port.protocol, port.target);
+    let found = task_port.iter().find(same).or_else(|| {
+        let mut others = task_port.iter().filter(|_| port.mode == PortMode::Ingress);
         others.find(renumbered)
     });
-    found.map(|own| own.target)
+    found.map(|task_port| task_port.target)
 }
 
-/// Where a task is reached from outside: the first address of each family.
-fn doors(endpoint: &TableEndpoint) -> impl Iterator<Item = IpAddr> {
+/// Returns the addresses that published ports forward to: the first of each family.
+fn backend_addresses(endpoint: &TableEndpoint) -> impl Iterator<Item = IpAddr> {
     let attachments = || endpoint.attachments.iter().map(|attachment| attachment.addresses);
     let v4 = attachments().find_map(|addresses| addresses.v4);
     let v6 = attachments().find_map(|addresses| addresses.v6);
     v4.map(IpAddr::V4).into_iter().chain(v6.map(IpAddr::V6))
 }
 
-fn both(addresses: model::Addresses) -> Addresses {
+fn to_overlay(addresses: model::Addresses) -> Addresses {
     addresses.iter().collect()
 }

@@ -1,25 +1,25 @@
-//! Translates the host names and short ids of a service's tasks into DNS records.
+//! Translates the host names and short IDs of a service's tasks into DNS records.
 //!
-//! These records are in a scope of their own, which containers search after all their networks. A host name therefore never
-//! hides a service's name, and never adds an unhealthy task to it.
+//! These records have their own scope, which containers search after all their networks. A host name
+//! therefore never shadows a service name, and never adds an unhealthy task to one.
 
-use super::build::put;
+use super::build::add_record;
 use shoal_core::dispatcher::TableNames;
 use shoal_core::model;
 use shoal_overlay_net::desired::{Name, NetworkId};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-/// A task that has names, healthy or not.
+/// A task that has DNS names, whether or not it is healthy.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct NamedTask<'a> {
     pub(super) names: &'a TableNames,
-    /// Whether it is on this node.
-    pub(super) here: bool,
+    /// Whether the task is on this node.
+    pub(super) is_local: bool,
     pub(super) phase: Phase,
 }
 
-/// A name that several tasks of a service have resolves to the tasks of the first of these phases.
+/// A task's phase. A name shared by several tasks resolves to those in the earliest variant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Phase {
     Serving,
@@ -42,7 +42,7 @@ pub(super) fn scope(network: &str) -> Option<NetworkId> {
     format!("{network}-hosts").parse().ok()
 }
 
-/// Returns the records of the tasks' configured host names, also followed by the network's name.
+/// Returns the records of the tasks' configured host names, both bare and qualified by the network name.
 pub(super) fn hostnames(
     tasks: &[NamedTask<'_>],
     network: &model::NetworkId,
@@ -62,21 +62,21 @@ pub(super) fn hostnames(
             if *first_phase.entry(hostname.clone()).or_insert(task.phase) != task.phase {
                 continue;
             }
-            put(&mut records, &hostname, &addresses);
+            add_record(&mut records, &hostname, &addresses);
             if !hostname.contains('.') {
                 let qualified = format!("{hostname}.{}", network_name.to_ascii_lowercase());
-                put(&mut records, &qualified, &addresses);
+                add_record(&mut records, &qualified, &addresses);
             }
         }
     }
     records
 }
 
-/// Returns the records of the tasks' short ids.
+/// Returns the records of the tasks' short IDs.
 pub(super) fn short_ids(tasks: &[NamedTask<'_>], network: &model::NetworkId) -> BTreeMap<Name, Vec<IpAddr>> {
     let mut records = BTreeMap::new();
     for task in tasks {
-        put(&mut records, &task.names.short_id, &task.addresses(network));
+        add_record(&mut records, &task.names.short_id, &task.addresses(network));
     }
     records.retain(|_, addresses| !addresses.is_empty());
     records

@@ -1,26 +1,26 @@
-//! What the cluster says against what the overlay is given.
+//! Tests that compare the cluster's tables with their translation for the overlay.
 
 mod names;
 
 use super::*;
-use crate::testing::network::{INGRESS, NET, Sketch, at, attachment, network, node, service, task};
+use crate::testing::network::{INGRESS, NET, TablesBuilder, at, attachment, network, node, service, task};
 use shoal_core::dispatcher::TableNode;
 use shoal_core::model::{PortMode, PublishedPort, Slot};
 use shoal_overlay_net::desired::Published;
 use std::net::{IpAddr, SocketAddr};
 
-fn side() -> NodeSide {
-    NodeSide {
+fn side() -> NodeNetConfig {
+    NodeNetConfig {
         tag: "0123abcd".parse().unwrap(),
         open_host_ports: BTreeSet::new(),
     }
 }
 
-fn translated_from(sketch: &Sketch) -> Translation {
+fn translated_from(sketch: &TablesBuilder) -> Translation {
     Translation::new(node(1), side(), &sketch.tables(), at(1))
 }
 
-/// Everything of the overlay's tables, a line each.
+/// Formats the overlay's tables, one line per entry.
 fn lines(tables: &Tables) -> Vec<String> {
     let list = |addresses: &[IpAddr]| {
         let words: Vec<String> = addresses.iter().map(IpAddr::to_string).collect();
@@ -68,8 +68,8 @@ fn check(translation: &Translation, expect: &[&str]) {
 }
 
 #[test]
-fn a_service_has_its_names_its_vip_and_every_address_of_its_tasks() {
-    let mut sketch = Sketch::new();
+fn service_has_names_vip_and_task_addresses() {
+    let mut sketch = TablesBuilder::new();
     sketch.service(1, "App_Web", &[NET], &["web"]);
     sketch.endpoint(1, 1, Slot::Replica(1), node(1), false);
     sketch.endpoint(2, 1, Slot::Replica(2), node(2), false);
@@ -97,8 +97,8 @@ fn a_service_has_its_names_its_vip_and_every_address_of_its_tasks() {
 }
 
 #[test]
-fn without_a_vip_the_name_stands_for_all_tasks_and_a_global_slot_for_its_node() {
-    let mut sketch = Sketch::new();
+fn name_without_vip_resolves_to_tasks() {
+    let mut sketch = TablesBuilder::new();
     sketch.service(1, "agent", &[NET], &[]);
     sketch.without_vip(1, NET);
     sketch.endpoint(1, 1, Slot::Node(node(2)), node(2), false);
@@ -113,7 +113,7 @@ fn without_a_vip_the_name_stands_for_all_tasks_and_a_global_slot_for_its_node() 
         lines.contains(&format!("agent-{here}.agent = 10.1.0.1,fd00::1")),
         "{lines:?}"
     );
-    // Nobody is left: the name is still the cluster's.
+    // The name still belongs to the cluster when no task is left.
     sketch.remove_endpoint(1);
     check(
         &translated_from(&sketch),
@@ -127,8 +127,8 @@ fn without_a_vip_the_name_stands_for_all_tasks_and_a_global_slot_for_its_node() 
 }
 
 #[test]
-fn a_name_in_its_network_never_means_a_task_of_a_service_called_like_the_network() {
-    let mut sketch = Sketch::new();
+fn qualified_names_are_never_ambiguous() {
+    let mut sketch = TablesBuilder::new();
     for (number, name) in (1..).zip(["3", "tasks", "net1-3", "net1-x", "net1"]) {
         sketch.service(number, name, &[NET], &[]);
     }
@@ -139,13 +139,13 @@ fn a_name_in_its_network_never_means_a_task_of_a_service_called_like_the_network
         .map(|(name, _)| name)
         .collect();
     under.sort_unstable();
-    // `tasks` is that of the last service.
+    // `tasks.net1` belongs to the last service.
     assert_eq!(under, ["net1", "net1-x", "tasks"]);
 }
 
 #[test]
-fn a_network_without_ipv6_names_has_its_addresses_all_the_same() {
-    let mut sketch = Sketch::new();
+fn disabling_ipv6_names_keeps_ipv6_backends() {
+    let mut sketch = TablesBuilder::new();
     sketch.service(1, "web", &[NET], &[]);
     sketch.endpoint(1, 1, Slot::Replica(1), node(1), false);
     let mut tables = sketch.tables();
@@ -164,8 +164,8 @@ fn a_network_without_ipv6_names_has_its_addresses_all_the_same() {
 }
 
 #[test]
-fn containers_of_a_stack_look_up_names_of_their_stack_first() {
-    let mut sketch = Sketch::new();
+fn stack_names_are_searched_first() {
+    let mut sketch = TablesBuilder::new();
     sketch.service(1, "one_web", &[NET], &["web"]);
     sketch.service(2, "two_web", &[NET], &["web"]);
     sketch.service(3, "alone", &[NET], &[]);
@@ -176,19 +176,19 @@ fn containers_of_a_stack_look_up_names_of_their_stack_first() {
         described.stack = Some(model::StackId::mint(&mut ids));
     }
     let translation = Translation::new(node(1), side(), &tables, at(1));
-    // The addresses that a container finds under the name, place by place.
+    // The addresses that a container finds for the name in each scope.
     let found = |number: u32| -> Vec<String> {
         let attachments = [attachment(NET, 1)];
         let first = translation.first_names(&service(number), &attachments);
-        let places = first.into_iter().chain([network(NET).as_str().parse().unwrap()]);
-        let in_place = |place: NetworkId| {
+        let scopes = first.into_iter().chain([network(NET).as_str().parse().unwrap()]);
+        let in_scope = |scope: NetworkId| {
             let overlay = translation.tables();
-            let groups = overlay.groups.values().filter(|group| group.network == place);
+            let groups = overlay.groups.values().filter(|group| group.network == scope);
             let vips = groups.filter_map(|group| group.records.get("web"));
             let vips = vips.flatten().filter(|address| address.is_ipv4());
             vips.map(IpAddr::to_string).collect::<Vec<_>>().join(" ")
         };
-        places.map(in_place).collect()
+        scopes.map(in_scope).collect()
     };
     let mut shared = found(3);
     assert_eq!(shared.len(), 1, "it has no stack");
@@ -201,48 +201,48 @@ fn containers_of_a_stack_look_up_names_of_their_stack_first() {
 }
 
 #[test]
-fn members_of_ingress_do_not_meet_and_have_no_names() {
-    let mut sketch = Sketch::new();
+fn ingress_members_are_isolated_and_unnamed() {
+    let mut sketch = TablesBuilder::new();
     sketch.service(1, "web", &[INGRESS], &[]);
     sketch.endpoint(1, 1, Slot::Replica(1), node(1), false);
     let translation = translated_from(&sketch);
     check(&translation, &[]);
     let meet: Vec<bool> = translation.tables().networks.values().map(|n| n.icc).collect();
-    assert_eq!(meet, [true, false, false], "steps of builds do not meet either");
+    assert_eq!(meet, [true, false, false], "build steps are isolated too");
 }
 
 #[test]
-fn subnets_outside_of_the_pools_are_the_clusters_too() {
+fn subnets_outside_pools_are_routed() {
     let ranges = |translation: &Translation| {
         let node = translation.tables().node.clone();
-        // Those of steps of builds are the node's own.
-        let pools = node.pools.iter().filter(|range| **range != side().steps());
+        // Ignore the node-local build subnet.
+        let pools = node.pools.iter().filter(|range| **range != side().build_subnet());
         let texts = pools.map(|range| range.to_string());
         (texts.collect::<Vec<_>>(), node.host)
     };
-    let mut sketch = Sketch::new();
+    let mut sketch = TablesBuilder::new();
     let held = sketch.tables();
     let mut translation = translated_from(&sketch);
     let pools = ["10.0.0.0/12", "fd00::/48"];
     let (known, host) = ranges(&translation);
-    assert_eq!(known, pools, "those in the pools need no word of their own");
+    assert_eq!(known, pools, "subnets inside the pools are not listed separately");
     let mut tables = held.clone();
     let outside = tables.networks.get_mut(&network(NET)).unwrap();
     outside.v4 = Some("172.28.0.0/16".parse().unwrap());
     outside.v6 = Some("fdff:1::/64".parse().unwrap());
-    translation.update(at(2), &difference(&held, &whole(&tables)));
+    translation.update(at(2), &difference(&held, &full_diff(&tables)));
     let all = [pools[0], pools[1], "172.28.0.0/16", "fdff:1::/64"];
     assert_eq!(ranges(&translation), (all.map(str::to_owned).to_vec(), host));
-    let anew = Translation::new(node(1), side(), &tables, at(2));
-    assert_eq!(anew.tables().node, translation.tables().node);
+    let rebuilt = Translation::new(node(1), side(), &tables, at(2));
+    assert_eq!(rebuilt.tables().node, translation.tables().node);
     sketch.remove_network(NET);
-    translation.update(at(3), &difference(&tables, &whole(&sketch.tables())));
+    translation.update(at(3), &difference(&tables, &full_diff(&sketch.tables())));
     assert_eq!(ranges(&translation).0, pools);
 }
 
 #[test]
-fn published_ports_lead_to_all_tasks_or_to_this_nodes_own() {
-    let mut sketch = Sketch::new();
+fn ingress_ports_use_all_tasks_and_host_ports_local_ones() {
+    let mut sketch = TablesBuilder::new();
     sketch.service(1, "web", &[NET, INGRESS], &[]);
     sketch.port(1, 80, 8080, PortMode::Ingress, None);
     sketch.port(1, 53, 53, PortMode::Host, Some([192, 0, 2, 1].into()));
@@ -269,7 +269,7 @@ fn published_ports_lead_to_all_tasks_or_to_this_nodes_own() {
 
 #[test]
 fn ports_of_services_on_the_hosts_network_are_open_to_containers() {
-    let mut sketch = Sketch::new();
+    let mut sketch = TablesBuilder::new();
     sketch.service(1, "web", &[NET], &[]);
     sketch.port(1, 80, 8080, PortMode::Host, None);
     let without = sketch.tables();
@@ -277,16 +277,16 @@ fn ports_of_services_on_the_hosts_network_are_open_to_containers() {
     sketch.service(2, "exporter", &[], &[]);
     sketch.port(2, 9100, 9100, PortMode::Host, None);
     let with = sketch.tables();
-    translation.update(at(2), &difference(&without, &whole(&with)));
+    translation.update(at(2), &difference(&without, &full_diff(&with)));
     let open = [(protocol(model::Protocol::Tcp), 9100)].into();
     assert_eq!(translation.tables().node.open_host_ports, open);
-    translation.update(at(3), &difference(&with, &whole(&without)));
+    translation.update(at(3), &difference(&with, &full_diff(&without)));
     assert!(translation.tables().node.open_host_ports.is_empty());
 }
 
 #[test]
 fn a_port_on_another_nodes_address_is_left_to_that_node() {
-    let mut sketch = Sketch::new();
+    let mut sketch = TablesBuilder::new();
     sketch.service(1, "web", &[NET, INGRESS], &[]);
     for last in 1..=3 {
         sketch.port(1, 80, 8080, PortMode::Ingress, Some([192, 0, 2, last].into()));
@@ -303,7 +303,7 @@ fn a_port_on_another_nodes_address_is_left_to_that_node() {
         };
         next.nodes.insert(node(last.into()), described);
     }
-    translation.update(at(2), &difference(&held, &whole(&next)));
+    translation.update(at(2), &difference(&held, &full_diff(&next)));
     let keys: Vec<String> = translation
         .tables()
         .ports
@@ -315,7 +315,7 @@ fn a_port_on_another_nodes_address_is_left_to_that_node() {
 }
 
 #[test]
-fn an_older_task_is_reached_where_it_was_made_to_listen() {
+fn older_task_keeps_its_target_port() {
     let port = |target, published, mode| PublishedPort {
         published_last: 0,
         target,
@@ -325,7 +325,7 @@ fn an_older_task_is_reached_where_it_was_made_to_listen() {
         host_ip: None,
     };
     let (ingress, host) = (PortMode::Ingress, PortMode::Host);
-    let mut sketch = Sketch::new();
+    let mut sketch = TablesBuilder::new();
     sketch.service(1, "web", &[NET, INGRESS], &[]);
     sketch.port(1, 81, 8080, ingress, None);
     sketch.port(1, 90, 9090, host, None);
@@ -350,13 +350,14 @@ fn an_older_task_is_reached_where_it_was_made_to_listen() {
         });
         v4.collect::<Vec<_>>()
     };
-    // The target changed: new tasks on the new one, old ones on theirs.
+    // The target port changed: new tasks use the new one, old tasks keep theirs.
     let both = [
         "8080/tcp by 10.0.0.101,fd00:0:0:1::65 -> 10.1.0.1:80,10.1.0.3:81 draining 10.1.0.2:80",
         "9090/tcp by  -> 10.1.0.1:91,10.1.0.3:90 draining 10.1.0.2:91",
     ];
     assert_eq!(ports(&[port(80, 8080, ingress), port(91, 9090, host)]), both);
-    // Another number for the same target is served by all, but for a host's own, which others may have by now.
+    // The published port changed: all tasks serve an ingress port, but only new ones serve a host port, which
+    // another process may hold by now.
     let renumbered = [
         "8080/tcp by 10.0.0.101,fd00:0:0:1::65 -> 10.1.0.1:81,10.1.0.3:81 draining 10.1.0.2:81",
         "9090/tcp by  -> 10.1.0.3:90 draining ",
@@ -365,7 +366,7 @@ fn an_older_task_is_reached_where_it_was_made_to_listen() {
         ports(&[port(81, 8000, ingress), port(90, 9000, host)]),
         renumbered
     );
-    // What they never had leads to new ones alone.
+    // A port that the old tasks never had leads only to new ones.
     let new = [
         "8080/tcp by 10.0.0.101,fd00:0:0:1::65 -> 10.1.0.3:81 draining ",
         "9090/tcp by  -> 10.1.0.3:90 draining ",
@@ -374,8 +375,8 @@ fn an_older_task_is_reached_where_it_was_made_to_listen() {
 }
 
 #[test]
-fn a_change_leaves_everything_else_shared() {
-    let mut sketch = Sketch::new();
+fn unchanged_entries_stay_shared() {
+    let mut sketch = TablesBuilder::new();
     for number in 1..=3 {
         sketch.service(number, &format!("web{number}"), &[NET, INGRESS], &[]);
         let port = u16::try_from(8000 + number).unwrap();
@@ -388,7 +389,7 @@ fn a_change_leaves_everything_else_shared() {
     assert!(translation.update(at(2), &diff));
     let after = translation.tables();
     assert_eq!((before.revision.index, after.revision.index), (1, 2));
-    let kept = |before: &Tables, after: &Tables| {
+    let shared = |before: &Tables, after: &Tables| {
         let groups = before.groups.iter();
         let groups = groups
             .filter(|(key, group)| Arc::ptr_eq(group, &after.groups[*key]))
@@ -399,12 +400,12 @@ fn a_change_leaves_everything_else_shared() {
             .count();
         (groups, ports)
     };
-    assert_eq!(kept(&before, &after), (2, 2));
-    // Said again, it is the same and nothing is touched.
+    assert_eq!(shared(&before, &after), (2, 2));
+    // Applying the same diff again changes nothing.
     translation.update(at(3), &diff);
-    assert_eq!(kept(&after, &translation.tables()), (3, 3));
+    assert_eq!(shared(&after, &translation.tables()), (3, 3));
     assert!(!translation.update(at(4), &TablesDiff::default()));
-    // Built at once from everything, it is the same.
+    // A full rebuild gives the same result.
     assert_eq!(
         lines(&translation.tables()),
         lines(&translated_from(&sketch).tables())
@@ -412,8 +413,8 @@ fn a_change_leaves_everything_else_shared() {
 }
 
 #[test]
-fn services_that_go_take_everything_and_a_port_may_pass_on() {
-    let mut sketch = Sketch::new();
+fn removed_service_releases_entries_and_ports() {
+    let mut sketch = TablesBuilder::new();
     for (number, name) in [(1, "old"), (2, "new")] {
         sketch.service(number, name, &[NET, INGRESS], &[]);
     }
@@ -448,25 +449,28 @@ fn services_that_go_take_everything_and_a_port_may_pass_on() {
 }
 
 #[test]
-fn what_is_known_here_of_own_tasks_comes_before_what_the_managers_say() {
-    let mut sketch = Sketch::new();
+fn local_state_overrides_managers_tables() {
+    let mut sketch = TablesBuilder::new();
     sketch.service(1, "web", &[NET], &[]);
     sketch.endpoint(1, 1, Slot::Replica(1), node(1), false);
     sketch.endpoint(2, 1, Slot::Replica(2), node(2), false);
     let mut translation = translated_from(&sketch);
     let first = |translation: &Translation| lines(&translation.tables())[0].clone();
-    assert!(translation.stand(&task(1), Some(Standing::Draining)));
+    assert!(translation.set_local_state(&task(1), Some(LocalState::Draining)));
     let drained = "vip 10.1.0.101,fd00::65 -> 10.1.0.2,fd00::2 draining 10.1.0.1,fd00::1";
     assert_eq!(first(&translation), drained);
-    assert!(translation.stand(&task(1), Some(Standing::Gone)));
+    assert!(translation.set_local_state(&task(1), Some(LocalState::Gone)));
     let gone = "vip 10.1.0.101,fd00::65 -> 10.1.0.2,fd00::2 draining ";
     assert_eq!(first(&translation), gone);
-    // The managers lag behind: what they say of it does not bring it back, and of others it counts.
+    // The managers lag behind. Their update does not restore this task, but applies to others.
     let diff = sketch.change(|sketch| sketch.endpoint(3, 1, Slot::Replica(3), node(1), false));
     translation.update(at(2), &diff);
-    assert!(!translation.stand(&task(1), Some(Standing::Gone)), "said already");
     assert!(
-        !translation.stand(&task(7), Some(Standing::Gone)),
+        !translation.set_local_state(&task(1), Some(LocalState::Gone)),
+        "already set"
+    );
+    assert!(
+        !translation.set_local_state(&task(7), Some(LocalState::Gone)),
         "it is in no table yet"
     );
     let late = sketch.change(|sketch| sketch.endpoint(7, 1, Slot::Replica(7), node(1), false));
@@ -475,24 +479,24 @@ fn what_is_known_here_of_own_tasks_comes_before_what_the_managers_say() {
         first(&translation),
         "vip 10.1.0.101,fd00::65 -> 10.1.0.2,10.1.0.3,fd00::2,fd00::3 draining "
     );
-    assert!(translation.stand(&task(1), None), "it runs again");
+    assert!(translation.set_local_state(&task(1), None), "it runs again");
     assert!(first(&translation).contains("10.1.0.1,"));
-    // Another node's task is not judged here.
-    assert!(translation.stand(&task(2), Some(Standing::Gone)));
+    // Local state does not apply to another node's task.
+    assert!(translation.set_local_state(&task(2), Some(LocalState::Gone)));
     assert!(first(&translation).contains("10.1.0.2,"));
 }
 
 #[test]
-fn a_full_message_becomes_what_is_different_in_it() {
-    let mut sketch = Sketch::new();
+fn full_update_reduces_to_difference() {
+    let mut sketch = TablesBuilder::new();
     sketch.service(1, "web", &[NET], &[]);
     sketch.endpoint(1, 1, Slot::Replica(1), node(1), false);
     let held = sketch.tables();
-    assert!(difference(&held, &whole(&held)).is_empty());
+    assert!(difference(&held, &full_diff(&held)).is_empty());
     sketch.remove_endpoint(1);
     sketch.endpoint(2, 1, Slot::Replica(1), node(1), false);
     sketch.remove_network(INGRESS);
-    let diff = difference(&held, &whole(&sketch.tables()));
+    let diff = difference(&held, &full_diff(&sketch.tables()));
     assert_eq!(
         (diff.endpoints.len(), diff.networks.len(), diff.services.len()),
         (2, 1, 0)
@@ -504,7 +508,7 @@ fn a_full_message_becomes_what_is_different_in_it() {
 
 #[test]
 fn revisions_grow_when_a_restore_sets_the_position_back() {
-    let mut translation = translated_from(&Sketch::new());
+    let mut translation = translated_from(&TablesBuilder::new());
     translation.update(at(9), &TablesDiff::default());
     let before = translation.tables().revision;
     assert!(translation.update(at(4), &TablesDiff::default()));

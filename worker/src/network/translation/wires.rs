@@ -1,22 +1,22 @@
-//! Networks whose members are on a link of this host: which link, and what is reached there.
+//! Translates macvlan and ipvlan networks, whose members attach directly to a host interface.
 //!
-//! Pure. The managers send what the network's user wrote; what is said for this node takes the place of the rest.
+//! Pure. The managers send the user's options, and this node's options override the general ones.
 
-use crate::network::node_side::prefix;
+use crate::network::node_side::to_prefix;
 use shoal_core::dispatcher::TableWire;
 use shoal_core::model::{self, NodeId, WireError};
 use shoal_overlay_net::desired::{IpvlanFlag, IpvlanMode, MacvlanMode, Subinterface, SubinterfaceKind};
 
 pub(super) fn wire(node: &NodeId, described: &TableWire) -> Result<Option<Subinterface>, WireError> {
     let mut options = described.options.clone();
-    if let Some(own) = described.node_options.get(node.as_str()) {
-        options.extend(own.clone());
+    if let Some(overrides) = described.node_options.get(node.as_str()) {
+        options.extend(overrides.clone());
     }
     let wire = model::Wire::of(described.driver, &options)?;
     Ok(wire.map(|wire| Subinterface {
         parent: wire.parent,
         kind: kind(wire.kind),
-        subnets: described.subnets.iter().map(prefix).collect(),
+        subnets: described.subnets.iter().map(to_prefix).collect(),
         gateways: described.gateways.iter().copied().collect(),
     }))
 }
@@ -52,7 +52,7 @@ mod tests {
     use shoal_core::model::NetworkDriver;
 
     #[test]
-    fn what_is_said_for_this_node_counts() {
+    fn node_options_override_network_options() {
         let parent = |name: &str| [("parent".to_owned(), name.to_owned())].into();
         let described = TableWire {
             driver: NetworkDriver::Macvlan,

@@ -1,4 +1,4 @@
-//! Commands after a container's start and before its stop, and what a restart of the daemon makes of them.
+//! Tests of `post_start` and `pre_stop` hooks, including across a daemon restart.
 
 use super::*;
 use shoal_core::model::Hook;
@@ -10,7 +10,7 @@ fn hook() -> Vec<Hook> {
     }]
 }
 
-/// A task whose container says of both hooks when they ran.
+/// Returns a task with both kinds of hooks.
 fn hooked() -> AssignedTask {
     let mut task = assigned(1);
     task.spec.container.post_start = hook();
@@ -18,133 +18,133 @@ fn hooked() -> AssignedTask {
     task
 }
 
-fn started(task: AssignedTask) -> Bench {
-    let mut bench = Bench::fresh(task);
-    bench.run_up();
-    bench
+fn started(task: AssignedTask) -> Harness {
+    let mut harness = Harness::fresh(task);
+    harness.run_up();
+    harness
 }
 
 fn failed() -> Input {
-    Input::Hooked(Err(Failure::new(
+    Input::HooksFinished(Err(Failure::new(
         "post_start[0] (/bin/notify) exited with code 3",
     )))
 }
 
 #[test]
-fn a_task_runs_once_its_hooks_have_succeeded_and_stops_after_the_others() {
-    let mut bench = Bench::fresh(hooked());
-    bench.give(Input::Fetched(Ok(ImageFacts::default())));
-    bench.give(Input::Created(Ok(())));
-    bench.give(Input::PortsChecked(Ok(())));
-    bench.said.clear();
-    let started = bench.now;
-    bench.give(Input::Started(Ok(StartedFacts { pid: 7, started })));
-    bench.said("watch starting hooks(poststart)");
-    assert_eq!(bench.machine.report().wait, Some(WaitCode::Hook));
-    assert_eq!(bench.machine.next_deadline(), None);
-    bench.give(Input::Hooked(Ok(())));
-    bench.said("starting! running");
-    assert_eq!(bench.machine.report().wait, None);
+fn runs_post_start_and_pre_stop_hooks() {
+    let mut harness = Harness::fresh(hooked());
+    harness.feed(Input::Fetched(Ok(ImageFacts::default())));
+    harness.feed(Input::Created(Ok(())));
+    harness.feed(Input::PortsChecked(Ok(())));
+    harness.outputs.clear();
+    let started = harness.now;
+    harness.feed(Input::Started(Ok(StartedFacts { pid: 7, started })));
+    harness.assert_outputs("watch starting hooks(poststart)");
+    assert_eq!(harness.machine.report().wait, Some(WaitCode::Hook));
+    assert_eq!(harness.machine.next_deadline(), None);
+    harness.feed(Input::HooksFinished(Ok(())));
+    harness.assert_outputs("starting! running");
+    assert_eq!(harness.machine.report().wait, None);
 
-    bench.steer(DesiredState::Shutdown);
-    bench.said("running hooks(prestop)");
-    // Within the same grace period.
-    bench.now += Duration::from_secs(6);
-    bench.give(Input::Hooked(Ok(())));
-    bench.said("running! signal SIGTERM");
-    bench.later(Duration::from_secs(3));
-    bench.said("");
-    bench.later(Duration::from_secs(1));
-    bench.said("signal SIGKILL");
-    bench.end(exit(137));
-    bench.said("shutdown! remove");
+    harness.set_desired(DesiredState::Shutdown);
+    harness.assert_outputs("running hooks(prestop)");
+    // The hooks and the stop signal share one grace period.
+    harness.now += Duration::from_secs(6);
+    harness.feed(Input::HooksFinished(Ok(())));
+    harness.assert_outputs("running! signal SIGTERM");
+    harness.advance(Duration::from_secs(3));
+    harness.assert_outputs("");
+    harness.advance(Duration::from_secs(1));
+    harness.assert_outputs("signal SIGKILL");
+    harness.end(exit(137));
+    harness.assert_outputs("shutdown! remove");
 }
 
 #[test]
-fn a_failing_hook_after_the_start_fails_the_task_with_its_reason() {
-    let mut bench = started(hooked());
-    bench.give(failed());
-    bench.said("starting! hooks(prestop)");
-    assert_eq!(bench.machine.report().message, "failed, stopping");
-    bench.give(Input::Hooked(Ok(())));
-    bench.said("starting! signal SIGTERM");
-    bench.end(exit(143));
-    bench.said("failed! remove");
-    assert_eq!(bench.error(), "post_start[0] (/bin/notify) exited with code 3");
-    assert_eq!(bench.machine.report().message, "failed");
+fn failed_post_start_hook_fails_task() {
+    let mut harness = started(hooked());
+    harness.feed(failed());
+    harness.assert_outputs("starting! hooks(prestop)");
+    assert_eq!(harness.machine.report().message, "failed, stopping");
+    harness.feed(Input::HooksFinished(Ok(())));
+    harness.assert_outputs("starting! signal SIGTERM");
+    harness.end(exit(143));
+    harness.assert_outputs("failed! remove");
+    assert_eq!(harness.error(), "post_start[0] (/bin/notify) exited with code 3");
+    assert_eq!(harness.machine.report().message, "failed");
 }
 
 #[test]
-fn a_failing_hook_before_the_stop_is_told_and_holds_nothing_up() {
-    let mut bench = started(hooked());
-    bench.give(Input::Hooked(Ok(())));
-    bench.steer(DesiredState::Shutdown);
-    bench.said.clear();
-    bench.give(failed());
-    bench.said("running! signal SIGTERM");
+fn failed_pre_stop_hook_is_only_reported() {
+    let mut harness = started(hooked());
+    harness.feed(Input::HooksFinished(Ok(())));
+    harness.set_desired(DesiredState::Shutdown);
+    harness.outputs.clear();
+    harness.feed(failed());
+    harness.assert_outputs("running! signal SIGTERM");
     assert!(
-        bench
+        harness
             .machine
             .report()
             .message
             .starts_with("stopping; post_start[0]")
     );
-    bench.end(exit(0));
-    bench.said("shutdown! remove");
+    harness.end(exit(0));
+    harness.assert_outputs("shutdown! remove");
 }
 
 #[test]
-fn a_hook_that_takes_the_whole_grace_period_is_ended_with_the_program() {
-    let mut bench = started(hooked());
-    bench.give(Input::Hooked(Ok(())));
-    bench.steer(DesiredState::Shutdown);
-    bench.said.clear();
-    bench.later(Duration::from_secs(10));
-    bench.said("cancel signal SIGKILL");
-    bench.give(Input::Hooked(Ok(())));
-    bench.said("");
+fn pre_stop_hook_is_cancelled_after_grace() {
+    let mut harness = started(hooked());
+    harness.feed(Input::HooksFinished(Ok(())));
+    harness.set_desired(DesiredState::Shutdown);
+    harness.outputs.clear();
+    harness.advance(Duration::from_secs(10));
+    harness.assert_outputs("cancel signal SIGKILL");
+    harness.feed(Input::HooksFinished(Ok(())));
+    harness.assert_outputs("");
 }
 
 #[test]
-fn one_that_is_to_stop_ends_the_hooks_of_its_start() {
-    let mut bench = started(hooked());
-    bench.steer(DesiredState::Shutdown);
-    bench.said("cancel starting hooks(prestop)");
+fn stop_cancels_post_start_hooks() {
+    let mut harness = started(hooked());
+    harness.set_desired(DesiredState::Shutdown);
+    harness.assert_outputs("cancel starting hooks(prestop)");
 }
 
 #[test]
-fn a_program_that_ends_by_itself_has_no_hooks_before_its_stop() {
-    let mut bench = started(hooked());
-    bench.give(Input::Hooked(Ok(())));
-    bench.said.clear();
-    bench.end(exit(0));
-    bench.said("complete! remove");
-    // And its own end is told, whatever becomes of the hook.
-    let mut bench = started(hooked());
-    bench.end(exit(3));
-    bench.said("failed! remove");
-    bench.give(failed());
-    bench.said("");
-    assert_eq!(bench.error(), "exited with code 3");
+fn exit_skips_pre_stop_hooks() {
+    let mut harness = started(hooked());
+    harness.feed(Input::HooksFinished(Ok(())));
+    harness.outputs.clear();
+    harness.end(exit(0));
+    harness.assert_outputs("complete! remove");
+    // The process's own exit is reported, whatever the hook's result.
+    let mut harness = started(hooked());
+    harness.end(exit(3));
+    harness.assert_outputs("failed! remove");
+    harness.feed(failed());
+    harness.assert_outputs("");
+    assert_eq!(harness.error(), "exited with code 3");
 }
 
 #[test]
-fn the_next_daemon_runs_again_what_was_interrupted_and_nothing_else() {
-    let found = |was_running, hooks| Origin::Found {
+fn next_daemon_reruns_only_interrupted_hooks() {
+    let found = |was_running, hooks| Origin::Adopted {
         attempt: 0,
         was_running,
         failing: None,
         hooks,
-        container: Found::Running(StartedFacts {
+        container: ExistingContainer::Running(StartedFacts {
             pid: 9,
             started: Instant::now(),
         }),
     };
-    let taken_up = |task: AssignedTask, origin| {
-        let mut bench = Bench::new(task, origin, Link::Lost);
-        bench.said("watch inspect");
-        bench.give(Input::Inspected(ImageFacts::default()));
-        bench
+    let resumed = |task: AssignedTask, origin| {
+        let mut harness = Harness::new(task, origin, Connectivity::Lost);
+        harness.assert_outputs("watch inspect");
+        harness.feed(Input::Inspected(ImageFacts::default()));
+        harness
     };
     let mut stopped = hooked();
     stopped.desired = DesiredState::Shutdown;
@@ -155,7 +155,7 @@ fn the_next_daemon_runs_again_what_was_interrupted_and_nothing_else() {
             "starting hooks(poststart)",
         ),
         (hooked(), found(false, HooksRun::PostStart), "running"),
-        // It ran before its service had hooks, or was told of while the disk lost the note.
+        // The task ran before its service had hooks, or was reported while the disk lost the record.
         (hooked(), found(true, HooksRun::None), "running"),
         (
             stopped.clone(),
@@ -173,19 +173,19 @@ fn the_next_daemon_runs_again_what_was_interrupted_and_nothing_else() {
             "running running signal SIGTERM",
         ),
     ] {
-        taken_up(task, origin).said(expect);
+        resumed(task, origin).assert_outputs(expect);
     }
     let last = Report {
         state: TaskState::Starting,
         hooks: HooksRun::PostStart,
         ..Report::new(&Origin::Fresh)
     };
-    let container = Found::Running(StartedFacts {
+    let container = ExistingContainer::Running(StartedFacts {
         pid: 9,
         started: Instant::now(),
     });
-    let Origin::Found { hooks, .. } = origin(&hooked(), Some(&last), Some(container), false) else {
-        panic!("it was found");
+    let Origin::Adopted { hooks, .. } = origin(&hooked(), Some(&last), Some(container), false) else {
+        panic!("expected an adopted container");
     };
     assert_eq!(hooks, HooksRun::PostStart);
 }

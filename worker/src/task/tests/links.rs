@@ -1,246 +1,254 @@
-//! Tasks that have links of their own: attached before they start, out of all tables before they are removed.
+//! Tests of tasks with their own links, which are attached before the start and detached before the removal.
 
 use super::*;
 use crate::testing::linked;
 use shoal_core::model::NetworkMode;
 
-fn linked_running() -> Bench {
-    let mut bench = Bench::fresh(linked(1));
-    bench.give(Input::Fetched(Ok(ImageFacts::default())));
-    bench.give(Input::Created(Ok(())));
-    bench.give(Input::Attached(Ok(())));
-    bench.give(Input::PortsChecked(Ok(())));
-    let started = bench.now;
-    bench.give(Input::Started(Ok(StartedFacts { pid: 7, started })));
-    bench.said.clear();
-    bench
+fn linked_running() -> Harness {
+    let mut harness = Harness::fresh(linked(1));
+    harness.feed(Input::Fetched(Ok(ImageFacts::default())));
+    harness.feed(Input::Created(Ok(())));
+    harness.feed(Input::Attached(Ok(())));
+    harness.feed(Input::PortsChecked(Ok(())));
+    let started = harness.now;
+    harness.feed(Input::Started(Ok(StartedFacts { pid: 7, started })));
+    harness.outputs.clear();
+    harness
 }
 
 #[test]
-fn links_come_before_the_start_and_go_before_the_container() {
-    let mut bench = Bench::fresh(linked(1));
-    bench.give(Input::Fetched(Ok(ImageFacts::default())));
-    bench.said("accepted preparing look preparing create");
-    bench.give(Input::Created(Ok(())));
-    bench.said("preparing attach");
-    bench.give(Input::Attached(Ok(())));
-    bench.said("ready checkports");
-    let mut bench = linked_running();
-    bench.end(exit(0));
-    bench.said("detach complete!");
-    bench.give(Input::Detached);
-    bench.said("remove");
-    bench.give(Input::Removed(Ok(())));
-    assert!(bench.machine.is_gone());
+fn attaches_before_start_and_detaches_before_removal() {
+    let mut harness = Harness::fresh(linked(1));
+    harness.feed(Input::Fetched(Ok(ImageFacts::default())));
+    harness.assert_outputs("accepted preparing look preparing create");
+    harness.feed(Input::Created(Ok(())));
+    harness.assert_outputs("preparing attach");
+    harness.feed(Input::Attached(Ok(())));
+    harness.assert_outputs("ready checkports");
+    let mut harness = linked_running();
+    harness.end(exit(0));
+    harness.assert_outputs("detach complete!");
+    harness.feed(Input::Detached);
+    harness.assert_outputs("remove");
+    harness.feed(Input::Removed(Ok(())));
+    assert!(harness.machine.is_gone());
 }
 
 #[test]
-fn a_network_that_is_not_ready_is_waited_for_and_a_refusal_rejects() {
+fn waits_for_network_and_rejects_on_attach_failure() {
     let attaching = || {
-        let mut bench = Bench::fresh(linked(1));
-        bench.give(Input::Fetched(Ok(ImageFacts::default())));
-        bench.give(Input::Created(Ok(())));
-        bench.said.clear();
-        bench
+        let mut harness = Harness::fresh(linked(1));
+        harness.feed(Input::Fetched(Ok(ImageFacts::default())));
+        harness.feed(Input::Created(Ok(())));
+        harness.outputs.clear();
+        harness
     };
     let not_ready = || Input::Attached(Err(AttachFailure::NotReady("shoal-net is down".to_owned())));
-    let mut bench = attaching();
-    bench.give(not_ready());
-    bench.said("preparing");
-    let report = bench.machine.report();
+    let mut harness = attaching();
+    harness.feed(not_ready());
+    harness.assert_outputs("preparing");
+    let report = harness.machine.report();
     assert_eq!(report.wait, Some(WaitCode::NetworkNotReady));
     assert_eq!(
         report.message,
         "waiting for the node's network: shoal-net is down"
     );
-    bench.now = bench.machine.next_deadline().unwrap();
-    bench.give(Input::Tick);
-    bench.said("attach");
-    bench.give(Input::Attached(Ok(())));
-    bench.said("ready checkports");
-    assert_eq!(bench.machine.report().wait, None);
+    harness.now = harness.machine.next_deadline().unwrap();
+    harness.feed(Input::Tick);
+    harness.assert_outputs("attach");
+    harness.feed(Input::Attached(Ok(())));
+    harness.assert_outputs("ready checkports");
+    assert_eq!(harness.machine.report().wait, None);
 
-    let mut bench = attaching();
-    bench.give(not_ready());
-    bench.said.clear();
-    bench.steer(DesiredState::Shutdown);
-    bench.said("detach shutdown!");
+    let mut harness = attaching();
+    harness.feed(not_ready());
+    harness.outputs.clear();
+    harness.set_desired(DesiredState::Shutdown);
+    harness.assert_outputs("detach shutdown!");
 
-    let mut bench = attaching();
-    bench.steer(DesiredState::Shutdown);
-    bench.said("");
-    bench.give(Input::Attached(Ok(())));
-    bench.said("detach shutdown!");
+    let mut harness = attaching();
+    harness.set_desired(DesiredState::Shutdown);
+    harness.assert_outputs("");
+    harness.feed(Input::Attached(Ok(())));
+    harness.assert_outputs("detach shutdown!");
 
-    let mut bench = attaching();
+    let mut harness = attaching();
     let failure = Failure::new("attach endpoint a: no such device");
-    bench.give(Input::Attached(Err(AttachFailure::Refused(failure))));
-    bench.said("detach rejected!");
-    assert_eq!(bench.error(), "attach endpoint a: no such device");
-    bench.give(Input::Panicked("the hub fell over".to_owned()));
-    bench.said("remove");
+    harness.feed(Input::Attached(Err(AttachFailure::Refused(failure))));
+    harness.assert_outputs("detach rejected!");
+    assert_eq!(harness.error(), "attach endpoint a: no such device");
+    harness.feed(Input::Panicked("the hub fell over".to_owned()));
+    harness.assert_outputs("remove");
 }
 
 #[test]
-fn what_is_unhealthy_gets_no_connections_before_it_is_told_to_stop() {
+fn unhealthy_task_is_withdrawn_before_stop() {
     let mut task = checked(1);
     task.spec.container.network = NetworkMode::Networks;
-    let found = Origin::Found {
+    let found = Origin::Adopted {
         attempt: 0,
         was_running: true,
         failing: None,
         hooks: HooksRun::default(),
-        container: Found::Running(StartedFacts {
+        container: ExistingContainer::Running(StartedFacts {
             pid: 9,
             started: Instant::now(),
         }),
     };
     let unhealthy = |task: &AssignedTask| {
-        let mut bench = Bench::new(task.clone(), found.clone(), Link::Session);
-        bench.give(Input::Inspected(ImageFacts::default()));
-        bench.later(Duration::from_secs(1));
-        bench.said.clear();
-        bench.give(probe(&bench, 1));
-        bench.said("withdraw");
-        bench
+        let mut harness = Harness::new(task.clone(), found.clone(), Connectivity::Session);
+        harness.feed(Input::Inspected(ImageFacts::default()));
+        harness.advance(Duration::from_secs(1));
+        harness.outputs.clear();
+        harness.feed(probe(&harness, 1));
+        harness.assert_outputs("withdraw");
+        harness
     };
-    let mut bench = unhealthy(&task);
-    bench.steer(DesiredState::Shutdown);
-    bench.said("");
-    bench.give(Input::Withdrawn);
-    bench.said("running! signal SIGTERM");
-    bench.end(exit(0));
-    bench.said("detach failed!");
-    // It ends by itself meanwhile.
-    let mut bench = unhealthy(&task);
-    bench.end(exit(1));
-    bench.said("detach failed!");
-    bench.give(Input::Withdrawn);
-    bench.said("");
+    let mut harness = unhealthy(&task);
+    harness.set_desired(DesiredState::Shutdown);
+    harness.assert_outputs("");
+    harness.feed(Input::Withdrawn);
+    harness.assert_outputs("running! signal SIGTERM");
+    harness.end(exit(0));
+    harness.assert_outputs("detach failed!");
+    // The process exits on its own in the meantime.
+    let mut harness = unhealthy(&task);
+    harness.end(exit(1));
+    harness.assert_outputs("detach failed!");
+    harness.feed(Input::Withdrawn);
+    harness.assert_outputs("");
 }
 
 #[test]
-fn what_was_being_stopped_as_unhealthy_is_withdrawn_and_stopped_after_a_restart() {
-    let found = |container| Origin::Found {
+fn resumes_stop_of_unhealthy_task() {
+    let found = |container| Origin::Adopted {
         attempt: 0,
         was_running: true,
         failing: Some("unhealthy: refused".to_owned()),
         hooks: HooksRun::default(),
         container,
     };
-    let up = Found::Running(StartedFacts {
+    let up = ExistingContainer::Running(StartedFacts {
         pid: 9,
         started: Instant::now(),
     });
     let mut task = checked(1);
     task.spec.container.network = NetworkMode::Networks;
-    let mut bench = Bench::new(task.clone(), found(up.clone()), Link::Lost);
+    let mut harness = Harness::new(task.clone(), found(up.clone()), Connectivity::Lost);
     let facts = ImageFacts {
         stop_signal: Some(Signal::KILL),
         ..ImageFacts::default()
     };
-    bench.give(Input::Inspected(facts));
-    bench.said("watch inspect running withdraw");
-    let report = bench.machine.report();
+    harness.feed(Input::Inspected(facts));
+    harness.assert_outputs("watch inspect running withdraw");
+    let report = harness.machine.report();
     assert_eq!(
         (report.message.as_str(), report.wait),
         ("unhealthy, stopping", Some(WaitCode::Stopping))
     );
-    assert_eq!(bench.machine.health(), None, "it is not judged anew");
-    bench.give(Input::Withdrawn);
-    bench.said("running! signal SIGKILL");
-    assert_eq!(bench.error(), "unhealthy: refused");
-    bench.end(exit(137));
-    bench.said("detach failed!");
-    assert_eq!(bench.error(), "unhealthy: refused");
-    // It ended while there was no daemon.
-    let mut bench = Bench::new(task, found(Found::Exited(exit(0))), Link::Lost);
-    bench.said("detach failed!");
-    assert_eq!(bench.error(), "unhealthy: refused");
-    let mut unlinked = Bench::new(checked(1), found(up), Link::Lost);
-    unlinked.give(Input::Inspected(ImageFacts::default()));
-    unlinked.said("watch inspect running running! signal SIGTERM");
+    assert_eq!(harness.machine.health(), None, "health checks are not restarted");
+    harness.feed(Input::Withdrawn);
+    harness.assert_outputs("running! signal SIGKILL");
+    assert_eq!(harness.error(), "unhealthy: refused");
+    harness.end(exit(137));
+    harness.assert_outputs("detach failed!");
+    assert_eq!(harness.error(), "unhealthy: refused");
+    // The process exited while no daemon was running.
+    let mut harness = Harness::new(
+        task,
+        found(ExistingContainer::Exited(exit(0))),
+        Connectivity::Lost,
+    );
+    harness.assert_outputs("detach failed!");
+    assert_eq!(harness.error(), "unhealthy: refused");
+    let mut unlinked = Harness::new(checked(1), found(up), Connectivity::Lost);
+    unlinked.feed(Input::Inspected(ImageFacts::default()));
+    unlinked.assert_outputs("watch inspect running running! signal SIGTERM");
 }
 
 #[test]
-fn a_port_that_another_holds_is_waited_for_while_it_runs() {
-    let mut bench = linked_running();
-    let sentence = "a port is not published on this node: 80/tcp is taken by nginx";
-    bench.give(Input::PortTaken(Some(sentence.to_owned())));
-    bench.said("running");
-    assert_eq!(bench.machine.report().message, sentence);
-    assert_eq!(bench.machine.report().wait, Some(WaitCode::PortTaken));
-    bench.give(Input::PortTaken(Some(sentence.to_owned())));
-    bench.said("");
-    bench.give(Input::PortTaken(None));
-    bench.said("running");
+fn reports_port_conflict_while_running() {
+    let mut harness = linked_running();
+    let message = "a port is not published on this node: 80/tcp is taken by nginx";
+    harness.feed(Input::PortTaken(Some(message.to_owned())));
+    harness.assert_outputs("running");
+    assert_eq!(harness.machine.report().message, message);
+    assert_eq!(harness.machine.report().wait, Some(WaitCode::PortTaken));
+    harness.feed(Input::PortTaken(Some(message.to_owned())));
+    harness.assert_outputs("");
+    harness.feed(Input::PortTaken(None));
+    harness.assert_outputs("running");
     assert_eq!(
         (
-            bench.machine.report().message.as_str(),
-            bench.machine.report().wait
+            harness.machine.report().message.as_str(),
+            harness.machine.report().wait
         ),
         ("started", None)
     );
-    // Known before it runs, it is said once it does.
-    let mut bench = Bench::fresh(linked(1));
-    bench.give(Input::PortTaken(Some(sentence.to_owned())));
-    bench.give(Input::Fetched(Ok(ImageFacts::default())));
-    bench.give(Input::Created(Ok(())));
-    bench.give(Input::Attached(Ok(())));
-    bench.run_up();
-    assert_eq!(bench.machine.report().wait, Some(WaitCode::PortTaken));
+    // A conflict that is known before the start is reported once the task runs.
+    let mut harness = Harness::fresh(linked(1));
+    harness.feed(Input::PortTaken(Some(message.to_owned())));
+    harness.feed(Input::Fetched(Ok(ImageFacts::default())));
+    harness.feed(Input::Created(Ok(())));
+    harness.feed(Input::Attached(Ok(())));
+    harness.run_up();
+    assert_eq!(harness.machine.report().wait, Some(WaitCode::PortTaken));
 }
 
 #[test]
-fn taken_up_with_links_nothing_is_attached_again_and_an_end_is_told_to_the_network() {
-    let found = |container| Origin::Found {
+fn adopted_task_is_not_reattached_but_is_detached() {
+    let found = |container| Origin::Adopted {
         attempt: 0,
         was_running: true,
         failing: None,
         hooks: HooksRun::default(),
         container,
     };
-    let up = Found::Running(StartedFacts {
+    let up = ExistingContainer::Running(StartedFacts {
         pid: 9,
         started: Instant::now(),
     });
-    let mut bench = Bench::new(linked(1), found(up), Link::Lost);
-    bench.give(Input::Inspected(ImageFacts::default()));
-    bench.said("watch inspect running");
-    let mut bench = Bench::new(linked(1), found(Found::Exited(exit(5))), Link::Lost);
-    bench.said("detach failed!");
-    let mut bench = Bench::new(linked(1), Origin::Lost { attempt: 0 }, Link::Lost);
-    bench.said("detach failed!");
+    let mut harness = Harness::new(linked(1), found(up), Connectivity::Lost);
+    harness.feed(Input::Inspected(ImageFacts::default()));
+    harness.assert_outputs("watch inspect running");
+    let mut harness = Harness::new(
+        linked(1),
+        found(ExistingContainer::Exited(exit(5))),
+        Connectivity::Lost,
+    );
+    harness.assert_outputs("detach failed!");
+    let mut harness = Harness::new(linked(1), Origin::Lost { attempt: 0 }, Connectivity::Lost);
+    harness.assert_outputs("detach failed!");
     let ended = Report {
         state: TaskState::Failed,
         ..Report::new(&Origin::Fresh)
     };
-    let mut bench = Bench::new(linked(1), Origin::Ended(ended), Link::Lost);
-    bench.said("failed detach");
-    bench.give(Input::Detached);
-    bench.said("remove");
+    let mut harness = Harness::new(linked(1), Origin::Ended(ended), Connectivity::Lost);
+    harness.assert_outputs("failed detach");
+    harness.feed(Input::Detached);
+    harness.assert_outputs("remove");
 }
 
 #[test]
-fn restarted_in_place_it_gets_connections_again() {
+fn restarted_task_is_readmitted() {
     let mut task = linked(1);
     task.spec.restart.delay = Some(Duration::ZERO);
-    let mut bench = Bench::new(task, Origin::Fresh, Link::CutOff);
-    bench.give(Input::Fetched(Ok(ImageFacts::default())));
-    bench.give(Input::Created(Ok(())));
-    bench.give(Input::Attached(Ok(())));
-    bench.run_up();
-    bench.end(exit(1));
-    bench.give(Input::Detached);
-    bench.give(Input::Removed(Ok(())));
-    bench.said.clear();
-    bench.later(Duration::ZERO);
-    bench.give(Input::Fetched(Ok(ImageFacts::default())));
-    bench.give(Input::Created(Ok(())));
-    bench.give(Input::Attached(Ok(())));
-    bench.give(Input::PortsChecked(Ok(())));
-    bench.said.clear();
-    let started = bench.now;
-    bench.give(Input::Started(Ok(StartedFacts { pid: 8, started })));
-    bench.said("watch admit running#1");
+    let mut harness = Harness::new(task, Origin::Fresh, Connectivity::CutOff);
+    harness.feed(Input::Fetched(Ok(ImageFacts::default())));
+    harness.feed(Input::Created(Ok(())));
+    harness.feed(Input::Attached(Ok(())));
+    harness.run_up();
+    harness.end(exit(1));
+    harness.feed(Input::Detached);
+    harness.feed(Input::Removed(Ok(())));
+    harness.outputs.clear();
+    harness.advance(Duration::ZERO);
+    harness.feed(Input::Fetched(Ok(ImageFacts::default())));
+    harness.feed(Input::Created(Ok(())));
+    harness.feed(Input::Attached(Ok(())));
+    harness.feed(Input::PortsChecked(Ok(())));
+    harness.outputs.clear();
+    let started = harness.now;
+    harness.feed(Input::Started(Ok(StartedFacts { pid: 8, started })));
+    harness.assert_outputs("watch admit running#1");
 }

@@ -1,11 +1,11 @@
-//! Tasks of a restarted daemon, and tasks that are restarted where they are.
+//! Tests of tasks adopted by a restarted daemon, and of restarts in place.
 
 use super::*;
 use shoal_core::model::{RestartCondition, RestartPolicy};
 
 #[test]
-fn taken_up_from_the_shim_nothing_is_started_again() {
-    let found = |was_running, container| Origin::Found {
+fn adopted_container_is_not_restarted() {
+    let found = |was_running, container| Origin::Adopted {
         attempt: 0,
         was_running,
         failing: None,
@@ -13,57 +13,65 @@ fn taken_up_from_the_shim_nothing_is_started_again() {
         container,
     };
     let up = || {
-        Found::Running(StartedFacts {
+        ExistingContainer::Running(StartedFacts {
             pid: 9,
             started: Instant::now(),
         })
     };
-    let mut bench = Bench::new(assigned(1), found(true, up()), Link::Lost);
-    bench.said("watch inspect");
-    bench.give(Input::Inspected(ImageFacts::default()));
-    bench.said("running");
+    let mut harness = Harness::new(assigned(1), found(true, up()), Connectivity::Lost);
+    harness.assert_outputs("watch inspect");
+    harness.feed(Input::Inspected(ImageFacts::default()));
+    harness.assert_outputs("running");
 
-    let mut bench = Bench::new(checked(1), found(false, up()), Link::Lost);
-    bench.give(Input::Inspected(ImageFacts::default()));
-    bench.said("watch inspect starting");
+    let mut harness = Harness::new(checked(1), found(false, up()), Connectivity::Lost);
+    harness.feed(Input::Inspected(ImageFacts::default()));
+    harness.assert_outputs("watch inspect starting");
 
-    let mut bench = Bench::new(assigned(1), found(true, Found::Exited(exit(5))), Link::Lost);
-    bench.said("failed! remove");
+    let mut harness = Harness::new(
+        assigned(1),
+        found(true, ExistingContainer::Exited(exit(5))),
+        Connectivity::Lost,
+    );
+    harness.assert_outputs("failed! remove");
 
-    let mut bench = Bench::new(assigned(1), found(false, Found::Created), Link::Lost);
-    bench.said("preparing look");
+    let mut harness = Harness::new(
+        assigned(1),
+        found(false, ExistingContainer::Created),
+        Connectivity::Lost,
+    );
+    harness.assert_outputs("preparing look");
 
     let mut stopped = assigned(1);
     stopped.desired = DesiredState::Shutdown;
-    let mut bench = Bench::new(stopped, found(true, up()), Link::Lost);
-    bench.give(Input::Inspected(ImageFacts::default()));
-    bench.said("watch inspect running running signal SIGTERM");
+    let mut harness = Harness::new(stopped, found(true, up()), Connectivity::Lost);
+    harness.feed(Input::Inspected(ImageFacts::default()));
+    harness.assert_outputs("watch inspect running running signal SIGTERM");
 
-    let mut bench = Bench::new(assigned(1), Origin::Lost { attempt: 0 }, Link::Lost);
-    bench.said("failed! remove");
+    let mut harness = Harness::new(assigned(1), Origin::Lost { attempt: 0 }, Connectivity::Lost);
+    harness.assert_outputs("failed! remove");
 }
 
 #[test]
-fn cut_off_it_restarts_in_place_and_in_session_it_does_not() {
+fn restarts_in_place_only_when_cut_off() {
     let mut task = assigned(1);
     task.spec.restart.delay = Some(Duration::from_secs(3));
-    let mut bench = Bench::running(task);
-    bench.give(Input::Link(Link::Lost));
-    bench.end(exit(1));
-    bench.said("failed! remove");
-    bench.give(Input::Removed(Ok(())));
-    bench.later(Duration::from_secs(9));
-    bench.said("");
-    bench.give(Input::Link(Link::CutOff));
-    bench.later(Duration::ZERO);
-    bench.said("accepted#1! preparing#1 look");
-    bench.run_up();
-    bench.end(exit(1));
-    bench.give(Input::Removed(Ok(())));
-    bench.said("failed#1! remove");
-    bench.give(Input::Link(Link::Session));
-    bench.later(Duration::from_secs(3));
-    bench.said("");
+    let mut harness = Harness::running(task);
+    harness.feed(Input::Connectivity(Connectivity::Lost));
+    harness.end(exit(1));
+    harness.assert_outputs("failed! remove");
+    harness.feed(Input::Removed(Ok(())));
+    harness.advance(Duration::from_secs(9));
+    harness.assert_outputs("");
+    harness.feed(Input::Connectivity(Connectivity::CutOff));
+    harness.advance(Duration::ZERO);
+    harness.assert_outputs("accepted#1! preparing#1 look");
+    harness.run_up();
+    harness.end(exit(1));
+    harness.feed(Input::Removed(Ok(())));
+    harness.assert_outputs("failed#1! remove");
+    harness.feed(Input::Connectivity(Connectivity::Session));
+    harness.advance(Duration::from_secs(3));
+    harness.assert_outputs("");
 }
 
 #[test]
@@ -71,15 +79,15 @@ fn the_restart_policy_bounds_restarts_in_place() {
     let check = |policy: RestartPolicy, code, expect: u32| {
         let mut task = assigned(1);
         task.spec.restart = policy;
-        let mut bench = Bench::new(task, Origin::Fresh, Link::CutOff);
-        bench.run_up();
+        let mut harness = Harness::new(task, Origin::Fresh, Connectivity::CutOff);
+        harness.run_up();
         for _ in 0..5 {
-            bench.end(exit(code));
-            bench.give(Input::Removed(Ok(())));
-            bench.later(LONG);
-            bench.run_up();
+            harness.end(exit(code));
+            harness.feed(Input::Removed(Ok(())));
+            harness.advance(LONG);
+            harness.run_up();
         }
-        assert_eq!(bench.machine.attempt(), expect, "{policy:?} {code}");
+        assert_eq!(harness.machine.attempt(), expect, "{policy:?} {code}");
     };
     const LONG: Duration = Duration::from_secs(600);
     let policy = |condition, max_attempts, window| RestartPolicy {

@@ -1,25 +1,26 @@
-//! Packets to and from a node with 500 tasks in an encrypted network, while tasks there come and go.
+//! Measures packet loss to and from a node with 500 tasks in an encrypted network, while tasks on it start
+//! and stop.
 //!
-//! Each change of a task changes the routes and the allowed IPs that the other node has for it.
+//! Each task change updates the other node's routes and allowed IPs for it.
 
-use super::{Cluster, traffic::between};
+use super::{Cluster, traffic::start_pair};
 use crate::bench::report::{Better, Figure, Report};
 use anyhow::Result;
 use shoal_tests::Datagrams;
 
 const TASKS: usize = 500;
 
-/// Tasks that are started and stopped in each round.
+/// Number of tasks started and stopped in each round.
 const CHANGED: usize = 50;
 const ROUNDS: usize = 5;
 
 pub(super) fn measure(cluster: &Cluster, report: &mut Report) -> Result<()> {
     let manager = &cluster.hosts[0];
     manager.shoal(&["network", "create", "crowd"])?;
-    let (from, to, _) = between(cluster, "crowd")?;
+    let (from, to, _) = start_pair(cluster, "crowd")?;
     let replicas = format!("--replicas={TASKS}");
     let flags = ["--network", "crowd", "--constraint=node.hostname==two", &replicas];
-    cluster.sleepers("crowd", TASKS, &flags)?;
+    cluster.create_sleepers("crowd", TASKS, &flags)?;
     let (mut samples, mut all) = (Vec::new(), 0);
     for _ in 0..ROUNDS {
         let flows = [Datagrams::start(&from, &to)?, Datagrams::start(&to, &from)?];

@@ -1,15 +1,16 @@
-//! An encrypted network between containers on two hosts, beside `wireguard-go` between the same hosts.
+//! Benchmarks an encrypted network between containers on two hosts against `wireguard-go` between the same
+//! hosts.
 //!
-//! Both in turns, since they share this machine's cores: only ratios of one run mean something. The variable
-//! `SHOAL_BENCH_WIREGUARD_GO` names another build of the program than the one on `PATH`.
+//! The two alternate, since they share this machine's cores, so only ratios within one run are meaningful.
+//! `SHOAL_BENCH_WIREGUARD_GO` selects a build other than the one on `PATH`.
 
 use super::{
     Cluster,
-    traffic::{Way, between},
+    traffic::{TcpPath, start_pair},
 };
 use crate::bench::report::{Better, Figure, Report};
 use anyhow::{Context, Result, ensure};
-use shoal_tests::{Host, PATIENCE, text, until};
+use shoal_tests::{Host, WAIT_TIMEOUT, text, until};
 use std::{
     env,
     ffi::{OsStr, OsString},
@@ -17,7 +18,7 @@ use std::{
 };
 
 const ROUNDS: usize = 9;
-/// Streams at a time.
+/// Numbers of parallel streams to measure.
 const STREAMS: [usize; 2] = [1, 4];
 
 const PROGRAM_VARIABLE: &str = "SHOAL_BENCH_WIREGUARD_GO";
@@ -25,8 +26,8 @@ const PROGRAM_VARIABLE: &str = "SHOAL_BENCH_WIREGUARD_GO";
 const LINK: &str = "reference";
 const PORT: u16 = 51_999;
 
-/// Said before anything is built, as for the other peers.
-pub(crate) fn need_peer() -> Result<()> {
+/// Checks for `wireguard-go` and `wg` before anything is built.
+pub(crate) fn require_wireguard_go() -> Result<()> {
     for program in [program(), "wg".into()] {
         version(&program).with_context(|| {
             format!(
@@ -43,7 +44,7 @@ fn program() -> OsString {
     env::var_os(PROGRAM_VARIABLE).unwrap_or_else(|| "wireguard-go".into())
 }
 
-/// The first line of `--version`, such as `wireguard-go v0.0.20230223`.
+/// Returns the first line of `--version`, such as `wireguard-go v0.0.20230223`.
 fn version(program: &OsStr) -> Result<String> {
     let output = Command::new(program).arg("--version").output()?;
     ensure!(output.status.success(), "--version: {}", output.status);
@@ -51,7 +52,8 @@ fn version(program: &OsStr) -> Result<String> {
     Ok(printed.lines().next().unwrap_or_default().to_owned())
 }
 
-/// Builds with and without offloads print the same version, so the running device is asked as well.
+/// Describes the `wireguard-go` build. Builds with and without offloads print the same version, so the
+/// running device is checked too.
 fn describe_reference(host: &Host) -> Result<String> {
     let link = host.run("ip", &format!("-details link show {LINK}"))?;
     let offloads = if link.contains("vnet_hdr on") {
@@ -65,13 +67,13 @@ fn describe_reference(host: &Host) -> Result<String> {
 pub(super) fn measure(cluster: &Cluster, report: &mut Report) -> Result<()> {
     let (one, two) = (&cluster.hosts[0], &cluster.hosts[1]);
     one.shoal(&["network", "create", "sealed"])?;
-    let (from, to, address) = between(cluster, "sealed")?;
-    let ours = Way::new(&from, &to, &address)?;
+    let (from, to, address) = start_pair(cluster, "sealed")?;
+    let ours = TcpPath::new(&from, &to, &address)?;
     let reference = Reference::start(one, two)?;
     let peer = describe_reference(one)?;
-    let theirs = Way::new(&one.net()?, &two.net()?, "203.0.113.12")?;
+    let theirs = TcpPath::new(&one.net()?, &two.net()?, "203.0.113.12")?;
     let node = one.inspect("node", "self")?;
-    let whose = text(&node["Description"]["Encryption"], "WireGuard");
+    let implementation = text(&node["Description"]["Encryption"], "WireGuard");
     for streams in STREAMS {
         let (mut samples, mut rates, mut others) = (Vec::new(), Vec::new(), Vec::new());
         for _ in 0..ROUNDS {
@@ -91,9 +93,10 @@ pub(super) fn measure(cluster: &Cluster, report: &mut Report) -> Result<()> {
             goal: 1.0,
             better: Better::More,
             samples,
-            // On a busy machine wireguard-go loses most packets: then its own rate says that the ratio means nothing.
+            // Include the absolute rate: on a busy machine wireguard-go loses most packets, which makes the
+            // ratio meaningless.
             remark: format!(
-                "{:.1} Gbit/s, by WireGuard of {whose}; {peer}: {:.1} Gbit/s",
+                "{:.1} Gbit/s, by WireGuard of {implementation}; {peer}: {:.1} Gbit/s",
                 rates[ROUNDS / 2] * 8e-9,
                 others[ROUNDS / 2] * 8e-9
             ),
@@ -104,7 +107,7 @@ pub(super) fn measure(cluster: &Cluster, report: &mut Report) -> Result<()> {
     Ok(())
 }
 
-/// `wireguard-go` on both hosts. It ends when this is dropped.
+/// `wireguard-go` on both hosts. It is killed on drop.
 struct Reference([Child; 2]);
 
 impl Reference {
@@ -116,10 +119,10 @@ impl Reference {
             let mut command = host.command(program());
             command.args(["-f", LINK]).stdin(Stdio::null());
             let process = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn()?;
-            until("wireguard-go answers", PATIENCE, || {
+            until("wireguard-go answers", WAIT_TIMEOUT, || {
                 host.run("wg", &format!("show {LINK}"))
             })?;
-            let key = host.folder().join("reference.key");
+            let key = host.dir().join("reference.key");
             let settings = format!(
                 "set {LINK} private-key {} listen-port {PORT} peer {peer} endpoint 198.51.100.{at}:{PORT} allowed-ips \
                  203.0.113.{at}/32",
@@ -138,18 +141,18 @@ impl Reference {
 impl Drop for Reference {
     fn drop(&mut self) {
         for process in &mut self.0 {
-            // One that has ended already is as good.
+            // The process may have exited already.
             let _ended = process.kill().and_then(|()| process.wait());
         }
     }
 }
 
-/// Makes a key in the host's folder; gives the public one.
+/// Generates a private key in the host's directory and returns the public key.
 fn new_key(host: &Host) -> Result<String> {
     let mut command = Command::new("sh");
     command.args(["-c", "umask 077; wg genkey | tee \"$0\" | wg pubkey"]);
     let output = command
-        .arg(host.folder().join("reference.key"))
+        .arg(host.dir().join("reference.key"))
         .output()
         .context("wg")?;
     Ok(String::from_utf8(output.stdout)?.trim().to_owned())

@@ -1,29 +1,29 @@
-//! A host is lost: how long until the next write is accepted, and until its tasks run elsewhere.
+//! Measures the loss of a host: the time until the next write is accepted, and until its tasks run elsewhere.
 //!
-//! Only the daemon is killed, so its peers receive TCP resets. The time is counted from the kill.
+//! Only the daemon is killed, so its peers receive TCP resets. Times are counted from the kill.
 
 use super::{Cluster, swarm::Swarm};
 use crate::bench::report::{Better, Figure, Report};
 use anyhow::{Result, ensure};
-use shoal_tests::{PATIENCE, as_soon_as, is_running, text};
+use shoal_tests::{WAIT_TIMEOUT, is_running, text, until_precise};
 use std::time::Instant;
 
-const LEADERS: usize = 20;
+const LEADER_ROUNDS: usize = 20;
 
-const WORKERS: usize = 5;
+const WORKER_ROUNDS: usize = 5;
 
-/// Docker Swarm takes longer.
-const SWARM_LEADERS: usize = 3;
+/// Fewer rounds, because Docker Swarm takes longer.
+const SWARM_LEADER_ROUNDS: usize = 3;
 
 const TASKS: usize = 12;
 
 pub(super) fn measure(cluster: &mut Cluster, swarm: Option<&Swarm>, report: &mut Report) -> Result<()> {
-    let samples = (0..LEADERS)
-        .map(|round| leader(cluster, round))
+    let samples = (0..LEADER_ROUNDS)
+        .map(|round| lose_leader(cluster, round))
         .collect::<Result<Vec<_>>>()?;
     let theirs = match swarm {
-        Some(swarm) => (0..SWARM_LEADERS)
-            .map(|round| swarm_leader(swarm, round))
+        Some(swarm) => (0..SWARM_LEADER_ROUNDS)
+            .map(|round| lose_swarm_leader(swarm, round))
             .collect::<Result<Vec<_>>>()?,
         None => Vec::new(),
     };
@@ -33,14 +33,14 @@ pub(super) fn measure(cluster: &mut Cluster, swarm: Option<&Swarm>, report: &mut
         goal: 0.9,
         better: Better::Less,
         samples,
-        remark: beside(theirs),
+        remark: swarm_remark(theirs),
     })?;
-    cluster.sleepers("lost", TASKS, &["--replicas", &TASKS.to_string()])?;
-    let samples = (0..WORKERS)
-        .map(|_| worker(cluster))
+    cluster.create_sleepers("lost", TASKS, &["--replicas", &TASKS.to_string()])?;
+    let samples = (0..WORKER_ROUNDS)
+        .map(|_| lose_worker(cluster))
         .collect::<Result<Vec<_>>>()?;
     let theirs = match swarm {
-        Some(swarm) => vec![swarm_worker(swarm)?],
+        Some(swarm) => vec![lose_swarm_worker(swarm)?],
         None => Vec::new(),
     };
     report.add(Figure {
@@ -49,47 +49,47 @@ pub(super) fn measure(cluster: &mut Cluster, swarm: Option<&Swarm>, report: &mut
         goal: 5.0,
         better: Better::Less,
         samples,
-        remark: beside(theirs),
+        remark: swarm_remark(theirs),
     })
 }
 
-/// What is said of Docker Swarm beside a figure in seconds.
-pub(super) fn beside(mut theirs: Vec<f64>) -> String {
+/// Formats Docker Swarm's median, in seconds, as a figure's remark.
+pub(super) fn swarm_remark(mut theirs: Vec<f64>) -> String {
     theirs.sort_by(f64::total_cmp);
     match theirs.get(theirs.len() / 2) {
-        Some(middle) => format!("Docker Swarm: {middle:.1} s, median of {}", theirs.len()),
+        Some(median) => format!("Docker Swarm: {median:.1} s, median of {}", theirs.len()),
         None => "Docker Swarm was not there".to_owned(),
     }
 }
 
-fn leader(cluster: &mut Cluster, round: usize) -> Result<f64> {
+fn lose_leader(cluster: &mut Cluster, round: usize) -> Result<f64> {
     let leader = cluster.leader()?;
     let other = (leader + 1) % cluster.hosts.len();
-    let begun = Instant::now();
+    let start = Instant::now();
     cluster.hosts[leader].kill_daemon()?;
     cluster.hosts[other].shoal(&["network", "create", &format!("after{round}")])?;
-    let time = begun.elapsed().as_secs_f64();
+    let time = start.elapsed().as_secs_f64();
     cluster.hosts[leader].start_daemon()?;
-    cluster.wait_whole()?;
+    cluster.wait_healthy()?;
     Ok(time)
 }
 
-fn swarm_leader(swarm: &Swarm, round: usize) -> Result<f64> {
+fn lose_swarm_leader(swarm: &Swarm, round: usize) -> Result<f64> {
     let (leader, other) = swarm.leader()?;
     let name = format!("after{round}");
-    let begun = Instant::now();
+    let start = Instant::now();
     swarm.kill(leader)?;
     swarm.create(other, &name, 0)?;
-    let time = begun.elapsed().as_secs_f64();
-    swarm.heal(leader)?;
+    let time = start.elapsed().as_secs_f64();
+    swarm.restart(leader)?;
     swarm.remove(other, &name)?;
     Ok(time)
 }
 
-fn worker(cluster: &mut Cluster) -> Result<f64> {
+fn lose_worker(cluster: &mut Cluster) -> Result<f64> {
     let leader = cluster.leader()?;
     let lost = (leader + 1) % cluster.hosts.len();
-    // It has some again since the last round.
+    // Rebalance, so that the host has tasks again after the previous round.
     cluster.hosts[leader].shoal(&["service", "update", "-q", "--force", "lost"])?;
     let name = cluster.hosts[lost].name().to_owned();
     let elsewhere = |cluster: &Cluster| {
@@ -103,28 +103,28 @@ fn worker(cluster: &mut Cluster) -> Result<f64> {
     };
     let left: Result<usize> = elsewhere(cluster);
     ensure!(left? < TASKS, "{name} has no task to lose");
-    let begun = Instant::now();
+    let start = Instant::now();
     cluster.hosts[lost].kill_daemon()?;
-    as_soon_as("the tasks to run elsewhere", PATIENCE, || {
+    until_precise("the tasks to run elsewhere", WAIT_TIMEOUT, || {
         let running: Result<usize> = elsewhere(cluster);
         let running = running?;
         ensure!(running == TASKS, "{running} of {TASKS} run");
         Ok(())
     })?;
-    let time = begun.elapsed().as_secs_f64();
+    let time = start.elapsed().as_secs_f64();
     cluster.hosts[lost].start_daemon()?;
-    cluster.wait_whole()?;
+    cluster.wait_healthy()?;
     Ok(time)
 }
 
-fn swarm_worker(swarm: &Swarm) -> Result<f64> {
+fn lose_swarm_worker(swarm: &Swarm) -> Result<f64> {
     let (leader, lost) = swarm.leader()?;
     swarm.create(leader, "lost", TASKS)?;
     swarm.wait_running(leader, ("lost", TASKS), None, Instant::now())?;
-    let begun = Instant::now();
+    let start = Instant::now();
     swarm.kill(lost)?;
-    let time = swarm.wait_running(leader, ("lost", TASKS), Some(lost), begun)?;
-    swarm.heal(lost)?;
+    let time = swarm.wait_running(leader, ("lost", TASKS), Some(lost), start)?;
+    swarm.restart(lost)?;
     swarm.remove(leader, "lost")?;
     Ok(time)
 }

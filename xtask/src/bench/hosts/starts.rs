@@ -1,6 +1,6 @@
-//! The time that one container needs to start on a cluster of three hosts, without a named network.
+//! Measures the start time of one container on a cluster of three hosts, without a named network.
 //!
-//! Each of Shoal's runs is followed by the same command on Docker Swarm, if that is there.
+//! Each of Shoal's runs is followed by the same command on Docker Swarm, if available.
 
 use super::{Cluster, scaling::settle, swarm::Swarm};
 use crate::bench::{
@@ -8,19 +8,19 @@ use crate::bench::{
     report::{Better, Figure, Report},
 };
 use anyhow::{Result, ensure};
-use shoal_tests::{PATIENCE, SLEEP, as_soon_as, is_running};
+use shoal_tests::{SLEEP, WAIT_TIMEOUT, is_running, until_precise};
 use std::time::Instant;
 
 const ROUNDS: usize = 15;
-/// Swarm needs seconds to remove a service.
+/// Fewer rounds, because Swarm takes seconds to remove a service.
 const SWARM_ROUNDS: usize = 5;
 const SERVICE: &str = "started";
 
 pub(super) fn measure(cluster: &Cluster, swarm: Option<&Swarm>, report: &mut Report) -> Result<()> {
     let run = || {
-        let begun = Instant::now();
+        let start = Instant::now();
         cluster.hosts[0].shoal(&["run", "--rm", "busybox:1", "true"])?;
-        Ok(millis(begun.elapsed()))
+        Ok(millis(start.elapsed()))
     };
     let name = "`run --rm IMAGE true` without `--network`, on three hosts";
     report.add(figure(name, run, swarm.map(|swarm| || swarm.time_run()))?)?;
@@ -36,13 +36,13 @@ pub(super) fn measure(cluster: &Cluster, swarm: Option<&Swarm>, report: &mut Rep
 fn time_create(cluster: &Cluster, flags: &[&str]) -> Result<f64> {
     let host = &cluster.hosts[0];
     let create = ["service", "create", "-d", "--stop-signal=KILL", "--name", SERVICE];
-    let begun = Instant::now();
+    let start = Instant::now();
     host.shoal(&[&create, flags, &["busybox:1"], &SLEEP].concat())?;
-    as_soon_as("the task to run", PATIENCE, || {
+    until_precise("the task to run", WAIT_TIMEOUT, || {
         ensure!(host.tasks(SERVICE)?.iter().any(is_running), "no task runs");
         Ok(())
     })?;
-    let time = millis(begun.elapsed());
+    let time = millis(start.elapsed());
     host.shoal(&["service", "rm", SERVICE])?;
     settle(cluster, 0)?;
     Ok(time)

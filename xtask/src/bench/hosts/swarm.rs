@@ -1,31 +1,33 @@
-//! Docker Swarm on three hosts that are there, driven by `docker` on each of them.
+//! Drives an existing three-host Docker Swarm through `docker` on each host.
 //!
-//! Its daemons are killed and started again with the words they were started with; nothing else of it is touched.
+//! Its daemons are killed and restarted with their original arguments. Nothing else about the installation is
+//! changed.
 
 use anyhow::{Context, Result, ensure};
-use shoal_tests::{Netns, as_soon_as, until};
+use shoal_tests::{Netns, until, until_precise};
 use std::{
     env,
     process::{Command, Output, Stdio},
     time::{Duration, Instant},
 };
 
-/// It waits for 45 seconds before it moves the tasks of a host that is gone.
-const PATIENCE: Duration = Duration::from_secs(120);
+/// Long enough for Swarm, which waits 45 seconds before moving the tasks of a lost host.
+const SWARM_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// dockerd ends containerd itself only if it ends in order. The words are kept for the next start.
+/// Kills dockerd and containerd, which dockerd stops only on a clean exit. The command line is saved for the
+/// restart.
 const KILL: &str = "daemon=$(cat /run/docker.pid) && tr '\\0' '\\n' </proc/$daemon/cmdline >/run/bench-dockerd && \
     kill -9 $daemon $(pgrep -P $daemon containerd)";
 const START: &str =
     "rm -f /run/docker.pid; xargs -d '\\n' -a /run/bench-dockerd setsid >/dev/null 2>&1 </dev/null & :";
 
-/// Name of the containers and the network that traffic is measured on.
+/// Name of the containers and the network used to measure traffic.
 const PAIR: &str = "bench-pair";
 
 pub(super) struct Swarm {
     program: String,
     image: String,
-    /// The host names of the managers, in the order of their numbers.
+    /// The host names of the managers, in host number order.
     names: Vec<String>,
 }
 
@@ -47,23 +49,23 @@ impl Swarm {
         Ok(Some(swarm))
     }
 
-    fn output(&self, host: usize, words: &[&str]) -> Result<Output> {
+    fn output(&self, host: usize, args: &[&str]) -> Result<Output> {
         let mut command = Command::new(&self.program);
-        command.arg(host.to_string()).args(words).stdin(Stdio::null());
+        command.arg(host.to_string()).args(args).stdin(Stdio::null());
         command.output().with_context(|| self.program.clone())
     }
 
-    fn run(&self, host: usize, words: &[&str]) -> Result<String> {
-        let output = self.output(host, words)?;
+    fn run(&self, host: usize, args: &[&str]) -> Result<String> {
+        let output = self.output(host, args)?;
         ensure!(
             output.status.success(),
-            "host {host}, {words:?}: {}",
+            "host {host}, {args:?}: {}",
             String::from_utf8_lossy(&output.stderr)
         );
         Ok(String::from_utf8(output.stdout)?)
     }
 
-    /// The number of the host that leads, and one that does not.
+    /// Returns the numbers of the leader's host and of another host.
     pub(super) fn leader(&self) -> Result<(usize, usize)> {
         let listed = self.run(
             1,
@@ -76,40 +78,40 @@ impl Swarm {
             ],
         )?;
         let leads = |name: &String| listed.lines().any(|line| line == format!("{name} Leader"));
-        let place = self
+        let index = self
             .names
             .iter()
             .position(leads)
             .with_context(|| listed.clone())?;
-        Ok((place + 1, (place + 1) % 3 + 1))
+        Ok((index + 1, (index + 1) % 3 + 1))
     }
 
     pub(super) fn kill(&self, host: usize) -> Result<()> {
         self.run(host, &["sh", "-c", KILL]).map(drop)
     }
 
-    /// Starts the daemons again and waits until all three hosts are there.
-    pub(super) fn heal(&self, host: usize) -> Result<()> {
+    /// Restarts the daemons and waits until all three hosts are ready.
+    pub(super) fn restart(&self, host: usize) -> Result<()> {
         self.run(host, &["sh", "-c", START])?;
-        until("Docker Swarm to be whole", PATIENCE, || {
-            let words = [
+        until("Docker Swarm to be healthy", SWARM_TIMEOUT, || {
+            let args = [
                 "docker",
                 "node",
                 "ls",
                 "--format",
                 "{{.Status}} {{.ManagerStatus}}",
             ];
-            let listed = self.run(host, &words)?;
-            let well = |line: &&str| ["Ready Leader", "Ready Reachable"].contains(line);
-            ensure!(listed.lines().filter(well).count() == 3, "{listed}");
+            let listed = self.run(host, &args)?;
+            let is_healthy = |line: &&str| ["Ready Leader", "Ready Reachable"].contains(line);
+            ensure!(listed.lines().filter(is_healthy).count() == 3, "{listed}");
             Ok(())
         })
     }
 
-    /// Makes a service, asked again until it is accepted.
+    /// Creates a service, retrying until the write is accepted.
     pub(super) fn create(&self, host: usize, name: &str, replicas: usize) -> Result<()> {
         let replicas = replicas.to_string();
-        let words = [
+        let args = [
             "docker",
             "service",
             "create",
@@ -123,17 +125,17 @@ impl Swarm {
             "sleep",
             "1000000",
         ];
-        as_soon_as("Docker Swarm to take a write", PATIENCE, || {
-            self.run(host, &words)
+        until_precise("Docker Swarm to take a write", SWARM_TIMEOUT, || {
+            self.run(host, &args)
         })
         .map(drop)
     }
 
     /// Returns the milliseconds that `docker run --rm IMAGE true` takes on the first host.
     pub(super) fn time_run(&self) -> Result<f64> {
-        let begun = Instant::now();
+        let started = Instant::now();
         self.run(1, &["docker", "run", "--rm", &self.image, "true"])?;
-        Ok(begun.elapsed().as_secs_f64() * 1000.0)
+        Ok(started.elapsed().as_secs_f64() * 1000.0)
     }
 
     /// Returns the milliseconds from `service create` until its task runs, and removes the service.
@@ -146,12 +148,12 @@ impl Swarm {
             "--no-resolve-image",
             "--stop-signal=KILL",
         ];
-        let begun = Instant::now();
+        let started = Instant::now();
         self.run(
             1,
             &[&create, flags, &["--name", name, &self.image, "sleep", "1000000"]].concat(),
         )?;
-        let seconds = self.wait_running(1, (name, 1), None, begun)?;
+        let seconds = self.wait_running(1, (name, 1), None, started)?;
         self.remove(1, name)?;
         self.settle(0)?;
         Ok(seconds * 1000.0)
@@ -187,9 +189,9 @@ impl Swarm {
         let format = "{{.State.Pid}} {{range .NetworkSettings.Networks}}{{.IPAddress}}{{end}}";
         let container = |host| {
             self.run(host, &start)?;
-            let said = self.run(host, &["docker", "inspect", "-f", format, PAIR])?;
-            let (process, address) = said.trim_end().split_once(' ').context("no address")?;
-            anyhow::Ok((Netns::of(process)?, address.to_owned()))
+            let output = self.run(host, &["docker", "inspect", "-f", format, PAIR])?;
+            let (process, address) = output.trim_end().split_once(' ').context("no address")?;
+            anyhow::Ok((Netns::from_pid(process)?, address.to_owned()))
         };
         let ((from, _), (to, address)) = (container(1)?, container(2)?);
         Ok((from, to, address))
@@ -202,28 +204,32 @@ impl Swarm {
         self.run(1, &["docker", "network", "rm", PAIR]).map(drop)
     }
 
-    /// Waits until only so many containers are there.
+    /// Waits until exactly `count` containers exist.
     pub(super) fn settle(&self, count: usize) -> Result<()> {
-        until(&format!("{count} containers of Docker Swarm"), PATIENCE, || {
-            let mut found = 0;
-            for host in 1..=self.names.len() {
-                found += self.run(host, &["docker", "ps", "-q"])?.lines().count();
-            }
-            ensure!(found == count, "{found} containers");
-            Ok(())
-        })
+        until(
+            &format!("{count} containers of Docker Swarm"),
+            SWARM_TIMEOUT,
+            || {
+                let mut found = 0;
+                for host in 1..=self.names.len() {
+                    found += self.run(host, &["docker", "ps", "-q"])?.lines().count();
+                }
+                ensure!(found == count, "{found} containers");
+                Ok(())
+            },
+        )
     }
 
-    /// Waits until so many tasks run, none of them on `without`, and says how long after `begun` that was.
+    /// Waits until `count` tasks run, none of them on `without`, and returns the seconds since `started`.
     pub(super) fn wait_running(
         &self,
         host: usize,
         (name, count): (&str, usize),
         without: Option<usize>,
-        begun: Instant,
+        started: Instant,
     ) -> Result<f64> {
         let without = without.map(|number| format!("{} ", self.names[number - 1]));
-        let words = [
+        let args = [
             "docker",
             "service",
             "ps",
@@ -233,15 +239,15 @@ impl Swarm {
             "{{.Node}} {{.CurrentState}}",
             name,
         ];
-        as_soon_as("tasks of Docker Swarm", PATIENCE, || {
-            let listed = self.run(host, &words)?;
+        until_precise("tasks of Docker Swarm", SWARM_TIMEOUT, || {
+            let listed = self.run(host, &args)?;
             let counts = |line: &&str| {
                 line.contains(" Running ")
                     && !without.as_ref().is_some_and(|without| line.starts_with(without))
             };
             let running = listed.lines().filter(counts).count();
             ensure!(running >= count, "{running} of {count} run");
-            Ok(begun.elapsed().as_secs_f64())
+            Ok(started.elapsed().as_secs_f64())
         })
     }
 }

@@ -1,6 +1,8 @@
-//! Between containers on two hosts: how much passes beside the bare link, and connections through a VIP.
+//! Benchmarks traffic between containers on two hosts: throughput relative to the bare link, and connections
+//! through a VIP.
 //!
-//! Sender and receiver are threads of this program in the containers' and in the hosts' namespaces, in turns.
+//! Sender and receiver are threads of this program, alternately in the containers' and in the hosts'
+//! namespaces.
 
 use super::{Cluster, swarm::Swarm};
 use crate::bench::{
@@ -20,23 +22,23 @@ const PORT: u16 = 9100;
 
 const ROUNDS: usize = 9;
 
-/// Of each stream; the first moments, in which TCP finds its speed, are a small part.
-const SENDING: Duration = Duration::from_secs(1);
+/// Duration of each stream, long enough that TCP slow start is a small part of it.
+const SEND_DURATION: Duration = Duration::from_secs(1);
 
-const PIECE: usize = 128 << 10;
+const CHUNK_BYTES: usize = 128 << 10;
 
-/// Streams at a time, and the goal for each.
+/// Numbers of parallel streams, and the goal for each.
 const STREAMS: [(usize, f64); 2] = [(1, 0.75), (4, 0.9)];
 
 pub(super) fn measure(cluster: &Cluster, swarm: Option<&Swarm>, report: &mut Report) -> Result<()> {
     let (one, two) = (&cluster.hosts[0], &cluster.hosts[1]);
     one.shoal(&["network", "create", "--opt", "encrypted=false", "bench"])?;
-    let (asker, target, address) = between(cluster, "bench")?;
-    let overlay = Way::new(&asker, &target, &address)?;
-    let bare = Way::new(&one.net()?, &two.net()?, "198.51.100.12")?;
+    let (client, target, address) = start_pair(cluster, "bench")?;
+    let overlay = TcpPath::new(&client, &target, &address)?;
+    let bare = TcpPath::new(&one.net()?, &two.net()?, "198.51.100.12")?;
     let tunnel = tunnel(one, two)?;
     let theirs = swarm.map(Swarm::start_pair).transpose()?;
-    let theirs = theirs.map(|(from, to, address)| Way::new(&from, &to, &address));
+    let theirs = theirs.map(|(from, to, address)| TcpPath::new(&from, &to, &address));
     let theirs = theirs.transpose()?;
     for (streams, goal) in STREAMS {
         let (mut samples, mut plain, mut peer) = (Vec::new(), Vec::new(), Vec::new());
@@ -72,27 +74,28 @@ pub(super) fn measure(cluster: &Cluster, swarm: Option<&Swarm>, report: &mut Rep
     if let Some(swarm) = swarm {
         swarm.remove_pair()?;
     }
-    vips::measure(&Pair::of(asker, target), " to another host", report).context("VIPs")?;
+    vips::measure(&Pair::from_namespaces(client, target), " to another host", report).context("VIPs")?;
     one.shoal(&["service", "rm", "asker", "target"])?;
     Ok(())
 }
 
-/// The services `asker` and `target` on two hosts: the namespaces of their tasks, and the target's address.
-pub(super) fn between(cluster: &Cluster, network: &str) -> Result<(Netns, Netns, String)> {
+/// Starts the services `asker` and `target` on two hosts. Returns their tasks' namespaces and the target's
+/// address.
+pub(super) fn start_pair(cluster: &Cluster, network: &str) -> Result<(Netns, Netns, String)> {
     let on = |name: &str, host: &Host| {
         let constraint = format!("node.hostname=={}", host.name());
-        let tasks = cluster.sleepers(name, 1, &["--network", network, "--constraint", &constraint])?;
+        let tasks = cluster.create_sleepers(name, 1, &["--network", network, "--constraint", &constraint])?;
         host.task_net(tasks.first().context("no task")?)
     };
-    let asker = on("asker", &cluster.hosts[0])?;
+    let client = on("asker", &cluster.hosts[0])?;
     let target = on("target", &cluster.hosts[1])?;
     let address = target.addresses()?.into_iter().find(std::net::IpAddr::is_ipv4);
     let address = address.context("no address")?.to_string();
-    Ok((asker, target, address))
+    Ok((client, target, address))
 }
 
-/// The least that a network over VXLAN can cost: a link of that kind between the hosts, with nothing behind it.
-fn tunnel(one: &Host, two: &Host) -> Result<Way> {
+/// Creates a plain VXLAN link between the hosts, as the lower bound on the cost of a VXLAN network.
+fn tunnel(one: &Host, two: &Host) -> Result<TcpPath> {
     for (host, own, other) in [(one, 11, 12), (two, 12, 11)] {
         host.run(
             "ip",
@@ -103,29 +106,29 @@ fn tunnel(one: &Host, two: &Host) -> Result<Way> {
         host.run("ip", &format!("address add 203.0.113.{own}/24 dev plain"))?;
         host.run("ip", "link set plain up")?;
     }
-    Way::new(&one.net()?, &two.net()?, "203.0.113.12")
+    TcpPath::new(&one.net()?, &two.net()?, "203.0.113.12")
 }
 
-/// From one namespace to a listener in another.
-pub(super) struct Way {
+/// A path from one namespace to a listener in another.
+pub(super) struct TcpPath {
     from: Netns,
     to: String,
 }
 
-impl Way {
+impl TcpPath {
     pub(super) fn new(from: &Netns, listener: &Netns, address: &str) -> Result<Self> {
         let to = format!("{address}:{PORT}");
         listener.listen(&to, |stream| {
-            // A sender that failed says so itself.
-            thread::spawn(move || drop(swallow(stream)));
+            // The sender reports any failure.
+            thread::spawn(move || drop(sink(stream)));
         })?;
         Ok(Self {
-            from: from.again()?,
+            from: from.try_clone()?,
             to,
         })
     }
 
-    /// Bytes a second that arrive, of all streams.
+    /// Returns the bytes per second received over all streams.
     pub(super) fn rate(&self, streams: usize) -> Result<f64> {
         let senders = (0..streams)
             .map(|_| {
@@ -142,9 +145,9 @@ impl Way {
     }
 }
 
-/// Reads to the end and says how much there was.
-fn swallow(mut stream: TcpStream) -> Result<()> {
-    let (mut buffer, mut count) = (vec![0; PIECE], 0_u64);
+/// Reads to the end and replies with the number of bytes read.
+fn sink(mut stream: TcpStream) -> Result<()> {
+    let (mut buffer, mut count) = (vec![0; CHUNK_BYTES], 0_u64);
     loop {
         match stream.read(&mut buffer)? {
             0 => break,
@@ -156,14 +159,14 @@ fn swallow(mut stream: TcpStream) -> Result<()> {
 }
 
 fn send(mut stream: TcpStream) -> Result<f64> {
-    let piece = vec![0x5a; PIECE];
-    let begun = Instant::now();
-    while begun.elapsed() < SENDING {
-        stream.write_all(&piece)?;
+    let chunk = vec![0x5a; CHUNK_BYTES];
+    let start = Instant::now();
+    while start.elapsed() < SEND_DURATION {
+        stream.write_all(&chunk)?;
     }
     stream.shutdown(Shutdown::Write)?;
     let mut count = [0; 8];
     stream.read_exact(&mut count)?;
     let count = u32::try_from(u64::from_be_bytes(count) / 1000)?;
-    Ok(f64::from(count) * 1000.0 / begun.elapsed().as_secs_f64())
+    Ok(f64::from(count) * 1000.0 / start.elapsed().as_secs_f64())
 }

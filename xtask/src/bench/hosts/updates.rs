@@ -1,6 +1,7 @@
-//! A service of ten replicas that is updated while it gets a thousand requests a second: how many are lost.
+//! Counts lost requests while a service of ten replicas is updated under 1,000 requests a second.
 //!
-//! Half of the clients connect for each request, the others keep their connection; they ask all three hosts in turn.
+//! Half of the clients connect for each request and the others keep their connection. They cycle through all
+//! three hosts.
 
 use super::Cluster;
 use crate::bench::report::{Better, Figure, Report};
@@ -9,14 +10,14 @@ use shoal_tests::{Hammers, start_smooth};
 
 const REPLICAS: usize = 10;
 
-/// With 50 requests a second each.
+/// Number of clients, each sending 50 requests a second.
 const CLIENTS: usize = 20;
 
-/// Updates in each order, a rollback after each.
+/// Number of updates per update order, each followed by a rollback.
 const ROUNDS: usize = 3;
 
 pub(super) fn measure(cluster: &Cluster, report: &mut Report) -> Result<()> {
-    let asked = &cluster.hosts[0];
+    let host = &cluster.hosts[0];
     let addresses = start_smooth(&cluster.lan, &cluster.hosts, REPLICAS)?;
     let addresses: Vec<String> = addresses.into_iter().cycle().take(CLIENTS / 2).collect();
     let (mut lost, mut all, mut slowest) = (Vec::new(), 0, 0.0_f64);
@@ -27,9 +28,9 @@ pub(super) fn measure(cluster: &Cluster, report: &mut Report) -> Result<()> {
                 format!("--update-order={order}"),
                 format!("--env-add=ROUND={round}"),
             );
-            asked.shoal(&["service", "update", "-q", &order, &color, "smooth_web"])?;
-            asked.shoal(&["service", "rollback", "-q", "smooth_web"])?;
-            slowest = slowest.max(clients.slowest().as_secs_f64());
+            host.shoal(&["service", "update", "-q", &order, &color, "smooth_web"])?;
+            host.shoal(&["service", "rollback", "-q", "smooth_web"])?;
+            slowest = slowest.max(clients.max_latency().as_secs_f64());
             let (answered, failures) = clients.finish();
             ensure!(answered > 0, "nothing was answered");
             for failure in &failures {
@@ -39,7 +40,7 @@ pub(super) fn measure(cluster: &Cluster, report: &mut Report) -> Result<()> {
             lost.push(f64::from(u32::try_from(failures.len())?));
         }
     }
-    asked.shoal(&["stack", "rm", "--detach=false", "smooth"])?;
+    host.shoal(&["stack", "rm", "--detach=false", "smooth"])?;
     report.add(Figure {
         name: "requests lost while 10 replicas on three hosts are updated and rolled back, at 1,000 a second",
         unit: "",

@@ -1,11 +1,12 @@
-//! Writes that every member has to keep before they are acknowledged, beside etcd's on the same hosts.
+//! Benchmarks replicated, synced writes against etcd on the same hosts.
 //!
-//! The clients are the measuring program of the `api` crate: 64 at a time, spread over the three members of either side.
+//! The clients are the `api` crate's benchmark program: 64 concurrent ones, spread over each side's three
+//! members.
 
 use super::{Cluster, NAMES};
 use crate::bench::report::{Better, Figure, Report};
 use anyhow::{Context, Result, bail, ensure};
-use shoal_tests::{PATIENCE, until};
+use shoal_tests::{WAIT_TIMEOUT, until};
 use std::{
     path::{Path, PathBuf},
     process::{Child, Command, Stdio},
@@ -15,8 +16,8 @@ const ROUNDS: usize = 5;
 
 const SECONDS: &str = "3";
 
-/// Said before anything is built, as for the other peers.
-pub(crate) fn need_peer() -> Result<()> {
+/// Checks for etcd before anything is built.
+pub(crate) fn require_etcd() -> Result<()> {
     match Command::new("etcd")
         .arg("--version")
         .stdout(Stdio::null())
@@ -29,9 +30,9 @@ pub(crate) fn need_peer() -> Result<()> {
     }
 }
 
-/// The program of the clients, made before anything is measured.
+/// Builds the client program, before anything is measured.
 pub(super) fn build() -> Result<PathBuf> {
-    crate::bench::programs::built("examples/writes")
+    crate::bench::programs::build_program("examples/writes")
 }
 
 pub(super) fn measure(cluster: &Cluster, program: &Path, report: &mut Report) -> Result<()> {
@@ -40,7 +41,7 @@ pub(super) fn measure(cluster: &Cluster, program: &Path, report: &mut Report) ->
         .hosts
         .iter()
         .map(|host| {
-            host.outside(Path::new("/run/shoal/shoal.sock"))
+            host.external_path(Path::new("/run/shoal/shoal.sock"))
                 .display()
                 .to_string()
         })
@@ -79,13 +80,14 @@ pub(super) fn measure(cluster: &Cluster, program: &Path, report: &mut Report) ->
     })
 }
 
-/// Acknowledged writes a second. The program runs beside the switch, from where it reaches all hosts.
-fn rate(cluster: &Cluster, program: &Path, words: &str) -> Result<f64> {
-    let said = cluster.lan.net.run(&program.display().to_string(), words)?;
-    Ok(said.trim_end().parse()?)
+/// Returns the acknowledged writes per second. The program runs in the switch's namespace, from which it
+/// reaches all hosts.
+fn rate(cluster: &Cluster, program: &Path, args: &str) -> Result<f64> {
+    let output = cluster.lan.net.run(&program.display().to_string(), args)?;
+    Ok(output.trim_end().parse()?)
 }
 
-/// Three members on the cluster's hosts, with their data beside Shoal's.
+/// Three etcd members on the cluster's hosts, with their data next to Shoal's.
 struct Etcd {
     members: Vec<Child>,
     clients: Vec<String>,
@@ -93,18 +95,18 @@ struct Etcd {
 
 impl Etcd {
     fn start(cluster: &Cluster) -> Result<Self> {
-        let place = |number: usize| format!("http://198.51.100.{}", 11 + number);
+        let url = |number: usize| format!("http://198.51.100.{}", 11 + number);
         let all: Vec<String> = (0..NAMES.len())
-            .map(|number| format!("{}={}:2380", NAMES[number], place(number)))
+            .map(|number| format!("{}={}:2380", NAMES[number], url(number)))
             .collect();
         let mut etcd = Self {
             members: Vec::new(),
             clients: (0..NAMES.len())
-                .map(|number| format!("{}:2379", place(number)))
+                .map(|number| format!("{}:2379", url(number)))
                 .collect(),
         };
         for (number, host) in cluster.hosts.iter().enumerate() {
-            let (peers, clients) = (format!("{}:2380", place(number)), &etcd.clients[number]);
+            let (peers, clients) = (format!("{}:2380", url(number)), &etcd.clients[number]);
             let mut command = host.command("etcd");
             command
                 .args(["--name", NAMES[number], "--initial-cluster", &all.join(",")])
@@ -121,15 +123,15 @@ impl Etcd {
                     clients,
                 ])
                 .arg("--data-dir")
-                .arg(host.folder().join("etcd"))
+                .arg(host.dir().join("etcd"))
                 .stdin(Stdio::null())
                 .stdout(Stdio::null())
                 .stderr(Stdio::null());
             etcd.members.push(command.spawn().context("etcd")?);
         }
-        until("etcd to have a leader", PATIENCE, || {
-            let words = format!("-sf {}/health", etcd.clients[0]);
-            let health = cluster.lan.net.run("curl", &words)?;
+        until("etcd to have a leader", WAIT_TIMEOUT, || {
+            let args = format!("-sf {}/health", etcd.clients[0]);
+            let health = cluster.lan.net.run("curl", &args)?;
             ensure!(health.contains("true"), "{health}");
             Ok(())
         })?;
@@ -140,7 +142,7 @@ impl Etcd {
 impl Drop for Etcd {
     fn drop(&mut self) {
         for member in &mut self.members {
-            // One that has ended is what is wanted.
+            // The process may have exited already.
             drop(member.kill());
             drop(member.wait());
         }

@@ -1,11 +1,11 @@
-//! A name asked for 10,000 times a second by one container: how long an answer takes.
+//! Measures DNS latency while one container sends 10,000 queries a second.
 //!
-//! Questions go out by the clock, whether or not earlier ones were answered, as they would from many programs.
+//! Queries are sent on a fixed schedule regardless of responses, as they would be from many programs.
 
 use super::Pair;
 use crate::bench::report::{Better, Figure, Report};
 use anyhow::{Result, ensure};
-use shoal_tests::{RESOLVER, question};
+use shoal_tests::{RESOLVER, dns_query};
 use std::{
     collections::BTreeMap,
     io::ErrorKind,
@@ -15,26 +15,26 @@ use std::{
 
 const RATE: u32 = 10_000;
 const ROUNDS: usize = 10;
-/// Of a round of one second: fewer answers than this mean that the rate was not carried.
-const LEAST: usize = 9_900;
-/// Questions that took longer than this to go out were fewer a second than they should have been.
-const LONGEST: Duration = Duration::from_millis(1_010);
+/// Minimum number of responses in a one-second round for the rate to count as sustained.
+const MIN_RESPONSES: usize = 9_900;
+/// Maximum time to send a round's queries. Any longer and the rate was too low.
+const MAX_SEND_TIME: Duration = Duration::from_millis(1_010);
 
-/// What has not come this long after the last question is lost.
-const LAST: Duration = Duration::from_millis(500);
+/// A response that has not arrived this long after the last query is lost.
+const RESPONSE_TIMEOUT: Duration = Duration::from_millis(500);
 
 pub(crate) fn measure(pair: &Pair, report: &mut Report) -> Result<()> {
     let mut samples = Vec::new();
     for _ in 0..ROUNDS {
-        let Round { asked_in, mut times } = pair.asker.inside(ask_for_a_second)??;
+        let Round { send_time, mut times } = pair.client.inside(run_round)??;
         ensure!(
-            asked_in <= LONGEST,
-            "{RATE} questions took {asked_in:?} to be asked, at most {LONGEST:?} is a rate of {RATE} a second: measure on \
-             a machine that does nothing else"
+            send_time <= MAX_SEND_TIME,
+            "sending {RATE} queries took {send_time:?}, expected at most {MAX_SEND_TIME:?} for a rate \
+             of {RATE} a second: measure on an idle machine"
         );
         ensure!(
-            times.len() >= LEAST,
-            "{} of {RATE} questions were answered",
+            times.len() >= MIN_RESPONSES,
+            "{} of {RATE} queries were answered",
             times.len()
         );
         times.sort();
@@ -51,43 +51,43 @@ pub(crate) fn measure(pair: &Pair, report: &mut Report) -> Result<()> {
 }
 
 struct Round {
-    /// From the first question to the last.
-    asked_in: Duration,
-    /// Of each answer that came.
+    /// Time from the first query to the last.
+    send_time: Duration,
+    /// The latency of each response.
     times: Vec<Duration>,
 }
 
-fn ask_for_a_second() -> Result<Round> {
+fn run_round() -> Result<Round> {
     let socket = UdpSocket::bind("0.0.0.0:0")?;
     socket.connect(RESOLVER)?;
     socket.set_nonblocking(true)?;
-    let mut question = question("target", 1)?;
-    let mut asked: BTreeMap<u16, Instant> = BTreeMap::new();
+    let mut question = dns_query("target", 1)?;
+    let mut pending: BTreeMap<u16, Instant> = BTreeMap::new();
     let mut times = Vec::new();
-    let begun = Instant::now();
-    let mut asked_in = Duration::ZERO;
+    let start = Instant::now();
+    let mut send_time = Duration::ZERO;
     let mut next: u16 = 0;
-    while u32::from(next) < RATE || begun.elapsed() < Duration::from_secs(1) + LAST {
-        if u32::from(next) < RATE && begun.elapsed() >= Duration::from_secs(1) / RATE * u32::from(next) {
+    while u32::from(next) < RATE || start.elapsed() < Duration::from_secs(1) + RESPONSE_TIMEOUT {
+        if u32::from(next) < RATE && start.elapsed() >= Duration::from_secs(1) / RATE * u32::from(next) {
             question[..2].copy_from_slice(&next.to_be_bytes());
-            asked.insert(next, Instant::now());
+            pending.insert(next, Instant::now());
             socket.send(&question)?;
-            asked_in = begun.elapsed();
+            send_time = start.elapsed();
             next += 1;
         }
-        let mut answer = [0; 512];
-        match socket.recv(&mut answer) {
+        let mut response = [0; 512];
+        match socket.recv(&mut response) {
             Ok(_) => {
-                let id = u16::from_be_bytes([answer[0], answer[1]]);
-                times.extend(asked.remove(&id).map(|then| then.elapsed()));
+                let id = u16::from_be_bytes([response[0], response[1]]);
+                times.extend(pending.remove(&id).map(|then| then.elapsed()));
             }
             Err(error) if error.kind() == ErrorKind::WouldBlock => {
-                if u32::from(next) == RATE && asked.is_empty() {
+                if u32::from(next) == RATE && pending.is_empty() {
                     break;
                 }
             }
             Err(error) => return Err(error.into()),
         }
     }
-    Ok(Round { asked_in, times })
+    Ok(Round { send_time, times })
 }

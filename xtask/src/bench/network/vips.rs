@@ -1,6 +1,6 @@
-//! A service's VIP beside the address of the container behind it: the time of an exchange, connections a second.
+//! Compares a service's VIP with its container's address: round-trip time and connections per second.
 //!
-//! One after the other, in turns, over the same links; what is given is VIP over direct.
+//! The two alternate over the same links, and the figures are ratios of VIP to direct.
 
 use super::Pair;
 use crate::bench::report::{Better, Figure, Report};
@@ -16,44 +16,44 @@ const PORT: u16 = 9000;
 
 const ROUNDS: usize = 20;
 
-/// Exchanges of one byte over one connection, and connections one after the other: of each round.
+/// Per round: the number of one-byte round trips on one connection, and the number of sequential connections.
 const EXCHANGES: usize = 2_000;
 const CONNECTIONS: usize = 500;
 
-const PATIENCE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// `place` says in the figures' names where the two are.
-pub(crate) fn measure(pair: &Pair, place: &str, report: &mut Report) -> Result<()> {
+/// Measures both figures. `location` is inserted into their names to show where the containers are.
+pub(crate) fn measure(pair: &Pair, location: &str, report: &mut Report) -> Result<()> {
     pair.target.listen(&format!("0.0.0.0:{PORT}"), |stream| {
-        // A client that is done closes: that is the end of it.
-        drop(repeat(stream));
+        // The client ends the exchange by closing the connection.
+        drop(echo(stream));
     })?;
     let socket =
         |name: &str| -> Result<SocketAddr> { Ok(format!("{}:{PORT}", pair.address(name)?).parse()?) };
     let (vip, direct) = (socket("target")?, socket("tasks.target")?);
     let (mut latencies, mut rates) = (Vec::new(), Vec::new());
-    let mut middles = Vec::new();
+    let mut medians = Vec::new();
     for _ in 0..ROUNDS {
-        let (through, straight) = (exchange(&pair.asker, vip)?, exchange(&pair.asker, direct)?);
-        middles.push(straight);
+        let (through, straight) = (exchange(&pair.client, vip)?, exchange(&pair.client, direct)?);
+        medians.push(straight);
         latencies.push(through.as_secs_f64() / straight.as_secs_f64());
-        let (through, straight) = (connect(&pair.asker, vip)?, connect(&pair.asker, direct)?);
+        let (through, straight) = (connect(&pair.client, vip)?, connect(&pair.client, direct)?);
         rates.push(straight.as_secs_f64() / through.as_secs_f64());
     }
-    middles.sort();
+    medians.sort();
     report.add(Figure {
-        name: &format!("an exchange through a VIP{place}, as a part of the time of a direct one"),
+        name: &format!("an exchange through a VIP{location}, as a part of the time of a direct one"),
         unit: "",
         goal: 1.1,
         better: Better::Less,
         samples: latencies,
         remark: format!(
             "medians of {EXCHANGES} exchanges of one byte over one connection between two containers; a direct one took {:.1} µs",
-            middles[ROUNDS / 2].as_secs_f64() * 1e6
+            medians[ROUNDS / 2].as_secs_f64() * 1e6
         ),
     })?;
     report.add(Figure {
-        name: &format!("new connections through a VIP{place}, as a part of direct ones"),
+        name: &format!("new connections through a VIP{location}, as a part of direct ones"),
         unit: "",
         goal: 0.9,
         better: Better::More,
@@ -62,7 +62,7 @@ pub(crate) fn measure(pair: &Pair, place: &str, report: &mut Report) -> Result<(
     })
 }
 
-fn repeat(mut stream: TcpStream) -> Result<()> {
+fn echo(mut stream: TcpStream) -> Result<()> {
     stream.set_nodelay(true)?;
     let mut byte = [0];
     while stream.read(&mut byte)? == 1 {
@@ -72,27 +72,27 @@ fn repeat(mut stream: TcpStream) -> Result<()> {
 }
 
 fn open(to: SocketAddr) -> Result<TcpStream> {
-    let stream = TcpStream::connect_timeout(&to, PATIENCE).with_context(|| to.to_string())?;
+    let stream = TcpStream::connect_timeout(&to, TIMEOUT).with_context(|| to.to_string())?;
     stream.set_nodelay(true)?;
-    stream.set_read_timeout(Some(PATIENCE))?;
+    stream.set_read_timeout(Some(TIMEOUT))?;
     Ok(stream)
 }
 
-fn once(stream: &mut TcpStream) -> Result<()> {
+fn round_trip(stream: &mut TcpStream) -> Result<()> {
     stream.write_all(b"x")?;
     stream.read_exact(&mut [0])?;
     Ok(())
 }
 
-/// The median of an exchange.
+/// Returns the median round-trip time.
 fn exchange(from: &Netns, to: SocketAddr) -> Result<Duration> {
     let measure = || -> Result<Duration> {
         let mut stream = open(to)?;
         let mut times = Vec::with_capacity(EXCHANGES);
         for _ in 0..EXCHANGES {
-            let begun = Instant::now();
-            once(&mut stream)?;
-            times.push(begun.elapsed());
+            let start = Instant::now();
+            round_trip(&mut stream)?;
+            times.push(start.elapsed());
         }
         times.sort();
         Ok(times[EXCHANGES / 2])
@@ -100,14 +100,14 @@ fn exchange(from: &Netns, to: SocketAddr) -> Result<Duration> {
     from.inside(measure)?
 }
 
-/// The time of all connections.
+/// Returns the total time of all connections.
 fn connect(from: &Netns, to: SocketAddr) -> Result<Duration> {
     let measure = || -> Result<Duration> {
-        let begun = Instant::now();
+        let start = Instant::now();
         for _ in 0..CONNECTIONS {
-            once(&mut open(to)?)?;
+            round_trip(&mut open(to)?)?;
         }
-        Ok(begun.elapsed())
+        Ok(start.elapsed())
     };
     from.inside(measure)?
 }

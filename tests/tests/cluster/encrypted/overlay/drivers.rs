@@ -1,18 +1,18 @@
-//! Kinds of networks across hosts: over an IPv6 underlay, `bridge`, `--attachable`, a replaced `ingress`, and the
-//! network options of a compose file.
+//! Network variants across hosts: an IPv6 underlay, `bridge`, `--attachable`, a replaced `ingress`, and
+//! Compose network options.
 //!
-//! Those that one host can show are in `tests/tests/network`.
+//! Single-host cases are in `tests/tests/network`.
 
-use super::{HOSTS, all_meet, deploy, task_on_each, wait_verified, web_address};
+use super::{HOSTS, deploy, task_on_each, wait_all_reachable, wait_verified, web_address};
 use anyhow::{Context, Result, ensure};
 use rustix::net::{
     AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, ipproto, recv, sendto, socket_with,
 };
-use shoal_tests::{Host, HostOptions, Lan, Netns, PATIENCE, cluster, finish, join, until, wait_nodes};
+use shoal_tests::{Host, HostOptions, Lan, Netns, WAIT_TIMEOUT, cluster, finish, join, until, wait_nodes};
 use std::{collections::BTreeSet, net::SocketAddr};
 
 #[test]
-fn hosts_that_have_only_ipv6_carry_both_kinds_of_networks() -> Result<()> {
+fn overlays_work_on_ipv6_only_hosts() -> Result<()> {
     let lan = Lan::new()?;
     lan.net.run("ip", "address add 2001:db8::1/64 dev lan nodad")?;
     let mut hosts = Vec::new();
@@ -35,8 +35,8 @@ fn hosts_that_have_only_ipv6_carry_both_kinds_of_networks() -> Result<()> {
     join(&hosts[1], &hosts[0], "manager")?;
     join(&hosts[2], &hosts[0], "worker")?;
     wait_nodes(&hosts[1], 3)?;
-    all_meet(&deploy(&hosts, "sealed", &[], &["-p", "8080:80"])?, "sealed")?;
-    all_meet(
+    wait_all_reachable(&deploy(&hosts, "sealed", &[], &["-p", "8080:80"])?, "sealed")?;
+    wait_all_reachable(
         &deploy(&hosts, "plain", &["--opt", "encrypted=false"], &[])?,
         "plain",
     )?;
@@ -46,20 +46,20 @@ fn hosts_that_have_only_ipv6_carry_both_kinds_of_networks() -> Result<()> {
 }
 
 #[test]
-fn a_bridge_network_joins_the_members_of_each_node_only_unless_it_is_a_stacks() -> Result<()> {
+fn bridge_network_is_node_local_except_in_stacks() -> Result<()> {
     let lan = Lan::new()?;
     let hosts = cluster(&lan, &["one"], &["two"])?;
     let tasks = deploy(&hosts, "web", &["--driver", "bridge"], &["-p", "8080:80"])?;
     wait_pages(&lan, &format!("{}:8080", HOSTS[0]), 2)?;
-    all_meet(&tasks[..1], "web")?;
+    wait_all_reachable(&tasks[..1], "web")?;
     let found = tasks[0].lookup("tasks.web")?;
     ensure!(found == tasks[0].addresses()?[..1], "{found:?}");
     ensure!(
         tasks[0].get(&web_address(&tasks[1])?).is_err(),
-        "the other node's task answers"
+        "the other node's task is reachable"
     );
 
-    let file = hosts[0].folder().join("compose.yaml");
+    let file = hosts[0].dir().join("compose.yaml");
     let stack = serde_json::json!({
         "networks": {"default": {"driver": "bridge"}},
         "services": {"page": {
@@ -71,7 +71,7 @@ fn a_bridge_network_joins_the_members_of_each_node_only_unless_it_is_a_stacks() 
     });
     std::fs::write(&file, stack.to_string())?;
     hosts[0].shoal(&["stack", "deploy", "-c", &file.display().to_string(), "app"])?;
-    all_meet(&task_on_each(&hosts, "app_page")?, "page")?;
+    wait_all_reachable(&task_on_each(&hosts, "app_page")?, "page")?;
     wait_verified(&hosts[0])?;
     finish(hosts)
 }
@@ -81,7 +81,7 @@ fn a_container_joins_an_attachable_network_and_reaches_another_node() -> Result<
     let lan = Lan::new()?;
     let hosts = cluster(&lan, &["one"], &["two"])?;
     let tasks = deploy(&hosts, "web", &["--attachable"], &[])?;
-    all_meet(&tasks, "web")?;
+    wait_all_reachable(&tasks, "web")?;
     ensure!(hosts[0].inspect("network", "web")?["Attachable"] == true);
     let url = format!("http://{}/", web_address(&tasks[1])?);
     let page = hosts[0].shoal(&[
@@ -99,7 +99,7 @@ fn a_container_joins_an_attachable_network_and_reaches_another_node() -> Result<
 }
 
 #[test]
-fn the_ingress_network_is_replaced_while_nobody_uses_it() -> Result<()> {
+fn unused_ingress_network_can_be_replaced() -> Result<()> {
     let lan = Lan::new()?;
     let hosts = cluster(&lan, &["one"], &["two"])?;
     let create = [
@@ -110,7 +110,7 @@ fn the_ingress_network_is_replaced_while_nobody_uses_it() -> Result<()> {
         "10.11.0.0/16",
         "ingress",
     ];
-    // The same subnet twice: the way to encrypt a plain one.
+    // Recreating it with the same subnet is how a plain ingress network gets encrypted.
     hosts[0].shoal(&[&create[..], &["--opt", "encrypted=false"]].concat())?;
     hosts[0].shoal(&create)?;
     ensure!(hosts[0].inspect("network", "ingress")?["Encrypted"] == true);
@@ -131,13 +131,13 @@ fn the_ingress_network_is_replaced_while_nobody_uses_it() -> Result<()> {
     let address = web_address(task_on_each(&hosts, "web")?.last().context("no task")?)?;
     ensure!(address.starts_with("10.11."), "{address}");
     wait_pages(&lan, &format!("{}:8080", HOSTS[0]), 2)?;
-    let refused = hosts[0].shoal_fails(1, &create)?;
-    ensure!(refused.contains("service \"web\""), "{refused}");
+    let error = hosts[0].shoal_fails(1, &create)?;
+    ensure!(error.contains("service \"web\""), "{error}");
     finish(hosts)
 }
 
 #[test]
-fn a_stacks_chosen_addresses_round_robin_names_and_ports_work_across_hosts() -> Result<()> {
+fn static_addresses_dnsrr_and_ports_work_across_hosts() -> Result<()> {
     let lan = Lan::new()?;
     let hosts = cluster(&lan, &["one"], &["two"])?;
     let command = shoal_tests::WEB.map(|word| word.replace('$', "$$"));
@@ -165,21 +165,21 @@ fn a_stacks_chosen_addresses_round_robin_names_and_ports_work_across_hosts() -> 
     hosts[0].shoal(&["stack", "deploy", "-c", &file, "app"])?;
     let each = task_on_each(&hosts, "app_each")?;
     let fixed = hosts[1].task_net(&hosts[0].running("app_fixed", 1)?[0])?;
-    let page = until("the page", PATIENCE, || fixed.get("127.0.0.1:80"))?;
+    let page = until("the page", WAIT_TIMEOUT, || fixed.get("127.0.0.1:80"))?;
     for (from, to) in [
         (&each[0], "10.9.0.77:80".to_owned()),
         (&each[0], "[fd00:9::77]:80".to_owned()),
         (&lan.net, format!("{}:8080", HOSTS[0])),
         (&lan.net, format!("{}:8091", HOSTS[0])),
     ] {
-        ensure!(until(&to, PATIENCE, || from.get(&to))? == page, "{to}");
+        ensure!(until(&to, WAIT_TIMEOUT, || from.get(&to))? == page, "{to}");
     }
     let elsewhere = lan.net.get(&format!("{}:8080", HOSTS[1]));
     ensure!(
         elsewhere.is_err(),
-        "the port answers on another address than its host_ip"
+        "the port is reachable on an address other than its host_ip"
     );
-    until("the name to stand for both tasks", PATIENCE, || {
+    until("the name to resolve to both tasks", WAIT_TIMEOUT, || {
         let found = each[0].lookup("each")?.into_iter();
         let pages = found.map(|address| each[0].get(&SocketAddr::new(address, 80).to_string()));
         let pages = pages.collect::<Result<BTreeSet<_>>>()?;
@@ -190,9 +190,10 @@ fn a_stacks_chosen_addresses_round_robin_names_and_ports_work_across_hosts() -> 
     finish(hosts)
 }
 
-/// Sends the first packet of an association to port 3868 of the first host. Raw sockets need no SCTP in the kernel.
+/// Sends the first packet of an SCTP association to port 3868 of the first host. Raw sockets work without
+/// kernel SCTP support.
 fn sctp_arrives(client: &Netns, task: &Netns) -> Result<()> {
-    /// From port 5000, with its CRC32c, without which it would not be tracked: one INIT chunk.
+    /// One INIT chunk from port 5000. Conntrack ignores it unless the CRC32c is valid.
     const INIT: [u8; 32] = [
         19, 136, 15, 28, 0, 0, 0, 0, 229, 103, 81, 7, 1, 0, 0, 20, 0, 0, 0, 1, 0, 1, 0, 0, 0, 1, 0, 1, 0, 0,
         0, 1,
@@ -203,7 +204,7 @@ fn sctp_arrives(client: &Netns, task: &Netns) -> Result<()> {
     let host = SocketAddr::new(HOSTS[0].parse()?, 0);
     sendto(&from, &INIT, SendFlags::empty(), &host)?;
     let mut packet = [0; 128];
-    until("the SCTP packet", PATIENCE, || {
+    until("the SCTP packet", WAIT_TIMEOUT, || {
         Ok(recv(&to, &mut packet, RecvFlags::empty())?)
     })?;
     ensure!(
@@ -214,7 +215,7 @@ fn sctp_arrives(client: &Netns, task: &Netns) -> Result<()> {
 }
 
 fn wait_pages(lan: &Lan, address: &str, count: usize) -> Result<()> {
-    until("the published port to lead to every task", PATIENCE, || {
+    until("the published port to reach every task", WAIT_TIMEOUT, || {
         let pages = Host::pages(&lan.net, address, 20)?;
         ensure!(pages.len() == count, "{pages:?}");
         Ok(())

@@ -1,20 +1,21 @@
-//! Three hosts with ufw, with firewalld, and with Docker in a Swarm of its own.
+//! Three hosts running ufw, firewalld, or Docker with its own swarm.
 //!
-//! The programs are Debian's (`cargo xtask firewalls`). They run in the hosts' namespaces and write to overlays.
+//! The programs are Debian's (`cargo xtask firewalls`). They run in the hosts' namespaces and write to
+//! overlays.
 
 mod docker;
 
-use super::{HOSTS, all_meet, deploy, wait_verified};
+use super::{HOSTS, deploy, wait_all_reachable, wait_verified};
 use anyhow::{Context, Result, ensure};
-use shoal_tests::{Host, Lan, Netns, PATIENCE, cluster, dist, finish, until};
+use shoal_tests::{Host, Lan, Netns, WAIT_TIMEOUT, cluster, dist, finish, until};
 use std::fs::{self, File};
 use std::process::{Child, Stdio};
 use std::thread;
 
-/// The ports that the documentation asks to open.
+/// The ports that the documentation tells users to open.
 const PORTS: [&str; 3] = ["2377/tcp", "2378/udp", "51877/udp"];
 
-/// A system bus on the host's own `/run` that starts no services.
+/// Configuration of a system bus on the host's private `/run` that starts no services.
 const BUS: &str = r#"<busconfig><listen>unix:path=/run/dbus/system_bus_socket</listen>
     <policy context="default"><allow own="*"/><allow send_destination="*"/><allow receive_sender="*"/></policy>
     </busconfig>"#;
@@ -25,7 +26,7 @@ fn networks_work_beside_ufw() -> Result<()> {
     let hosts = cluster(&lan, &["one"], &["two", "three"])?;
     on_each(&hosts, |host| {
         mount_packages(host)?;
-        // As the package's installation does.
+        // Replicates the package's post-install step.
         host.run(
             "cp",
             "-rL /usr/share/ufw/iptables/. /usr/share/ufw/ufw.conf /etc/ufw/",
@@ -53,7 +54,7 @@ fn networks_work_beside_firewalld() -> Result<()> {
     on_each(&hosts, |host| host.run("firewall-cmd", "--reload"))?;
     services.check(&lan, &hosts)?;
     expect_other_ports_closed(&lan, &hosts[0])?;
-    // Their tables stay, and Shoal has to take its rules out of them.
+    // firewalld's tables remain, and Shoal must remove its rules from them.
     drop(daemons);
     finish(hosts)
 }
@@ -61,12 +62,12 @@ fn networks_work_beside_firewalld() -> Result<()> {
 fn start_firewalld(host: &Host) -> Result<[Daemon; 2]> {
     mount_packages(host)?;
     host.run("mkdir", "/run/dbus")?;
-    fs::write(host.outside("/run/dbus/bus.conf".as_ref()), BUS)?;
+    fs::write(host.external_path("/run/dbus/bus.conf".as_ref()), BUS)?;
     let bus = Daemon::start(host, "dbus-daemon", "--nofork --config-file /run/dbus/bus.conf")?;
-    until("the bus", PATIENCE, || {
+    until("the bus", WAIT_TIMEOUT, || {
         host.run("test", "-S /run/dbus/system_bus_socket")
     })?;
-    // A locked table, as firewalld 2.2 makes it, is tested in `tests/tests/network/firewall.rs`.
+    // An owned table, as firewalld 2.2 creates it, is tested in `tests/tests/network/firewall.rs`.
     host.run(
         "sed",
         "-i s/^NftablesTableOwner=yes/NftablesTableOwner=no/ /etc/firewalld/firewalld.conf",
@@ -76,13 +77,15 @@ fn start_firewalld(host: &Host) -> Result<[Daemon; 2]> {
         &PORTS.map(|port| format!("--add-port={port}")).join(" "),
     )?;
     let firewalld = Daemon::start(host, "firewalld", "--nofork --nopid --log-target console")?;
-    until("firewalld", PATIENCE * 2, || host.run("firewall-cmd", "--state"))
-        .with_context(|| log(host, "firewalld"))?;
+    until("firewalld", WAIT_TIMEOUT * 2, || {
+        host.run("firewall-cmd", "--state")
+    })
+    .with_context(|| log(host, "firewalld"))?;
     Ok([firewalld, bus])
 }
 
 fn expect_other_ports_closed(lan: &Lan, first: &Host) -> Result<()> {
-    first.net()?.tell_who_asks(9000)?;
+    first.net()?.serve_client_address(9000)?;
     ensure!(
         lan.net.get(&format!("{}:9000", HOSTS[0])).is_err(),
         "the firewall is open"
@@ -90,27 +93,27 @@ fn expect_other_ports_closed(lan: &Lan, first: &Host) -> Result<()> {
     Ok(())
 }
 
-/// A global service in an encrypted network, with a published port, and one in a plain network.
+/// Two global services: one on an encrypted network with a published port, one on a plain network.
 struct Services {
-    sealed: Vec<Netns>,
+    encrypted: Vec<Netns>,
     plain: Vec<Netns>,
 }
 
 impl Services {
     fn deploy(lan: &Lan, hosts: &[Host]) -> Result<Self> {
-        lan.net.tell_who_asks(8000)?;
+        lan.net.serve_client_address(8000)?;
         Ok(Self {
-            sealed: deploy(hosts, "sealed", &[], &["-p", "8080:80"])?,
+            encrypted: deploy(hosts, "sealed", &[], &["-p", "8080:80"])?,
             plain: deploy(hosts, "plain", &["--opt", "encrypted=false"], &[])?,
         })
     }
 
-    /// Checks traffic between containers, from the outside and to the outside, on every host.
+    /// Checks container-to-container, ingress and egress traffic on every host.
     fn check(&self, lan: &Lan, hosts: &[Host]) -> Result<()> {
-        all_meet(&self.sealed, "sealed")?;
-        all_meet(&self.plain, "plain")?;
-        for (address, task) in HOSTS.iter().zip(&self.sealed) {
-            until("the ways in and out", PATIENCE, || {
+        wait_all_reachable(&self.encrypted, "sealed")?;
+        wait_all_reachable(&self.plain, "plain")?;
+        for (address, task) in HOSTS.iter().zip(&self.encrypted) {
+            until("ingress and egress to work", WAIT_TIMEOUT, || {
                 let pages = Host::pages(&lan.net, &format!("{address}:8080"), 20)?;
                 ensure!(pages.len() == hosts.len(), "{pages:?}");
                 let seen = task.get("198.51.100.1:8000")?;
@@ -122,29 +125,29 @@ impl Services {
     }
 }
 
-/// Shows the packages as installed in this host, and keeps what they write from the machine's own folders.
+/// Overlays the packages on this host's file system, which also keeps their writes off the machine.
 fn mount_packages(host: &Host) -> Result<()> {
     let packages = dist()
         .join("../firewalls")
         .canonicalize()
         .context("run `cargo xtask firewalls`")?;
     host.run("mount", "-t tmpfs log /var/log")?;
-    for folder in ["usr", "etc", "opt", "var/lib"] {
-        let (upper, work) = (format!("/run/upper/{folder}"), format!("/run/work/{folder}"));
+    for dir in ["usr", "etc", "opt", "var/lib"] {
+        let (upper, work) = (format!("/run/upper/{dir}"), format!("/run/work/{dir}"));
         host.run("mkdir", &format!("-p {upper} {work}"))?;
-        let lower = match packages.join(folder) {
-            files if files.exists() => format!("{}:/{folder}", files.display()),
-            _ => format!("/{folder}"),
+        let lower = match packages.join(dir) {
+            files if files.exists() => format!("{}:/{dir}", files.display()),
+            _ => format!("/{dir}"),
         };
         host.run(
             "mount",
-            &format!("-t overlay -o lowerdir={lower},upperdir={upper},workdir={work} packages /{folder}"),
+            &format!("-t overlay -o lowerdir={lower},upperdir={upper},workdir={work} packages /{dir}"),
         )?;
     }
     Ok(())
 }
 
-/// Works on all hosts at the same time.
+/// Runs `work` for all hosts in parallel.
 fn on_each<T: Send>(hosts: &[Host], work: impl Fn(&Host) -> Result<T> + Sync) -> Result<Vec<T>> {
     thread::scope(|scope| {
         let threads: Vec<_> = hosts.iter().map(|host| scope.spawn(|| work(host))).collect();
@@ -155,14 +158,14 @@ fn on_each<T: Send>(hosts: &[Host], work: impl Fn(&Host) -> Result<T> + Sync) ->
     })
 }
 
-/// A process in a host, killed when this is dropped.
+/// A process on a host, killed on drop.
 struct Daemon(Child);
 
 impl Daemon {
-    fn start(host: &Host, program: &str, words: &str) -> Result<Self> {
-        let log = File::create(host.folder().join(format!("{program}.log")))?;
+    fn start(host: &Host, program: &str, args: &str) -> Result<Self> {
+        let log = File::create(host.dir().join(format!("{program}.log")))?;
         let mut command = host.command(program);
-        command.args(words.split_whitespace()).stdin(Stdio::null());
+        command.args(args.split_whitespace()).stdin(Stdio::null());
         Ok(Self(command.stdout(log.try_clone()?).stderr(log).spawn()?))
     }
 }
@@ -175,5 +178,5 @@ impl Drop for Daemon {
 }
 
 fn log(host: &Host, program: &str) -> String {
-    fs::read_to_string(host.folder().join(format!("{program}.log"))).unwrap_or_default()
+    fs::read_to_string(host.dir().join(format!("{program}.log"))).unwrap_or_default()
 }

@@ -1,10 +1,10 @@
-//! Keys of nodes: the daily change, and a change on demand while the manager stalls.
+//! WireGuard key rotation: daily, and on demand while the manager is stalled.
 //!
-//! That connections survive a change is tested in `tests/tests/cluster/encrypted.rs`.
+//! That connections survive a rotation is tested in `tests/tests/cluster/encrypted.rs`.
 
-use super::{all_meet, deploy};
+use super::{deploy, wait_all_reachable};
 use anyhow::{Context, Result, ensure};
-use shoal_tests::{Host, Lan, PATIENCE, cluster, finish, text, until};
+use shoal_tests::{Host, Lan, WAIT_TIMEOUT, cluster, finish, text, until};
 use std::{
     collections::BTreeSet,
     fs::{self, File},
@@ -14,7 +14,7 @@ use std::{
 };
 
 #[test]
-fn a_key_that_is_a_day_old_is_replaced() -> Result<()> {
+fn day_old_key_is_rotated() -> Result<()> {
     let lan = Lan::new()?;
     let mut hosts = cluster(&lan, &["one"], &["two"])?;
     let tasks = deploy(&hosts, "web", &[], &[])?;
@@ -23,15 +23,15 @@ fn a_key_that_is_a_day_old_is_replaced() -> Result<()> {
         Ok(text(&node["Description"]["Encryption"], "PublicKey"))
     };
     let old = key(&hosts[0])?;
-    let file = File::open(hosts[1].outside(&hosts[1].state_dir().join("worker/wireguard.key")))?;
+    let file = File::open(hosts[1].external_path(&hosts[1].state_dir().join("worker/wireguard.key")))?;
     file.set_modified(SystemTime::now() - Duration::from_secs(24 * 3600))?;
-    // A running daemon looks only every ten seconds.
+    // A running daemon checks only every ten seconds.
     hosts[1].restart_daemon()?;
-    until("a new key", PATIENCE, || {
+    until("a new key", WAIT_TIMEOUT, || {
         ensure!(key(&hosts[0])? != old);
         Ok(())
     })?;
-    all_meet(&tasks, "web")?;
+    wait_all_reachable(&tasks, "web")?;
     finish(hosts)
 }
 
@@ -41,14 +41,14 @@ fn commands_survive_a_manager_that_stalls() -> Result<()> {
     let hosts = cluster(&lan, &["one"], &["two"])?;
     let (manager, worker) = (&hosts[0], &hosts[1]);
     manager.create_web("web", &["--constraint", "node.hostname==two"])?;
-    let context = worker.folder().join("context.toml");
+    let context = worker.dir().join("context.toml");
     fs::write(&context, manager.shoal(&["cluster", "client-cert"])?)?;
-    let remote = |words: &[&str]| {
-        let mut command = worker.shoal_command(words);
-        command.env("XDG_CONFIG_HOME", worker.folder());
+    let remote = |args: &[&str]| {
+        let mut command = worker.shoal_command(args);
+        command.env("XDG_CONFIG_HOME", worker.dir());
         command
     };
-    succeeds(spawn(remote(&[
+    expect_success(spawn(remote(&[
         "context",
         "import",
         "far",
@@ -60,25 +60,25 @@ fn commands_survive_a_manager_that_stalls() -> Result<()> {
     ];
     cats.iter_mut().try_for_each(echo)?;
     let rotation = spawn(manager.shoal_command(&["cluster", "rotate-keys", "two"]))?;
-    let next_key = worker.outside(&worker.state_dir().join("worker/wireguard.next"));
-    until("the next key", PATIENCE, || Ok(fs::metadata(&next_key)?))?;
+    let next_key = worker.external_path(&worker.state_dir().join("worker/wireguard.next"));
+    until("the next key", WAIT_TIMEOUT, || Ok(fs::metadata(&next_key)?))?;
 
     let (before, pid) = (connections(worker)?, manager.daemon_pid()?.to_string());
     manager.signal("-STOP", &pid)?;
-    let stalled = until("the worker to give up its session", PATIENCE, || {
+    let stalled = until("the worker to abandon its session", WAIT_TIMEOUT, || {
         ensure!(!connections(worker)?.is_subset(&before));
         spawn(manager.shoal_command(&["exec", "web.1", "true"]))
     });
     manager.signal("-CONT", &pid)?;
 
-    succeeds(rotation).context("rotate-keys")?;
-    succeeds(stalled?).context("a command that began during the stall")?;
+    expect_success(rotation).context("rotate-keys")?;
+    expect_success(stalled?).context("a command started during the stall")?;
     cats.iter_mut().try_for_each(echo)?;
-    cats.into_iter().try_for_each(succeeds)?;
+    cats.into_iter().try_for_each(expect_success)?;
     finish(hosts)
 }
 
-/// The local ends of the host's connections to managers.
+/// Returns the local addresses of the host's connections to managers.
 fn connections(host: &Host) -> Result<BTreeSet<String>> {
     let listed = host.run("ss", "-Htn state established dport = :2377")?;
     let ends = listed.lines().filter_map(|line| line.split_whitespace().nth(2));
@@ -99,7 +99,7 @@ fn echo(cat: &mut Child) -> Result<()> {
     Ok(())
 }
 
-fn succeeds(command: Child) -> Result<()> {
+fn expect_success(command: Child) -> Result<()> {
     let output = command.wait_with_output()?;
     ensure!(
         output.status.success(),

@@ -1,10 +1,10 @@
-//! The MTU between hosts changes while containers run.
+//! MTU changes between hosts while containers run.
 //!
-//! The switch drops frames that are too long without any ICMP message.
+//! The switch drops oversized frames without sending ICMP errors.
 
 use super::{HOSTS, deploy, wait_verified, web_address};
 use anyhow::{Context, Result, ensure};
-use shoal_tests::{Lan, Netns, PATIENCE, cluster, echo_over, finish, until};
+use shoal_tests::{Lan, Netns, WAIT_TIMEOUT, cluster, echo_over, finish, until};
 use std::net::{SocketAddr, TcpStream, UdpSocket};
 use std::{io, thread};
 
@@ -12,34 +12,34 @@ use std::{io, thread};
 fn tcp_and_udp_cross_a_path_of_1400_bytes_without_icmp() -> Result<()> {
     let lan = Lan::new()?;
     let hosts = cluster(&lan, &["one"], &["two"])?;
-    let sealed = deploy(&hosts, "sealed", &[], &["-p", "8080:7"])?;
+    let encrypted = deploy(&hosts, "sealed", &[], &["-p", "8080:7"])?;
     let plain = deploy(&hosts, "plain", &["--opt", "encrypted=false"], &[])?;
-    sealed.iter().chain(&plain).try_for_each(serve_echo)?;
+    encrypted.iter().chain(&plain).try_for_each(serve_echo)?;
     wait_verified(&hosts[0])?;
-    exchange(&sealed)?;
-    let mut older = sealed[0].connect(&web_address(&sealed[1])?.replace(":80", ":7"))?;
+    exchange(&encrypted)?;
+    let mut older = encrypted[0].connect(&web_address(&encrypted[1])?.replace(":80", ":7"))?;
 
     for (host, port) in hosts.iter().zip(["host11", "host12"]) {
-        // Packets that are left to the device to segment would pass any MTU.
+        // Disable segmentation offload, since GSO packets would pass any MTU.
         host.run("ip", "link set lan gso_max_segs 1")?;
         lan.net.run("ip", &format!("link set {port} mtu 1400"))?;
         host.run("iptables-nft", "-t mangle -A POSTROUTING -p icmp -j DROP")?;
         // The hosts' own TCP connections are not under test.
         host.run("ip", "route change 198.51.100.0/24 dev lan advmss 1300")?;
     }
-    until("the probes to find the MTU", PATIENCE, || {
-        // Probes at once, instead of within ten seconds.
+    until("the probes to find the MTU", WAIT_TIMEOUT, || {
+        // Triggers a probe now, instead of within ten seconds.
         hosts[0].shoal_output(&["network", "verify"])?;
-        // WireGuard pads 1340 bytes to 1344, which only some switches let pass.
-        expect_mtu(&sealed, "-4 route", 1320).or_else(|_| expect_mtu(&sealed, "-4 route", 1340))?;
+        // WireGuard pads 1340 bytes to 1344, which only some switches pass.
+        expect_mtu(&encrypted, "-4 route", 1320).or_else(|_| expect_mtu(&encrypted, "-4 route", 1340))?;
         expect_mtu(&plain, "-4 route", 1350)
     })?;
-    exchange(&sealed)?;
+    exchange(&encrypted)?;
     exchange(&plain)?;
-    echo_much(&mut older).context("a connection from before the change")?;
-    // Half of them go to the other node.
+    echo_large(&mut older).context("a connection from before the change")?;
+    // Half of these connections go to the other node.
     for _ in 0..8 {
-        echo_much(&mut lan.net.connect(&format!("{}:8080", HOSTS[0]))?).context("the published port")?;
+        echo_large(&mut lan.net.connect(&format!("{}:8080", HOSTS[0]))?).context("the published port")?;
     }
     finish(hosts)
 }
@@ -50,19 +50,19 @@ fn running_containers_follow_the_mtu_of_their_hosts() -> Result<()> {
     let hosts = cluster(&lan, &["one"], &["two"])?;
     let tasks = deploy(&hosts, "web", &[], &[])?;
     tasks.iter().try_for_each(serve_echo)?;
-    // 1280 is that of many VPNs, and leaves the tunnels less than IPv6 needs.
+    // 1280 is common for VPNs, and leaves the tunnels less than IPv6's minimum.
     for mtu in [1280, 9000] {
         for (host, port) in hosts.iter().zip(["host11", "host12"]) {
             host.run("ip", &format!("link set lan mtu {mtu}"))?;
             lan.net.run("ip", &format!("link set {port} mtu {mtu}"))?;
         }
-        until("the containers to follow", PATIENCE, || {
+        until("the containers to follow", WAIT_TIMEOUT, || {
             expect_mtu(&tasks, "link show eth0", mtu)
         })?;
         exchange(&tasks).with_context(|| format!("MTU {mtu}"))?;
     }
     wait_verified(&hosts[0])?;
-    until("the routes to follow", PATIENCE, || {
+    until("the routes to follow", WAIT_TIMEOUT, || {
         expect_mtu(&tasks, "-4 route", 8940)
     })?;
     finish(hosts)
@@ -82,18 +82,18 @@ fn serve_echo(task: &Netns) -> Result<()> {
     })
 }
 
-fn echo_much(stream: &mut TcpStream) -> Result<()> {
-    stream.set_read_timeout(Some(PATIENCE))?;
+fn echo_large(stream: &mut TcpStream) -> Result<()> {
+    stream.set_read_timeout(Some(WAIT_TIMEOUT))?;
     echo_over(stream, &"0123456789".repeat(5000))
 }
 
-/// Sends a stream and long datagrams over IPv4 and IPv6. No datagram is repeated.
+/// Sends a TCP stream and large datagrams over IPv4 and IPv6. Datagrams are not retried.
 fn exchange(tasks: &[Netns]) -> Result<()> {
     for address in tasks[1].addresses()? {
         let to = SocketAddr::new(address, 7);
-        echo_much(&mut tasks[0].connect(&to.to_string())?).with_context(|| format!("TCP to {to}"))?;
+        echo_large(&mut tasks[0].connect(&to.to_string())?).with_context(|| format!("TCP to {to}"))?;
         let receiver = tasks[1].inside(|| UdpSocket::bind((address, 0)))??;
-        receiver.set_read_timeout(Some(PATIENCE))?;
+        receiver.set_read_timeout(Some(WAIT_TIMEOUT))?;
         let sender = tasks[0].inside(|| UdpSocket::bind("[::]:0"))??;
         for length in [1350, 1450, 20_000] {
             sender.send_to(&vec![7; length], receiver.local_addr()?)?;

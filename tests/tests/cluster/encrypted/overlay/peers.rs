@@ -1,16 +1,18 @@
-//! WireGuard peers that are hard to reach: one whose clock is behind, one behind NAT, and one with another's address.
+//! WireGuard peers that are hard to reach: one whose clock is behind, one behind NAT, and one that took over
+//! another's address.
 //!
 //! The containers keep running, so that only the mesh is measured.
 
-use super::{HOSTS, all_meet, deploy, task_on_each, wait_verified, web_address};
+use super::{HOSTS, deploy, task_on_each, wait_all_reachable, wait_verified, web_address};
 use anyhow::{Result, ensure};
 use shoal_tests::{
-    Host, HostOptions, Lan, PATIENCE, as_soon_as, cluster, cluster_with, finish, text, until, wait_nodes,
+    Host, HostOptions, Lan, WAIT_TIMEOUT, cluster, cluster_with, finish, text, until, until_precise,
+    wait_nodes,
 };
 use std::time::{Duration, Instant};
 
 #[test]
-fn a_node_whose_clock_is_a_day_behind_is_back_within_5_seconds() -> Result<()> {
+fn node_with_clock_a_day_behind_reconnects_within_5_seconds() -> Result<()> {
     let lan = Lan::new()?;
     let options = HostOptions {
         clock: Some("+0"),
@@ -18,7 +20,7 @@ fn a_node_whose_clock_is_a_day_behind_is_back_within_5_seconds() -> Result<()> {
     };
     let mut hosts = cluster_with(&lan, &["one"], &["two"], &options)?;
     let tasks = deploy(&hosts, "web", &[], &[])?;
-    all_meet(&tasks, "web")?;
+    wait_all_reachable(&tasks, "web")?;
     let key = |manager: &Host| -> Result<String> {
         Ok(text(
             &manager.inspect("node", "two")?["Description"]["Encryption"],
@@ -30,9 +32,9 @@ fn a_node_whose_clock_is_a_day_behind_is_back_within_5_seconds() -> Result<()> {
         &hosts[0].inspect("node", "one")?["Description"]["Encryption"],
         "WireGuard",
     );
-    // The manager too, so that nobody can announce another key.
+    // Kill the manager too, so that no new key can be announced.
     hosts.iter_mut().try_for_each(Host::kill_daemon)?;
-    // The sessions go with the process, or with the kernel's device.
+    // Drop the WireGuard sessions, which live in the process or in the kernel device.
     hosts[1].signal("-KILL", &hosts[1].only_process("shoal-net")?.to_string())?;
     drop(hosts[1].router()?.run("ip", "link delete nodes-wg"));
     hosts[1].set_clock("-1d")?;
@@ -40,18 +42,18 @@ fn a_node_whose_clock_is_a_day_behind_is_back_within_5_seconds() -> Result<()> {
     hosts[1].start_daemon()?;
     let started = Instant::now();
     for (from, to) in [(1, 0), (0, 1)] {
-        as_soon_as("the other task", PATIENCE, || {
+        until_precise("the other task", WAIT_TIMEOUT, || {
             tasks[from].get(&web_address(&tasks[to])?)
         })?;
     }
     let took = started.elapsed();
-    // The kernel's WireGuard ignores old handshakes, and begins its own after 15 s of silence.
+    // Kernel WireGuard ignores handshakes with old timestamps, and starts its own after 15 s of silence.
     ensure!(kind == "kernel" || took < Duration::from_secs(5), "{took:?}");
 
-    // A day ago the certificates of this young cluster were not valid yet.
+    // A day ago this new cluster's certificates were not yet valid.
     hosts[1].set_clock("+0")?;
     hosts[0].start_daemon()?;
-    until("a new key", PATIENCE, || {
+    until("a new key", WAIT_TIMEOUT, || {
         ensure!(key(&hosts[0])? != old_key, "{}", hosts[1].daemon_log());
         Ok(())
     })?;
@@ -59,12 +61,9 @@ fn a_node_whose_clock_is_a_day_behind_is_back_within_5_seconds() -> Result<()> {
     finish(hosts)
 }
 
-/// The host's clock is in its environment, which the daemon does not pass on.
+/// Wraps `shoal-net` to use the fake clock, whose environment variables the daemon does not pass on.
 fn share_clock_with_shoal_net(host: &mut Host) -> Result<()> {
-    let (installed, real) = (
-        host.install_anew()?.join("shoal-net"),
-        host.folder().join("shoal-net"),
-    );
+    let (installed, real) = (host.reinstall()?.join("shoal-net"), host.dir().join("shoal-net"));
     std::fs::rename(&installed, &real)?;
     let command = host.command("env");
     let variables = command
@@ -78,19 +77,19 @@ fn share_clock_with_shoal_net(host: &mut Host) -> Result<()> {
 }
 
 #[test]
-fn a_peer_behind_nat_that_roams_is_left_where_it_is() -> Result<()> {
+fn roaming_peer_keeps_its_learned_endpoint() -> Result<()> {
     let lan = Lan::new()?;
     let mut hosts = cluster(&lan, &["one"], &["two"])?;
     let tasks = deploy(&hosts, "web", &[], &[])?;
-    all_meet(&tasks, "web")?;
+    wait_all_reachable(&tasks, "web")?;
     for port in [20_001, 20_002] {
         translate_port(&hosts[1], port)?;
-        until("the peer to be followed", PATIENCE, || {
+        until("the peer's new port to be used", WAIT_TIMEOUT, || {
             tasks[1].get(&web_address(&tasks[0])?)
         })?;
     }
     hosts[1].run("nft", "reset counters")?;
-    // Both compare the device with the store, which has the port before translation.
+    // Verification and a restart both compare the device with the store, which has the untranslated port.
     wait_verified(&hosts[0])?;
     hosts[0].restart_daemon()?;
     tasks[0].get(&web_address(&tasks[1])?)?;
@@ -101,7 +100,7 @@ fn a_peer_behind_nat_that_roams_is_left_where_it_is() -> Result<()> {
 }
 
 #[test]
-fn a_dead_nodes_address_is_handed_over_and_no_firewall_is_blamed() -> Result<()> {
+fn reused_address_of_dead_node_is_not_reported_as_blocked() -> Result<()> {
     let lan = Lan::new()?;
     let mut hosts = cluster(&lan, &["one"], &["two"])?;
     deploy(&hosts, "web", &[], &["--constraint", "node.hostname!=three"])?;
@@ -118,25 +117,27 @@ fn a_dead_nodes_address_is_handed_over_and_no_firewall_is_blamed() -> Result<()>
         HOSTS[0],
     ])?;
     wait_nodes(&hosts[0], 3)?;
-    // As a DHCP server may do it.
+    // As a DHCP server might.
     renumber(&mut three, "198.51.100.14")?;
-    let verify_says = |manager: &Host, expected: &dyn Fn(&str) -> bool| {
-        until("network verify to name the fault", PATIENCE, || {
-            let said = String::from_utf8(manager.shoal_output(&["network", "verify"])?.stdout)?;
-            ensure!(expected(&said), "{said}");
+    let wait_verify_output = |manager: &Host, expected: &dyn Fn(&str) -> bool| {
+        until("network verify to report the fault", WAIT_TIMEOUT, || {
+            let output = String::from_utf8(manager.shoal_output(&["network", "verify"])?.stdout)?;
+            ensure!(expected(&output), "{output}");
             Ok(())
         })
     };
 
-    verify_says(&hosts[0], &|said| said == "three: the node is down\n")?;
+    wait_verify_output(&hosts[0], &|output| output == "three: the node is down\n")?;
     renumber(&mut hosts[1], HOSTS[2])?;
     hosts[0].run("ip", "neighbour flush dev lan")?;
     hosts[1].start_daemon()?;
-    verify_says(&hosts[0], &|said| said == "three: the node is down\n")?;
-    all_meet(&task_on_each(&hosts, "web")?, "web")?;
+    wait_verify_output(&hosts[0], &|output| output == "three: the node is down\n")?;
+    wait_all_reachable(&task_on_each(&hosts, "web")?, "web")?;
 
     three.start_daemon()?;
-    verify_says(&hosts[0], &|said| said.starts_with("The networks of 3 nodes are"))?;
+    wait_verify_output(&hosts[0], &|output| {
+        output.starts_with("The networks of 3 nodes are")
+    })?;
     three.finish()?;
     finish(hosts)
 }
@@ -149,7 +150,7 @@ fn renumber(host: &mut Host, address: &str) -> Result<()> {
     host.run("ip", "route replace default via 198.51.100.1").map(drop)
 }
 
-/// Shows the host's WireGuard port as another one, and counts and drops what is sent to the real one.
+/// Simulates NAT of the host's WireGuard port, and counts and drops packets sent to the real port.
 fn translate_port(host: &Host, port: u16) -> Result<()> {
     let rules = format!(
         "add table ip gateway; flush table ip gateway; add counter ip gateway missed;

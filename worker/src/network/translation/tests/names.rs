@@ -1,8 +1,8 @@
-//! Host names, short ids and slot names, as a container of a service resolves them.
+//! Tests of host names, short IDs and slot names, as a service's container resolves them.
 
 use super::*;
 
-/// Returns the last bytes of the IPv4 addresses that a container of service 1 gets for a name.
+/// Returns the last octet of each IPv4 address that a container of service 1 gets for a name.
 fn resolve(translation: &Translation, name: &str) -> Vec<u8> {
     let (tables, attachments) = (translation.tables(), [attachment(NET, 1)]);
     let mut scopes = translation.first_names(&service(1), &attachments);
@@ -25,8 +25,8 @@ fn resolve(translation: &Translation, name: &str) -> Vec<u8> {
 }
 
 #[test]
-fn a_task_has_its_own_names_before_it_is_healthy_and_stays_out_of_the_service() {
-    let mut sketch = Sketch::new();
+fn unhealthy_task_has_names_but_is_not_a_backend() {
+    let mut sketch = TablesBuilder::new();
     sketch.service(1, "db", &[NET], &[]);
     sketch.without_vip(1, NET);
     let mut translation = translated_from(&sketch);
@@ -50,26 +50,27 @@ fn a_task_has_its_own_names_before_it_is_healthy_and_stays_out_of_the_service() 
             .all(|group| group.backends.is_empty())
     );
 
-    translation.stand(&task(1), Some(Standing::Gone));
+    translation.set_local_state(&task(1), Some(LocalState::Gone));
     assert!(resolve(&translation, "1.db").is_empty() && resolve(&translation, "id1").is_empty());
-    translation.stand(&task(1), Some(Standing::Restarted));
+    translation.set_local_state(&task(1), Some(LocalState::Restarted));
     assert_eq!(resolve(&translation, "1.db"), [1]);
 
     let mut ended = sketch.tables();
     ended.places.clear();
-    translation.update(at(3), &difference(&sketch.tables(), &whole(&ended)));
+    translation.update(at(3), &difference(&sketch.tables(), &full_diff(&ended)));
     assert!(resolve(&translation, "peer-2").is_empty() && translation.named.is_empty());
 }
 
 #[test]
 fn names_pass_to_the_successor_when_a_task_stops() {
-    let mut sketch = Sketch::new();
+    let mut sketch = TablesBuilder::new();
     sketch.service(1, "db", &[NET], &[]);
     sketch.named(1, 1, 1, node(1), "peer");
     sketch.endpoint(1, 1, Slot::Replica(1), node(1), false);
     sketch.named(2, 1, 1, node(2), "peer");
-    let found =
-        |sketch: &Sketch| ["1.db", "peer", "id1", "id2"].map(|name| resolve(&translated_from(sketch), name));
+    let found = |sketch: &TablesBuilder| {
+        ["1.db", "peer", "id1", "id2"].map(|name| resolve(&translated_from(sketch), name))
+    };
     assert_eq!(found(&sketch), [[1], [1], [1], [2]]);
     sketch.named(1, 1, 1, node(1), "peer").stopping = true;
     sketch.endpoint(1, 1, Slot::Replica(1), node(1), true);
@@ -77,8 +78,8 @@ fn names_pass_to_the_successor_when_a_task_stops() {
 }
 
 #[test]
-fn a_host_name_hides_no_service_and_prefers_the_own_stack() {
-    let mut sketch = Sketch::new();
+fn host_name_never_shadows_service_and_prefers_own_stack() {
+    let mut sketch = TablesBuilder::new();
     for (number, name, hostname) in [(1, "one", "peer"), (2, "two", "peer"), (3, "three", "two")] {
         sketch.service(number, name, &[NET], &[]);
         sketch.named(number, number, 1, node(2), hostname);

@@ -1,10 +1,10 @@
-//! Docker's engine on every host, in a Swarm with an overlay network. Neither cluster disturbs the other.
+//! Docker Engine on every host, in a swarm with an overlay network. Neither cluster may disturb the other.
 //!
-//! Swarm's service has no virtual address, which would need IPVS in the kernel.
+//! The Swarm service has no VIP, which would require IPVS in the kernel.
 
 use super::{Daemon, HOSTS, Services, log, mount_packages, on_each};
 use anyhow::{Context, Result, ensure};
-use shoal_tests::{Host, Lan, Netns, PATIENCE, finish, join, tag_of, until, wait_nodes};
+use shoal_tests::{Host, Lan, Netns, WAIT_TIMEOUT, finish, join, read_tag, until, wait_nodes};
 use std::fs;
 
 const SOCKET: &str = "unix:///run/dockerd.sock";
@@ -17,11 +17,8 @@ fn networks_work_beside_a_docker_swarm() -> Result<()> {
     start_swarm(&hosts)?;
     check_swarm(&lan, &hosts)?;
 
-    let refused = hosts[0].shoal_fails(1, &["cluster", "init"])?;
-    ensure!(
-        refused.contains("2377") && refused.contains("--listen"),
-        "{refused}"
-    );
+    let error = hosts[0].shoal_fails(1, &["cluster", "init"])?;
+    ensure!(error.contains("2377") && error.contains("--listen"), "{error}");
     hosts[0].shoal(&["cluster", "init", "--listen-addr", "0.0.0.0:2387"])?;
     for host in &hosts[1..] {
         join(host, &hosts[0], "worker")?;
@@ -36,27 +33,28 @@ fn networks_work_beside_a_docker_swarm() -> Result<()> {
         host.signal("-TERM", &engine.0.id().to_string())?;
     }
     for (host, mut engine) in hosts.iter().zip(engines) {
-        until("dockerd to end", PATIENCE * 2, || {
-            engine.0.try_wait()?.context("it runs")
+        until("dockerd to exit", WAIT_TIMEOUT * 2, || {
+            engine.0.try_wait()?.context("still running")
         })?;
         remove_cgroups(host)?;
     }
     finish(hosts)
 }
 
-fn docker(host: &Host, words: &str) -> Result<String> {
-    let said = host.run(
+fn docker(host: &Host, args: &str) -> Result<String> {
+    let output = host.run(
         "docker",
-        &format!("--config /run/docker-client --host {SOCKET} {words}"),
+        &format!("--config /run/docker-client --host {SOCKET} {args}"),
     )?;
-    Ok(said.trim().to_owned())
+    Ok(output.trim().to_owned())
 }
 
-/// With the host's tag in its name it counts among the leftovers, and is cleared after a failure.
+/// Returns the name of Docker's parent cgroup. It contains the host's tag, so it is checked for leaks and
+/// cleaned up after a failure.
 fn cgroup(host: &Host) -> Result<String> {
     Ok(format!(
         "shoal-{}-docker",
-        tag_of(&host.state_dir()).context("no tag")?
+        read_tag(&host.state_dir()).context("no tag")?
     ))
 }
 
@@ -65,9 +63,9 @@ fn remove_cgroups(host: &Host) -> Result<()> {
         .flatten()
         .map(|entry| entry.path());
     for hierarchy in hierarchies.chain(["/sys/fs/cgroup".into()]) {
-        let folder = hierarchy.join(cgroup(host)?);
-        if folder.is_dir() {
-            host.run("find", &format!("{} -type d -delete", folder.display()))?;
+        let dir = hierarchy.join(cgroup(host)?);
+        if dir.is_dir() {
+            host.run("find", &format!("{} -type d -delete", dir.display()))?;
         }
     }
     Ok(())
@@ -76,18 +74,19 @@ fn remove_cgroups(host: &Host) -> Result<()> {
 fn start_engine(host: &Host) -> Result<Daemon> {
     host.load_busybox()?;
     mount_packages(host)?;
-    // Docker sets the policy DROP when it is the one that enables forwarding. A new namespace inherits the machine's setting.
+    // Docker sets the DROP policy only if it has to enable forwarding itself. A new namespace inherits the
+    // machine's setting.
     host.run("sysctl", "net.ipv4.ip_forward=0")?;
-    let folder = host.folder().display();
-    fs::write(host.folder().join("daemon.json"), "{}")?;
+    let dir = host.dir().display();
+    fs::write(host.dir().join("daemon.json"), "{}")?;
     let flags = format!(
-        "--host {SOCKET} --config-file {folder}/daemon.json --data-root {folder}/docker --storage-driver vfs \
+        "--host {SOCKET} --config-file {dir}/daemon.json --data-root {dir}/docker --storage-driver vfs \
          --exec-opt native.cgroupdriver=cgroupfs --cgroup-parent /{}",
         cgroup(host)?
     );
     let engine = Daemon::start(host, "dockerd", &flags)?;
-    until("dockerd", PATIENCE * 2, || docker(host, "version")).with_context(|| log(host, "dockerd"))?;
-    docker(host, &format!("load --input {folder}/busybox.tar"))?;
+    until("dockerd", WAIT_TIMEOUT * 2, || docker(host, "version")).with_context(|| log(host, "dockerd"))?;
+    docker(host, &format!("load --input {dir}/busybox.tar"))?;
     Ok(engine)
 }
 
@@ -99,7 +98,7 @@ fn start_swarm(hosts: &[Host]) -> Result<()> {
         docker(host, &format!("swarm join --token {token} {}", HOSTS[0]))
     })?;
     docker(manager, "network create --driver overlay theirs")?;
-    // An image that is named by its id is never pulled.
+    // An image referenced by id is never pulled.
     let image = docker(manager, "image inspect --format {{.Id}} busybox:1")?;
     let create = format!(
         "service create --detach --no-resolve-image --name theirs --mode global --network theirs --endpoint-mode dnsrr \
@@ -109,11 +108,11 @@ fn start_swarm(hosts: &[Host]) -> Result<()> {
     docker(manager, &create).map(drop)
 }
 
-/// Every task of Swarm reaches all others, and is reached by its published port.
+/// Checks that every Swarm task reaches all others and is reachable on its published port.
 fn check_swarm(lan: &Lan, hosts: &[Host]) -> Result<()> {
     let echo = |from: &Netns, to: String| shoal_tests::echo_over(&mut from.connect(&to)?, "hello");
     for (host, address) in hosts.iter().zip(HOSTS) {
-        until("Swarm's published port", PATIENCE * 2, || {
+        until("Swarm's published port", WAIT_TIMEOUT * 2, || {
             echo(&lan.net, format!("{address}:9090"))
         })
         .with_context(|| log(host, "dockerd"))?;
@@ -123,13 +122,15 @@ fn check_swarm(lan: &Lan, hosts: &[Host]) -> Result<()> {
         let id = docker(host, "ps --quiet")?;
         let inspect = |field: &str| docker(host, &format!("inspect --format {{{{{field}}}}} {id}"));
         tasks.push((
-            Netns::of(&inspect(".State.Pid")?)?,
+            Netns::from_pid(&inspect(".State.Pid")?)?,
             inspect(".NetworkSettings.Networks.theirs.IPAddress")?,
         ));
     }
     for (from, _) in &tasks {
         for (_, to) in &tasks {
-            until("Swarm's overlay", PATIENCE * 2, || echo(from, format!("{to}:7")))?;
+            until("Swarm's overlay", WAIT_TIMEOUT * 2, || {
+                echo(from, format!("{to}:7"))
+            })?;
         }
     }
     Ok(())

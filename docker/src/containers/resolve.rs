@@ -1,0 +1,281 @@
+//! Resolves a client's container reference to a standalone container or a service task.
+//!
+//! A task can be referred to by the container name or id that Swarm would give it, or by `SERVICE.SLOT`.
+
+use crate::{calls::App, error::ApiError, shoald::Route};
+use http::StatusCode;
+use shoal_api::v1;
+
+#[derive(Clone, Debug)]
+pub(crate) enum ResolvedContainer {
+    Standalone(Box<v1::OwnContainer>),
+    Task(Box<v1::GetTaskResponse>),
+    /// A task on a worker node, where no manager is available.
+    Local(Box<v1::Container>),
+}
+
+/// Node reference for the node that receives the request.
+pub(crate) const SELF: &str = "self";
+
+pub(crate) fn local_reference(container: &str) -> v1::ContainerReference {
+    v1::ContainerReference {
+        node: SELF.to_owned(),
+        container: container.to_owned(),
+    }
+}
+
+impl ResolvedContainer {
+    pub(crate) async fn get(app: &App, reference: &str) -> Result<Self, ApiError> {
+        match app
+            .shoald
+            .containers()
+            .get_container(local_reference(reference))
+            .await
+        {
+            Ok(response) => return Ok(Self::Standalone(Box::new(response.into_inner()))),
+            Err(status) if status.code() == tonic::Code::NotFound => {}
+            // A node outside a cluster has no containers.
+            Err(status)
+                if status.code() == tonic::Code::Unavailable
+                    && app.shoald.status().await?.cluster_id.is_empty() => {}
+            Err(status) if status.code() == tonic::Code::Unavailable && app.shoald.is_worker().await? => {
+                let response = choose(list_with_specs(app).await?, reference)?;
+                return Ok(Self::Local(Box::new(response)));
+            }
+            Err(status) => return Err(status.into()),
+        }
+        for reference in task_references(reference) {
+            let response = app
+                .shoald
+                .control()
+                .get_task(v1::GetTaskRequest { reference })
+                .await;
+            if let Ok(response) = response {
+                return Ok(Self::Task(Box::new(response.into_inner())));
+            }
+        }
+        Err(ApiError::not_found(format!("No such container: {reference}")))
+    }
+
+    /// Resolves a reference that must name a standalone container.
+    pub(crate) async fn get_standalone(app: &App, reference: &str) -> Result<v1::OwnContainer, ApiError> {
+        match Self::get(app, reference).await? {
+            Self::Standalone(standalone) => Ok(*standalone),
+            Self::Task(_) | Self::Local(_) => Err(ApiError::new(
+                StatusCode::CONFLICT,
+                format!(
+                    "{reference} is a task of a service: change its service, as with `docker service update`"
+                ),
+            )),
+        }
+    }
+
+    /// Returns the task as the managers see it.
+    fn task(&self) -> Option<&v1::Task> {
+        match self {
+            Self::Standalone(standalone) => standalone.task.as_ref(),
+            Self::Task(response) => response.task.as_ref()?.task.as_ref(),
+            Self::Local(_) => None,
+        }
+    }
+
+    /// Returns the id of the latest task, or `None` before the first start.
+    pub(crate) fn task_id(&self) -> Option<String> {
+        match self {
+            Self::Local(local) => Some(local.task.clone()),
+            Self::Standalone(_) | Self::Task(_) => self.task().map(|task| task.id.clone()),
+        }
+    }
+
+    /// Returns where to request the container's logs and streams.
+    pub(crate) fn route(&self) -> Route {
+        match self {
+            Self::Local(_) => Route::Node,
+            Self::Standalone(_) | Self::Task(_) => Route::Manager,
+        }
+    }
+
+    /// Returns the container id, 64 hexadecimal digits.
+    pub(crate) fn id(&self) -> String {
+        match self {
+            Self::Standalone(standalone) => standalone.id.clone(),
+            Self::Task(_) => self.task().map(task_container_id).unwrap_or_default(),
+            Self::Local(local) => local.id.clone(),
+        }
+    }
+
+    /// Returns the spec that the container runs or ran with.
+    pub(crate) fn spec(&self) -> v1::ContainerSpec {
+        let task = match self {
+            Self::Standalone(standalone) => standalone
+                .service
+                .as_ref()
+                .and_then(|service| service.spec.as_ref()?.task.as_ref()),
+            Self::Task(response) => response
+                .revision
+                .as_ref()
+                .and_then(|revision| revision.task.as_ref()),
+            Self::Local(local) => return local.spec.clone().unwrap_or_default(),
+        };
+        task.and_then(|task| task.container.clone()).unwrap_or_default()
+    }
+
+    pub(crate) fn name(&self) -> String {
+        match self {
+            Self::Standalone(standalone) => standalone
+                .service
+                .as_ref()
+                .and_then(|service| service.spec.as_ref())
+                .map(|spec| spec.name.clone())
+                .unwrap_or_default(),
+            Self::Task(response) => {
+                let service = response
+                    .task
+                    .as_ref()
+                    .map(|summary| summary.service_name.as_str());
+                self.task()
+                    .map(|task| {
+                        task_container_name(service.unwrap_or_default(), task.slot.as_ref(), &task.id)
+                    })
+                    .unwrap_or_default()
+            }
+            Self::Local(local) => task_container_name(&local.service_name, local.slot.as_ref(), &local.task),
+        }
+    }
+
+    /// Returns the id of the latest task, under which the node keeps the container's files.
+    pub(crate) fn files_task_id(&self) -> Result<String, ApiError> {
+        let never_started = || {
+            ApiError::new(
+                StatusCode::CONFLICT,
+                format!("container {} has no files before its first start", self.id()),
+            )
+        };
+        self.task_id().ok_or_else(never_started)
+    }
+
+    /// Returns the id of the running task, or 409 if there is none.
+    pub(crate) fn running_task(&self) -> Result<String, ApiError> {
+        let running = |task: &&v1::Task| {
+            let status = task.status.clone().unwrap_or_default();
+            status.state() <= v1::TaskState::Running && status.pid.is_some()
+        };
+        let runs = match self {
+            Self::Local(local) => local.state() <= v1::TaskState::Running && local.pid.is_some(),
+            Self::Standalone(_) | Self::Task(_) => self.task().filter(running).is_some(),
+        };
+        match self.task_id().filter(|_| runs) {
+            Some(task) => Ok(task),
+            None => Err(ApiError::new(
+                StatusCode::CONFLICT,
+                format!("container {} is not running", self.id()),
+            )),
+        }
+    }
+}
+
+/// Lists this node's containers with their specs. A worker has no other source for them.
+pub(super) async fn list_with_specs(app: &App) -> Result<Vec<v1::Container>, ApiError> {
+    let rpc = v1::ContainerListRequest {
+        all: true,
+        mounts: true,
+    };
+    Ok(app
+        .shoald
+        .local()
+        .container_list(rpc)
+        .await?
+        .into_inner()
+        .containers)
+}
+
+/// Selects a task's container by name, else the latest of a slot, else by a unique id prefix.
+fn choose(mut containers: Vec<v1::Container>, reference: &str) -> Result<v1::Container, ApiError> {
+    let needle = reference.trim_start_matches('/');
+    containers.retain(|container| container.own.is_empty());
+    let named = containers.iter().filter(|container| {
+        let name = task_container_name(&container.service_name, container.slot.as_ref(), &container.task);
+        name == needle || name.rsplit_once('.').is_some_and(|(slot, _)| slot == needle)
+    });
+    if let Some(latest) = named.max_by_key(|container| (container.pid.is_some(), container.created_at)) {
+        return Ok(latest.clone());
+    }
+    containers.retain(|container| {
+        !needle.is_empty() && (container.id.starts_with(needle) || container.task.starts_with(needle))
+    });
+    if containers.len() > 1 {
+        let message = format!("{reference} matches more than one container: use the full id");
+        return Err(ApiError::bad_request(message));
+    }
+    containers
+        .pop()
+        .ok_or_else(|| ApiError::not_found(format!("No such container: {reference}")))
+}
+
+/// Returns the task references to try for a container reference.
+fn task_references(reference: &str) -> Vec<String> {
+    let name = reference.trim_start_matches('/');
+    let mut references = Vec::new();
+    if name.bytes().all(|byte| byte.is_ascii_hexdigit()) && name.len() >= 4 {
+        references.extend(decode_task_id(name));
+    }
+    references.push(name.to_owned());
+    // A full container name, such as `web.1.0123456789abcdefghijklmno`.
+    if let Some((_, task)) = name.rsplit_once('.').filter(|(rest, _)| rest.contains('.')) {
+        references.push(task.to_owned());
+    }
+    references
+}
+
+/// Returns a task's container id, which starts with the hex-encoded task id.
+pub(crate) fn task_container_id(task: &v1::Task) -> String {
+    let container = task.status.as_ref().and_then(|status| status.container.clone());
+    container.unwrap_or_else(|| {
+        let digits: String = task.id.bytes().map(|byte| format!("{byte:02x}")).collect();
+        format!("{digits:0<64}")
+    })
+}
+
+/// Returns `SERVICE.SLOT.TASK`, Swarm's name for a task's container.
+pub(crate) fn task_container_name(service: &str, slot: Option<&v1::Slot>, task: &str) -> String {
+    let slot = match slot.and_then(|slot| slot.slot.as_ref()) {
+        Some(v1::slot::Slot::Replica(number)) => number.to_string(),
+        Some(v1::slot::Slot::Node(node)) => node.clone(),
+        None => "0".to_owned(),
+    };
+    match service {
+        "" => task.to_owned(),
+        service => format!("{service}.{slot}.{task}"),
+    }
+}
+
+fn decode_task_id(id: &str) -> Option<String> {
+    let pairs = id.as_bytes().chunks_exact(2).take(25);
+    let bytes = pairs.map(|pair| u8::from_str_radix(std::str::from_utf8(pair).ok()?, 16).ok());
+    let text = String::from_utf8(bytes.collect::<Option<_>>()?).ok()?;
+    text.bytes()
+        .all(|byte| byte.is_ascii_alphanumeric())
+        .then_some(text)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn maps_container_references_to_tasks() {
+        let task = v1::Task {
+            id: "wo95oynaddvl5byg8ndlqjufq".to_owned(),
+            ..v1::Task::default()
+        };
+        let id = task_container_id(&task);
+        assert_eq!(
+            id,
+            "776f39356f796e616464766c35627967386e646c716a75667100000000000000"
+        );
+        assert_eq!(task_references(&id)[0], task.id);
+        assert_eq!(task_references(&id[..13])[0], "wo95oy");
+        assert_eq!(task_references("/web.1.abc"), ["web.1.abc", "abc"]);
+        assert_eq!(task_references("web.1"), ["web.1"]);
+    }
+}

@@ -1,0 +1,107 @@
+//! Makes this node a member, by bootstrapping a cluster or by joining one.
+//!
+//! The node is a member once its identity is written. A crash before that leaves nothing that would block a
+//! retry.
+
+use super::manager::{BoundListener, bind};
+use super::{InitSpec, Roles, RolesError};
+use crate::address;
+use crate::identity::{Identity, Membership};
+use crate::interfaces::Interfaces;
+use crate::joining::{JoinSpec, request_identity};
+use crate::routes::host_routes;
+use shoal_core::model::{AddressPools, Role};
+use shoal_manager::{FoundConfig, Manager, PoolsAsked};
+
+impl Roles {
+    /// Creates a cluster on disk with this node as its first member.
+    pub(super) async fn bootstrap(
+        &self,
+        spec: InitSpec,
+    ) -> Result<(Identity, AddressPools, BoundListener), RolesError> {
+        let advertise = spec.advertise;
+        let listen = spec
+            .listen
+            .or(address::ipv6_listener(self.config.listen, advertise.as_deref()));
+        let bound = bind(listen.unwrap_or(self.config.listen)).await?;
+        let created = Manager::bootstrap(FoundConfig {
+            folder: self.config.state("raft"),
+            spec: spec.cluster,
+            address: address::manager_address(advertise.as_deref(), bound.1, address::detect(&[])),
+            availability: spec.availability,
+            pools: Some(spec.pools)
+                .filter(|requested| *requested != PoolsAsked::default())
+                .unwrap_or_else(|| self.config.pools.clone()),
+            routes: host_routes(),
+        })
+        .await?;
+        let identity = Identity {
+            membership: Membership {
+                listen,
+                advertise,
+                advertise_setting: Some(self.advertise_setting()),
+                data_path: spec.data_path,
+                ..Membership::new(created.cluster, created.node, Role::Manager)
+            },
+            credentials: created.credentials,
+            unlock_key: None,
+        };
+        identity.save(&self.config.state("node"))?;
+        Ok((identity, created.pools, bound))
+    }
+
+    /// Joins an existing cluster and stores the identity. Returns a listener if the node is a manager.
+    pub(super) async fn enroll(
+        &self,
+        mut spec: JoinSpec,
+    ) -> Result<(Identity, Option<BoundListener>), RolesError> {
+        let host = spec
+            .advertise
+            .as_ref()
+            .or(spec.managers.first())
+            .map(String::as_str);
+        spec.listen = spec.listen.or(address::ipv6_listener(self.config.listen, host));
+        // The role is unknown until the cluster responds. A bind failure is not fatal yet, because a worker
+        // needs no port.
+        let listener = bind(spec.listen.unwrap_or(self.config.listen)).await;
+        let listen = listener.as_ref().ok().map(|(_, listen)| *listen);
+        let mut identity = match request_identity(&spec, listen).await {
+            Ok(identity) => identity,
+            Err(error) => {
+                return Err(match listener {
+                    // The join failed because no manager address could be sent, so report the bind error.
+                    Err(bind_error) if error.rejects_field("address") => bind_error,
+                    Ok(_) | Err(_) => error.into(),
+                });
+            }
+        };
+        identity.membership.advertise_setting = Some(self.advertise_setting());
+        identity.save(&self.config.state("node"))?;
+        let listener = listener
+            .ok()
+            .filter(|_| identity.membership.role == Role::Manager);
+        Ok((identity, listener))
+    }
+
+    /// Applies the daemon's `advertise` setting to the membership if the setting changed since the last
+    /// start.
+    pub(super) fn apply_advertise_setting(&self, identity: &mut Identity) -> Result<(), RolesError> {
+        let before = identity.membership.clone();
+        let setting = self.advertise_setting();
+        if !setting.is_empty() && before.is_outdated_by(&setting) {
+            identity.membership.advertise = Some(Interfaces::list()?.advertise(&setting)?);
+        }
+        identity.membership.advertise_setting = Some(setting);
+        // A full disk must not prevent startup. The next start applies the same setting again.
+        if identity.membership != before
+            && let Err(error) = identity.save_membership(&self.config.state("node"))
+        {
+            tracing::warn!(error = %crate::error_chain(&error), "the advertised address could not be stored");
+        }
+        Ok(())
+    }
+
+    fn advertise_setting(&self) -> String {
+        self.config.advertise.clone().unwrap_or_default()
+    }
+}

@@ -1,0 +1,156 @@
+//! A task's final state and the messages that describe it to the user.
+//!
+//! Pure. An out-of-memory kill is reported with the limit that was hit, and a signal by its name.
+
+use super::io::{Failure, Report};
+use crate::clock::to_wall;
+use shoal_agent_runtime::{Exit, ExitReason, Signal};
+use shoal_core::model::{Bytes, OUT_OF_MEMORY, TaskState, UNHEALTHY, WallTime};
+
+/// Maximum number of characters of a failed health check's output in the task's error.
+const MAX_OUTPUT_CHARS: usize = 512;
+
+/// A terminal state and the details reported with it.
+#[derive(Debug)]
+pub(super) struct TaskOutcome {
+    state: TaskState,
+    message: &'static str,
+    error: Option<String>,
+    exit_code: Option<i32>,
+    /// When the process exited, if it did.
+    at: Option<WallTime>,
+}
+
+impl TaskOutcome {
+    /// The task was stopped on request, before or after it ran.
+    pub(super) fn shutdown(exit: Option<&Exit>) -> Self {
+        Self {
+            state: TaskState::Shutdown,
+            message: "stopped",
+            error: None,
+            exit_code: exit.map(|exit| exit.code),
+            at: exit.map(|exit| to_wall(exit.at)),
+        }
+    }
+
+    /// The task could not be prepared.
+    pub(super) fn rejected(failure: &Failure) -> Self {
+        Self {
+            state: TaskState::Rejected,
+            message: "could not be prepared",
+            error: Some(failure.message.clone()),
+            exit_code: failure.exit_code,
+            at: None,
+        }
+    }
+
+    /// The task could not be started, or was lost.
+    pub(super) fn failed(failure: &Failure) -> Self {
+        Self {
+            state: TaskState::Failed,
+            message: "failed",
+            error: Some(failure.message.clone()),
+            exit_code: failure.exit_code,
+            at: None,
+        }
+    }
+
+    /// The task was stopped because of a failure.
+    pub(super) fn stopped_for(exit: &Exit, reason: &str) -> Self {
+        Self {
+            state: TaskState::Failed,
+            message: match reason.starts_with(UNHEALTHY) {
+                true => UNHEALTHY,
+                false => "failed",
+            },
+            error: Some(reason.to_owned()),
+            exit_code: Some(exit.code),
+            at: Some(to_wall(exit.at)),
+        }
+    }
+
+    /// The process exited on its own.
+    pub(super) fn from_exit(exit: &Exit, memory: Option<Bytes>, hint: Option<&str>) -> Self {
+        if exit.reason == ExitReason::Exited && exit.code == 0 && exit.signal.is_none() {
+            return Self {
+                state: TaskState::Complete,
+                message: "finished",
+                error: None,
+                exit_code: Some(0),
+                at: Some(to_wall(exit.at)),
+            };
+        }
+        let mut error = describe_exit(exit, memory);
+        if let Some(hint) = hint {
+            error = format!("{error}; {hint}");
+        }
+        Self {
+            state: TaskState::Failed,
+            message: "failed",
+            error: Some(error),
+            exit_code: Some(exit.code),
+            at: Some(to_wall(exit.at)),
+        }
+    }
+
+    /// Returns whether the task ended without being asked to stop.
+    pub(super) fn is_unrequested(&self) -> bool {
+        matches!(
+            self.state,
+            TaskState::Complete | TaskState::Failed | TaskState::Rejected
+        )
+    }
+
+    pub(super) fn success(&self) -> bool {
+        self.state == TaskState::Complete
+    }
+
+    pub(super) fn write(self, report: &mut Report) {
+        report.state = self.state;
+        self.message.clone_into(&mut report.message);
+        report.error = self.error;
+        report.exit_code = self.exit_code;
+        report.wait = None;
+        report.at = self.at;
+    }
+}
+
+/// Describes an unhealthy container, using the output of its last probe.
+pub(super) fn describe_unhealthy(output: &str) -> String {
+    let shown: String = output.trim().chars().take(MAX_OUTPUT_CHARS).collect();
+    if shown.is_empty() {
+        format!("{UNHEALTHY}: its check failed without output")
+    } else {
+        format!("{UNHEALTHY}: {shown}")
+    }
+}
+
+/// Describes an exit for the user.
+pub fn describe_exit(exit: &Exit, memory: Option<Bytes>) -> String {
+    match &exit.reason {
+        ExitReason::NeverStarted { message } => message.clone(),
+        ExitReason::ShimLost => {
+            let lost =
+                "its shim was killed, and the container with it (who or what sent SIGKILL to shoal-shim?)";
+            if exit.oom_killed {
+                format!("{lost}; before that it had run out of memory: the kernel killed a process of it")
+            } else {
+                lost.to_owned()
+            }
+        }
+        ExitReason::Exited if exit.oom_killed => match memory {
+            Some(limit) => format!(
+                "{OUT_OF_MEMORY}: the kernel killed a process at the limit of {limit} (exit code {}); raise the memory limit",
+                exit.code
+            ),
+            None => format!(
+                "{OUT_OF_MEMORY}: the kernel killed a process (exit code {})",
+                exit.code
+            ),
+        },
+        ExitReason::Exited => match exit.signal.map(Signal::try_from) {
+            Some(Ok(signal)) => format!("killed by {signal} (exit code {})", exit.code),
+            Some(Err(_)) | None => format!("exited with code {}", exit.code),
+        },
+    }
+}
